@@ -34,6 +34,7 @@ from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.shared_calls import SharedCalls
 from proconsul.rpc.shared_reads import Encodings
 from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, Route
+from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
@@ -211,15 +212,12 @@ class Forwarder:
             or not self._answers(method, request)
         ):
             return None
-        running = self._here(endpoint, request, None)
-        try:
-            running.send(None)
-        except StopIteration as finished:
-            if (grounds := current()) is not None and (rights := self._rights(request)) is not None:
-                grounds.called(method, request, rights)
-            return finished.value
-        running.close()
-        return None
+        answer = run_at_once(self._here(endpoint, request, None))
+        if answer is WOULD_WAIT:
+            return None
+        if (grounds := current()) is not None and (rights := self._rights(request)) is not None:
+            grounds.called(method, request, rights)
+        return answer
 
     def still_holds(self, grounds: Grounds) -> bool:
         """Returns True if `try_call` would give the same answer again, apart from its age on a follower."""

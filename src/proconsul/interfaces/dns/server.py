@@ -17,6 +17,7 @@ from proconsul.interfaces.dns.recursion import Recursion
 from proconsul.interfaces.dns.reply import Reply
 from proconsul.interfaces.dns.resolver import Ask, Resolver
 from proconsul.interfaces.dns.settings import DnsSettings, Exchange
+from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.clock import Rng
 from proconsul.util.errors import WireError
 from proconsul.wire import dns
@@ -114,13 +115,11 @@ class DnsServer:
             if not now:
                 return running
             try:
-                running.send(None)
-            except StopIteration as done:
-                answer: bytes | None = done.value
-                return answer
+                answer = run_at_once(running)
             except MustWait:
                 continue
-            running.close()  # it has to wait: the next round returns a new one for a task
+            if answer is not WOULD_WAIT:  # otherwise the next round returns a coroutine for a task
+                return answer
         return None
 
     async def _resolved(self, data: bytes, message: dns.Message, ask: Ask) -> bytes | None:

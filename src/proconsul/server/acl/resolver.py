@@ -18,6 +18,7 @@ from proconsul.drivers.turns import unlimited
 from proconsul.server.acl.remote_rows import AclRemoteError, Environment, RemoteRows, Until
 from proconsul.server.acl.settings import AclSettings
 from proconsul.server.acl.token_rows import TokenRows, TokenSource
+from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.steps import Steps, finished
 from proconsul.util.throttle import News
 
@@ -83,14 +84,8 @@ class TokenResolver:
         if entry is not None and (entry[1] is None or self._env.monotonic() < entry[1]):
             return entry[0]
         # If nobody has to be asked, the coroutine ends without suspending.
-        running = self.resolve(secret)
-        try:
-            running.send(None)
-        except StopIteration as finished:
-            found: Authorizer = finished.value
-            return found
-        running.close()
-        return None
+        found = run_at_once(self.resolve(secret))
+        return None if found is WOULD_WAIT else found
 
     async def resolve(self, secret: str) -> Authorizer:
         """The rights of a token. Raises as `known` does."""
