@@ -25,11 +25,12 @@ from proconsul.drivers.tls_errors import TlsClientCertificateError
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
-from proconsul.rpc.errors import DeadlineError, RemoteError, TransportError
+from proconsul.rpc.errors import DeadlineError, TransportError
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.yamux_session import YamuxSession
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.testing.ports import free_ports
+from proconsul.util.errors import RemoteError
 from proconsul.util.metrics import Metrics
 
 ROOT = Path(__file__).resolve().parents[2]

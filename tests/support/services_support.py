@@ -14,7 +14,7 @@ from proconsul.domain import catalog as c
 from proconsul.domain.definitions import CheckType
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.rpc.methods import Empty
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import ProconsulError, RemoteError
 
 NODE = NodeIdentity("dc1", "web", "11111111-2222-3333-4444-555555555555", "10.0.0.1")
 
@@ -32,10 +32,8 @@ def check_spec(check_id: str, *, token: str = "", output_max: int = 4096, **how:
     return CheckSpec(check_id, CheckType(**how, **in_ns), token, output_max)
 
 
-class RefusedError(ProconsulError):
+class RefusedError(RemoteError):
     """As an error that came over RPC."""
-
-    is_remote = True
 
 
 @dataclass

@@ -47,7 +47,7 @@ from proconsul.server.acl.resolver import TokenResolver
 from proconsul.server.acl.token_rows import NothingKnown
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.util.address import host_port
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.metrics import Metrics
 from proconsul.util.throttle import News
 
@@ -188,7 +188,7 @@ class Client:
                 except ProconsulError as error:
                     failure = error
                     repeat = may_repeat(signature, error)
-                    if repeat or not getattr(error, "is_remote", False):
+                    if repeat or not isinstance(error, RemoteError):
                         # A server that answers but knows no leader may be cut off from the others.
                         self._failed(server, method, error)
                     if not repeat:

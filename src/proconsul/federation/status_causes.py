@@ -25,7 +25,8 @@ from proconsul.drivers.tls_errors import (
     TlsUnknownAuthorityError,
 )
 from proconsul.rpc.dialer import Hop, HopError
-from proconsul.rpc.errors import DeadlineError, RemoteError
+from proconsul.rpc.errors import DeadlineError
+from proconsul.util.errors import RemoteError
 
 
 class Cause(Enum):

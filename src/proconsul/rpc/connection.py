@@ -10,10 +10,10 @@ from typing import Generic, TypeVar
 
 from proconsul.drivers.buffer import StreamError
 from proconsul.drivers.stream import PushStream
-from proconsul.rpc.errors import RemoteError, TransportError
+from proconsul.rpc.errors import TransportError
 from proconsul.rpc.yamux_session import YamuxSession
 from proconsul.rpc.yamux_stream import YamuxStream
-from proconsul.util.errors import WireError
+from proconsul.util.errors import RemoteError, WireError
 from proconsul.wire.netrpc import encode_request, response_decoder
 
 RESPONSE_BYTES_MAX = 256 * 1024 * 1024

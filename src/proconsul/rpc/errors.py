@@ -1,21 +1,12 @@
-"""Errors of calls to other servers: the server answered with an error, or no answer came."""
+"""Errors of calls to other servers that got no answer. An error in an answer is a `RemoteError`."""
 
 from __future__ import annotations
 
 from proconsul.util.errors import ProconsulError
 
 
-class RemoteError(ProconsulError):
-    """The other server executed the call and answered with this text, which stays unchanged."""
-
-    is_remote = True
-    safe_to_retry = False
-
-
 class TransportError(ProconsulError):
     """The connection failed before an answer came. `safe_to_retry`: the call was certainly not executed."""
-
-    is_remote = False
 
     def __init__(self, message: str, *, safe_to_retry: bool) -> None:
         super().__init__(message)

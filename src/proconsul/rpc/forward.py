@@ -35,7 +35,7 @@ from proconsul.rpc.shared_calls import SharedCalls
 from proconsul.rpc.shared_reads import Encodings
 from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, Route
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import ProconsulError, RemoteError
 
 if TYPE_CHECKING:
     from proconsul.drivers.stream import PeerInfo
@@ -427,7 +427,7 @@ class Forwarder:
                 async with outages.impatient(to, blocks=blocks) if impatient else nullcontext():
                     return await self._server.send(to, method.name, body, deadline)
             except (ProconsulError, TimeoutError) as error:
-                if isinstance(error, errors.DomainError) or getattr(error, "is_remote", False):
+                if isinstance(error, errors.DomainError | RemoteError):
                     raise
                 failure = error_for_caller(method, error)
                 self._server.failed_server(to)

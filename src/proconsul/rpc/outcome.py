@@ -12,7 +12,7 @@ from proconsul.domain import errors
 from proconsul.drivers.raft.errors import ApplyTimeout, Halted
 from proconsul.rpc.dialer import HopError
 from proconsul.rpc.table import Method
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import ProconsulError, RemoteError
 
 _UNTOUCHED = (str(NotLeader()), str(TransferInProgress()), errors.RETRY_ELSEWHERE)
 _UNDECIDED = (
@@ -34,7 +34,7 @@ def not_done(error: BaseException) -> bool:
     """Returns True if the call was certainly not carried out, so that another server may be tried."""
     if errors.is_no_leader(error) or isinstance(error, HopError | NotLeader | TransferInProgress):
         return True
-    if getattr(error, "is_remote", False):
+    if isinstance(error, RemoteError):
         text = str(error).removeprefix(_CALLING)
         return text in _UNTOUCHED or text.startswith(_DIALLING)
     return bool(getattr(error, "safe_to_retry", False))
@@ -46,7 +46,7 @@ def may_repeat(method: Method, error: BaseException) -> bool:
         return True
     if not method.is_read:
         return False
-    if getattr(error, "is_remote", False):
+    if isinstance(error, RemoteError):
         text = str(error)
         return text.endswith(_EOF) or any(ended in text for ended in _ENDED)
     return _undecided(error)
@@ -65,7 +65,7 @@ def error_for_caller(method: Method, error: ProconsulError | TimeoutError) -> Pr
 
 
 def _undecided(error: BaseException) -> bool:
-    if getattr(error, "is_remote", False):
+    if isinstance(error, RemoteError):
         text = str(error)
         lost = text.startswith(_CALLING) and any(part in text for part in _LOST)
         return lost or any(part in text for part in _UNDECIDED)

@@ -15,9 +15,9 @@ from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PushStream
 from proconsul.rpc.connection import PooledConnection
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
-from proconsul.rpc.errors import DeadlineError, RemoteError, TransportError
+from proconsul.rpc.errors import DeadlineError, TransportError
 from proconsul.rpc.methods import request_bytes_max
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.metrics import Metrics
 from proconsul.wire.netrpc import TooLargeError
 

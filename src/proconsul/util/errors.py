@@ -15,5 +15,11 @@ class WireError(ProconsulError):
     """Bytes from a peer are malformed or exceed a limit. The fault is the peer's."""
 
 
+class RemoteError(ProconsulError):
+    """Another server executed the call and answered with this text, which stays unchanged."""
+
+    safe_to_retry = False
+
+
 class ConfigError(ProconsulError):
     """A setting is unknown, malformed or contradictory. The text names the key, the file and what to do."""

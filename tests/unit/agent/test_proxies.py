@@ -21,9 +21,8 @@ from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.resources import CLUSTER, Resource, ResourceSet
-from proconsul.rpc.errors import RemoteError
 from proconsul.testing.waiting import until
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.steps import Steps
 
 GATEWAY = c.NodeService(

@@ -36,7 +36,7 @@ from proconsul.rpc.table import (
 from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 from proconsul.util import throttle
-from proconsul.util.errors import ProconsulError, WireError
+from proconsul.util.errors import ProconsulError, RemoteError, WireError
 from proconsul.util.metrics import Metrics
 
 HERE = kv.KeyRequest(datacenter="dc1", key="a")
@@ -45,10 +45,6 @@ WRITE = kv.KVSRequest(datacenter="dc2", op=kv.KV_SET, dir_ent=kv.DirEntry.of("a"
 LOCAL_WRITE = kv.KVSRequest(datacenter="dc1", op=kv.KV_SET, dir_ent=kv.DirEntry.of("a"))
 ANSWER = kv.IndexedDirEntries(index=7, entries=[kv.DirEntry.of("a")])
 PEER = PeerInfo(("192.0.2.1", 99))
-
-
-class _RemoteError(ProconsulError):
-    is_remote = True
 
 
 class _LostError(ProconsulError):
@@ -290,13 +286,13 @@ def test_a_leader_answers_once_it_has_applied_what_others_committed(
     ("failure", "write_again", "read_again"),
     [
         (HopError(Hop.DIAL, "dc1", "refused"), True, True),
-        (_RemoteError("No cluster leader"), True, True),
-        (_RemoteError("node is not the leader"), True, True),
-        (_RemoteError("rpc error making call: leadership transfer in progress"), True, True),
-        (_RemoteError("leadership lost while committing log"), False, False),
-        (_RemoteError("rpc error making call: EOF"), False, True),
-        (_RemoteError("rpc error getting client: failed to get conn: EOF"), True, True),
-        (_RemoteError("rpc error: something else"), False, False),
+        (RemoteError("No cluster leader"), True, True),
+        (RemoteError("node is not the leader"), True, True),
+        (RemoteError("rpc error making call: leadership transfer in progress"), True, True),
+        (RemoteError("leadership lost while committing log"), False, False),
+        (RemoteError("rpc error making call: EOF"), False, True),
+        (RemoteError("rpc error getting client: failed to get conn: EOF"), True, True),
+        (RemoteError("rpc error: something else"), False, False),
         (_LostError(safe=True), True, True),
         (_LostError(safe=False), False, True),
         (TimeoutError(), False, True),
@@ -434,8 +430,8 @@ def test_other_datacenters_servers_are_tried_in_turn() -> None:
         _call(_forwarder(server), "KVS.Apply", WRITE)
     assert len(server.sent) == 1
 
-    server = _Server(known={"dc2": servers}, outcomes=[_RemoteError("Permission denied")])
-    with pytest.raises(_RemoteError):
+    server = _Server(known={"dc2": servers}, outcomes=[RemoteError("Permission denied")])
+    with pytest.raises(RemoteError):
         _call(_forwarder(server), "KVS.Get", THERE)
     assert not server.failed
 

@@ -19,13 +19,13 @@ from proconsul.drivers.tls_errors import TlsClientCertificateError
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.dialer import Destination, HopError, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
-from proconsul.rpc.errors import RemoteError
 from proconsul.rpc.limits import GATEWAY_FACTOR, ConnectionLimiter
 from proconsul.rpc.listener import RpcListener
 from proconsul.rpc.yamux_session import YamuxSession
 from proconsul.testing.certs import TestAuthority, costly_hello
 from proconsul.testing.durations import assert_brief
 from proconsul.testing.waiting import until
+from proconsul.util.errors import RemoteError
 from proconsul.wire.netrpc import encode_request
 
 TAGS = [

@@ -11,12 +11,13 @@ from rpc_support import NativeDialer, Service, contexts, run, soon
 from proconsul.drivers.stream import PushStream, memory_pair
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
-from proconsul.rpc.errors import DeadlineError, RemoteError, TransportError
+from proconsul.rpc.errors import DeadlineError, TransportError
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.yamux_session import YamuxSession
 from proconsul.rpc.yamux_stream import YamuxStream
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.waiting import until
+from proconsul.util.errors import RemoteError
 from proconsul.util.metrics import Metrics
 
 

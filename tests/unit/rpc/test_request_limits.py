@@ -11,6 +11,7 @@ from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
 from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.outcome import may_repeat
+from proconsul.util.errors import RemoteError
 from proconsul.util.metrics import Metrics
 
 READ, WRITE = METHODS["KVS.Get"], METHODS["KVS.Apply"]
@@ -84,8 +85,7 @@ def test_only_a_write_at_the_leader_is_not_worth_trying_elsewhere() -> None:
 
 
 def test_a_client_agent_asks_another_server() -> None:
-    error = RetryElsewhereError()
-    error.is_remote = True  # type: ignore[attr-defined]
+    error = RemoteError(str(RetryElsewhereError()))
     assert may_repeat(WRITE, error)
 
 

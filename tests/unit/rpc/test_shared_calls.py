@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from proconsul.rpc.errors import RemoteError
 from proconsul.rpc.shared_calls import PATIENCE_S, SharedCalls
 from proconsul.testing import virtual_time
+from proconsul.util.errors import RemoteError
 
 KEY = ("KVS.Get", b"a")
 

@@ -12,10 +12,10 @@ from proconsul.drivers.tcp import connect
 from proconsul.rpc import server_session
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.dialer import Purpose
-from proconsul.rpc.errors import RemoteError
 from proconsul.rpc.limits import Unfinished
 from proconsul.rpc.listener import RpcListener
 from proconsul.rpc.table import REQUEST_BYTES_MAX
+from proconsul.util.errors import RemoteError
 from proconsul.wire.netrpc import encode_request, response_decoder
 
 

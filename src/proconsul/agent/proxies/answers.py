@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from proconsul.domain.errors import DomainError
 from proconsul.drivers.scope import TaskScope
 from proconsul.rpc.caller import RpcCaller
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import ProconsulError, RemoteError
 
 log = logging.getLogger("proconsul.proxycfg")
 
@@ -118,7 +118,7 @@ class _Query:
 
     def _failed(self, error: Exception) -> None:
         log.debug("watch of %s failed, will retry: %s", self._method, error)
-        if not isinstance(error, DomainError) and not getattr(error, "is_remote", False):
+        if not isinstance(error, DomainError | RemoteError):
             return
         self._refusals += 1
         if self._refusals == REFUSALS_MAX:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from proconsul.domain import errors
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import ProconsulError, RemoteError
 
 
 def is_blocked(error: ProconsulError) -> bool:
@@ -18,7 +18,7 @@ def is_refusal(error: Exception) -> bool:
         or errors.is_rate_exceeded(error)
         or errors.is_outcome_unknown(error)
     )
-    answered = isinstance(error, errors.DomainError) or bool(getattr(error, "is_remote", False))
+    answered = isinstance(error, errors.DomainError | RemoteError)
     return answered and not passing and not isinstance(error, errors.NoServersError)
 
 

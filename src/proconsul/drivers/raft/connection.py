@@ -6,13 +6,9 @@ import asyncio
 from collections.abc import AsyncIterator
 
 from proconsul.drivers.stream import EndOfStream, PushStream, StreamError
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import RemoteError
 from proconsul.wire.msgpack import StreamDecoder, as_text
 from proconsul.wire.raft import ENTRIES_MAX, MESSAGE_BYTES_MAX, Request, Response, decode_response
-
-
-class RemoteError(ProconsulError):
-    """The other server answered with an error."""
 
 
 class Connection:

@@ -8,10 +8,10 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 
-from proconsul.drivers.raft.connection import Connection, RemoteError
+from proconsul.drivers.raft.connection import Connection
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PushStream, StreamError
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.wire.raft import AppendEntriesRequest, Response, encode_request
 
 log = logging.getLogger("proconsul.raft")

@@ -12,12 +12,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Protocol
 
 from proconsul.core.raft.pre_vote import sign_of_life
-from proconsul.drivers.raft.connection import Connection, RemoteError
+from proconsul.drivers.raft.connection import Connection
 from proconsul.drivers.raft.pipeline import Encoder, Pipeline
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PushStream, StreamError
 from proconsul.util.address import host_port
-from proconsul.util.errors import ProconsulError, WireError
+from proconsul.util.errors import ProconsulError, RemoteError, WireError
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     InstallSnapshotRequest,

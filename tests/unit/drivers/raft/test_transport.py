@@ -13,13 +13,13 @@ from typing_extensions import override
 from proconsul.drivers.buffer import StreamError
 from proconsul.drivers.loops import EventLoop
 from proconsul.drivers.raft import pipeline, transport
-from proconsul.drivers.raft.connection import Connection, RemoteError
+from proconsul.drivers.raft.connection import Connection
 from proconsul.drivers.raft.engine import Engine, Hooks
 from proconsul.drivers.raft.transport import Transport
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import MemoryStream, PeerInfo, PushStream, memory_pair
 from proconsul.testing.waiting import until
-from proconsul.util.errors import WireError
+from proconsul.util.errors import RemoteError, WireError
 from proconsul.util.metrics import Metrics
 from proconsul.wire.raft import (
     AppendEntriesRequest,
