@@ -20,7 +20,7 @@ from proconsul.drivers.gossip import keyring_file
 from proconsul.drivers.gossip.pool import GossipPool, PoolEvent
 from proconsul.drivers.gossip.transport import GossipTransport
 from proconsul.drivers.loops import EventLoop
-from proconsul.util.address import Address
+from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.util.metrics import Metrics
 from proconsul.util.section import Section
@@ -118,10 +118,8 @@ def missing(lan: Iterable[LanServer], wan_alive: Collection[str], datacenter: st
     out = []
     for server in lan:
         name = f"{server.name}.{datacenter}"
-        host, port = server.wan_address
         if name not in wan_alive:
-            rendered = f"[{host}]" if ":" in host else host
-            out.append(f"{name}/{rendered}:{port}")
+            out.append(f"{name}/{host_port(server.wan_address)}")
     return out
 
 

@@ -18,7 +18,7 @@ import dnslib
 from msgspec import Struct
 from typing_extensions import override
 
-from proconsul.util.address import Address
+from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
 
 RESOLV_CONF = Path("/etc/resolv.conf")
@@ -133,13 +133,13 @@ class StubResolver:
             try:
                 return _answers(await self._exchange(name, kind, server), name, kind)
             except TimeoutError:
-                failure = f"on {server[0]}:{server[1]}: i/o timeout"
+                failure = f"on {host_port(server)}: i/o timeout"
             except OSError as error:
-                failure = f"on {server[0]}:{server[1]}: {error.strerror or error}".lower()
+                failure = f"on {host_port(server)}: {error.strerror or error}".lower()
             except DnsError as error:
                 if error.is_missing:
                     raise
-                failure = f"on {server[0]}:{server[1]}: {error}"
+                failure = f"on {host_port(server)}: {error}"
         raise DnsError(f"lookup {name} {failure}")
 
     async def _exchange(self, name: str, kind: str, server: Address) -> dnslib.DNSRecord:

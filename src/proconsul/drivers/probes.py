@@ -16,6 +16,7 @@ from urllib.parse import SplitResult, urljoin, urlsplit
 import httptools
 from msgspec import Struct, field
 
+from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
 ANSWER_BYTES_MAX = 1 << 20
@@ -38,7 +39,7 @@ async def tcp_probe(
     server_name: str = "",
 ) -> None:
     """Connects and closes. With a `context`, the TLS handshake must also succeed. Raises `ProbeError`."""
-    target = f"{host}:{port}"
+    target = host_port((host, port))
     try:
         async with asyncio.timeout(timeout_s):
             name = (server_name or host) if context else None
@@ -66,9 +67,11 @@ async def udp_probe(host: str, port: int, timeout_s: float) -> None:
                 datagrams.send(b"")
                 await loop.sock_recv(datagrams, 1)
     except TimeoutError:
-        raise ProbeError(f"read udp {host}:{port}: i/o timeout") from None
+        raise ProbeError(f"read udp {host_port((host, port))}: i/o timeout") from None
     except OSError as error:
-        raise ProbeError(_dial_failure(f"{host}:{port}", error).replace("tcp", "udp", 1)) from error
+        raise ProbeError(
+            _dial_failure(host_port((host, port)), error).replace("tcp", "udp", 1)
+        ) from error
 
 
 def _dial_failure(target: str, error: OSError) -> str:
@@ -168,7 +171,7 @@ def _origin(url: str) -> tuple[str, str]:
 
 
 def _target(parts: SplitResult) -> str:
-    return f"{parts.hostname}:{parts.port or (443 if parts.scheme == 'https' else 80)}"
+    return host_port((str(parts.hostname), parts.port or (443 if parts.scheme == "https" else 80)))
 
 
 async def _ask(

@@ -242,7 +242,7 @@ class TcpStream:
 
     @property
     def _name(self) -> str:
-        return f"{self._peer.address[0]}:{self._peer.address[1]}"
+        return host_port(self._peer.address)
 
     def _consumed(self, _count: int) -> None:
         if self._read_paused and self._receiver is None and self._buffer.size < READ_LOW_WATER:
@@ -280,11 +280,11 @@ async def connect(
                 limit_ms = int(unacked_s_max * 1000)
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, limit_ms)
     except TimeoutError:
-        raise ConnectError(f"dial tcp {host}:{port}: i/o timeout") from None
+        raise ConnectError(f"dial tcp {host_port((host, port))}: i/o timeout") from None
     except OSError as error:
         reason = error.strerror or str(error)
         raise ConnectError(
-            f"dial tcp {host}:{port}: connect: {reason.lower()}",
+            f"dial tcp {host_port((host, port))}: connect: {reason.lower()}",
             refused=isinstance(error, ConnectionRefusedError),
         ) from error
     return stream

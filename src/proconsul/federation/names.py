@@ -6,6 +6,7 @@ contain dots. Consul 1.8.7 requires exactly one dot (docs/divergence.md).
 
 from __future__ import annotations
 
+from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
 ANY_NODE = "*"
@@ -29,5 +30,4 @@ def split_wan_name(name: str) -> tuple[str, str]:
 
 def wan_join_address(datacenter: str) -> str:
     """Returns a placeholder address for joining a datacenter. The WAN transport sends it to a gateway."""
-    host, port = PLACEHOLDER_ADDRESS
-    return f"{ANY_NODE}.{datacenter}/{host}:{port}"
+    return f"{ANY_NODE}.{datacenter}/{host_port(PLACEHOLDER_ADDRESS)}"

@@ -13,6 +13,7 @@ from proconsul.drivers.tls import client_handshake
 from proconsul.drivers.tls_config import TlsContexts
 from proconsul.drivers.tls_errors import TlsError
 from proconsul.rpc.dialer import TYPE_BYTE_TLS, Destination, Hop, HopError, Purpose
+from proconsul.util.address import host_port
 
 
 class DirectDialer:
@@ -71,4 +72,4 @@ class DirectDialer:
 
 
 def _name(to: Destination) -> str:
-    return f"server {to.node} ({to.address[0]}:{to.address[1]})"
+    return f"server {to.node} ({host_port(to.address)})"

@@ -9,6 +9,7 @@ from proconsul.drivers.loops import EventLoop, LoopThread
 from proconsul.rpc import insecure
 from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener
 from proconsul.rpc.server_session import RpcServerSession
+from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -67,7 +68,7 @@ class ServerPort:
             await self._own.run(self._listener.start(host, port))
         except OSError as error:
             raise ConfigError(
-                f"ports.server: cannot listen on {host}:{port} for RPC: {error.strerror}; "
+                f"ports.server: cannot listen on {host_port((host, port))} for RPC: {error.strerror}; "
                 "is another agent running here? Change bind_addr or ports.server"
             ) from error
 

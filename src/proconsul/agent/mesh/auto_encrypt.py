@@ -30,7 +30,7 @@ from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.tls_config import AutoTls, TlsContexts
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.insecure import InsecureCaller
-from proconsul.util.address import Address
+from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
 
@@ -120,8 +120,9 @@ class AutoEncrypt:
                 )
                 return decode(answer, SignedResponse)
             except (ProconsulError, TimeoutError) as error:
-                host, port = address
-                log.error("AutoEncrypt.Sign RPC failed: addr=%s:%d error=%s", host, port, error)
+                log.error(
+                    "AutoEncrypt.Sign RPC failed: addr=%s error=%s", host_port(address), error
+                )
         return None
 
     def _show(self, auto: AutoTls) -> None:

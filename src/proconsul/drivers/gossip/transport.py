@@ -117,7 +117,7 @@ class SocketTransport:
                 if cause.errno != errno.EADDRINUSE or attempt + 1 == attempts:
                     reason = os.strerror(cause.errno) if cause.errno else str(error)
                     raise TransportError(
-                        f"cannot bind gossip to {self._host}:{self._port}: {reason}; is another "
+                        f"cannot bind gossip to {host_port((self._host, self._port))}: {reason}; is another "
                         "agent running here? See bind_addr, ports.serf_lan and ports.serf_wan"
                     ) from error
 

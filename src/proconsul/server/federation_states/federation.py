@@ -22,6 +22,7 @@ from proconsul.federation.routed import RoutedDatacenters
 from proconsul.federation.wan_transport import WanTransport
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.dialer import Destination
+from proconsul.util.address import host_port
 from proconsul.util.steps import finished
 
 if TYPE_CHECKING:
@@ -131,9 +132,7 @@ class Federation:
         wan = self._gossip().wan
         member = wan.member(node) if wan is not None else None
         if member is not None and member.status is MemberStatus.ALIVE:
-            host, port = member.address
-            rendered = f"[{host}]" if ":" in host else host
-            self._greeter.missed(f"{member.name}/{rendered}:{port}")
+            self._greeter.missed(f"{member.name}/{host_port(member.address)}")
 
     def _members(self) -> Iterator[tuple[str, str]]:
         wan = self._gossip().wan

@@ -17,6 +17,7 @@ from proconsul.testing.datacenters.spec import (
     Software,
     WorldError,
 )
+from proconsul.util.address import host_port
 
 _ENVOY_OPTIONS = (
     *("--concurrency", "1"),
@@ -60,13 +61,9 @@ class Programs:
             *("-address", f"{host.lan}:{GATEWAY_PORT}"),
             *("-wan-address", f"{host.wan}:{GATEWAY_PORT}"),
             *(f"-bind-address=bind{n}={bind}:{GATEWAY_PORT}" for n, bind in enumerate(binds)),
-            *("-admin-bind", _join(ports.envoy_admin)),
-            *("-http-addr", _join(ports.http)),
-            *("-grpc-addr", _join(ports.grpc)),
+            *("-admin-bind", host_port(ports.envoy_admin)),
+            *("-http-addr", host_port(ports.http)),
+            *("-grpc-addr", host_port(ports.grpc)),
             *("-envoy-binary", find_envoy(self.envoy)),
             *("--", *_ENVOY_OPTIONS),
         ]  # fmt: skip
-
-
-def _join(address: tuple[str, int]) -> str:
-    return f"{address[0]}:{address[1]}"

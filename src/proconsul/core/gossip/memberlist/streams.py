@@ -157,7 +157,7 @@ class Streams:
         timer = self._timers.add(
             now + self._config.tcp_timeout_s, lambda _: self._end(sid, "i/o timeout")
         )
-        self._sessions[sid] = _Session(f"{source[0]}:{source[1]}", self._reader(), timer)
+        self._sessions[sid] = _Session(host_port(source), self._reader(), timer)
 
     def connected(self, sid: int) -> None:
         """Sends the request, because the stream is now connected."""
@@ -275,7 +275,7 @@ class Streams:
         else:
             timer = self._timers.add(deadline, lambda _: self._end(sid, "i/o timeout"))
             self._emit(OpenStream(sid, node, address, deadline))
-        peer = f"{node} {address[0]}:{address[1]}"
+        peer = f"{node} {host_port(address)}"
         self._sessions[sid] = _Session(peer, self._reader(), timer, request, on_message, done, join)
         return sid
 

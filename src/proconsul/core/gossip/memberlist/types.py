@@ -10,7 +10,7 @@ from typing import Protocol
 import msgspec
 from typing_extensions import override
 
-from proconsul.util.address import Address
+from proconsul.util.address import Address, host_port
 from proconsul.util.steps import Steps
 from proconsul.wire.memberlist import NodeState
 
@@ -86,8 +86,9 @@ class Node:
 
     @override
     def __repr__(self) -> str:
-        host, port = self.address
-        return f"<Node {self.name} {host}:{port} {self.state.name} inc={self.incarnation}>"
+        return (
+            f"<Node {self.name} {host_port(self.address)} {self.state.name} inc={self.incarnation}>"
+        )
 
 
 class SendPacket(msgspec.Struct, frozen=True, gc=False):
