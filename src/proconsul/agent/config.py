@@ -13,6 +13,7 @@ from proconsul.agent.checks.probes import AgentTls, GrpcProbe
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
 from proconsul.server.acl.settings import AclSettings
+from proconsul.util import defaults
 from proconsul.util.section import Section
 
 
@@ -31,22 +32,22 @@ class AgentSettings(Section, frozen=True):
     grpc_port: int = -1
     grpc_tls_port: int = -1
     """The port at which gRPC speaks TLS; it may be `grpc_port` itself."""
-    anti_entropy_s: float = 60.0
-    check_update_interval_s: float = 300.0
-    check_output_max: int = 4096
+    anti_entropy_s: float = defaults.ANTI_ENTROPY_S
+    check_update_interval_s: float = defaults.CHECK_UPDATE_INTERVAL_S
+    check_output_max: int = defaults.CHECK_OUTPUT_MAX
     discard_check_output: bool = False
     remote_scripts: bool = False
     """Checks that are registered over HTTP may run scripts."""
     local_scripts: bool = False
     """Checks in the configuration may run scripts."""
-    sidecar_ports: tuple[int, int] = (21000, 21255)
+    sidecar_ports: tuple[int, int] = (defaults.SIDECAR_PORT_MIN, defaults.SIDECAR_PORT_MAX)
     """The first and last port for sidecars whose definition names none."""
     check_tls: AgentTls | None = None
     grpc_probe: GrpcProbe | None = None
     deregister_after_min_s: float = 60.0
     check_reap_s: float = 30.0
-    coordinate_min_s: float = 15.0
-    coordinate_rate: float = 64.0
+    coordinate_min_s: float = defaults.COORDINATE_MIN_S
+    coordinate_rate: float = defaults.COORDINATE_RATE
     coordinates: bool = True
     remote_exec: bool = False
     """Whether operators may run commands here."""
@@ -68,4 +69,4 @@ class ClientConfig(Struct, frozen=True):
     rejoin_after_leave: bool = False
     auto_encrypt: bool = False
     """The CA and the certificate come from the servers and not from files."""
-    rpc_hold_s: float = 7.0
+    rpc_hold_s: float = defaults.RPC_HOLD_S

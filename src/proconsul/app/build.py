@@ -26,9 +26,9 @@ from proconsul.drivers.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.limits import Rates
 from proconsul.server.acl.settings import AclSettings
 from proconsul.server.config import ServerConfig
+from proconsul.util import defaults
 
 _SECOND_NS = 1_000_000_000
-SESSION_TTL_MIN_S = 10.0
 
 
 def identity(config: AgentConfig) -> Identity:
@@ -140,7 +140,7 @@ def server_config(config: AgentConfig, replication_token: Callable[[], str]) -> 
         default_query_s=config.http.default_query_time_s,
         max_query_s=config.http.max_query_time_s,
         coordinate_update_s=config.coordinate_update_period_s,
-        session_ttl_min_s=config.session_ttl_min_s or SESSION_TTL_MIN_S,
+        session_ttl_min_s=config.session_ttl_min_s or defaults.SESSION_TTL_MIN_S,
         autopilot=_autopilot(config),
         acl=acl_settings(config),
         connect_enabled=config.connect.enabled,

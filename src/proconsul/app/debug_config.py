@@ -12,6 +12,7 @@ from typing import Any
 from proconsul import CONSUL_VERSION, VERSION
 from proconsul.cluster.discovery.args import describe, is_secret
 from proconsul.config.model import AgentConfig, Join, ListenAddress
+from proconsul.util import defaults
 from proconsul.util.address import host_port
 from proconsul.util.goduration import format_duration as duration
 from proconsul.util.naming import go_name
@@ -76,7 +77,7 @@ def _general(config: AgentConfig) -> dict[str, Any]:
             **_shown(log, "Log", json="LogJSON", file="LogFilePath", syslog_facility=""),
             "EnableSyslog": bool(log.syslog_facility),
             "Name": "",
-            "SyslogFacility": log.syslog_facility or "LOCAL0",
+            "SyslogFacility": log.syslog_facility or defaults.SYSLOG_FACILITY,
         },
         "Telemetry": {
             **_shown(

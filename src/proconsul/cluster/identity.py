@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from proconsul.util import defaults
+
 
 class Identity(Struct, frozen=True):
     """This agent's identity, as in its tags and catalog entries."""
@@ -12,7 +14,7 @@ class Identity(Struct, frozen=True):
     node_id: str
     datacenter: str
     primary_datacenter: str
-    domain: str = "consul"
+    domain: str = defaults.DOMAIN
     build: str = "1.8.7"
     acls_enabled: bool = False
 

@@ -28,6 +28,7 @@ from proconsul.config.definitions import (
 )
 from proconsul.config.errors import SettingError
 from proconsul.config.merge import Merged, merge
+from proconsul.util import defaults
 from proconsul.util.naming import go_name
 from proconsul.util.section import Section
 
@@ -139,7 +140,7 @@ class Builder:
             grpc_keepalive_interval_s=self._positive("performance.grpc_keepalive_interval"),
             grpc_keepalive_timeout_s=self._positive("performance.grpc_keepalive_timeout"),
             rpc_protocol=get("protocol") or self._defaults.get("protocol"),
-            coordinate_update_period_s=0.1 if self._dev else 5.0,
+            coordinate_update_period_s=0.1 if self._dev else defaults.COORDINATE_UPDATE_S,
             enable_ui=self._either("ui_config.enabled", "ui", default=False),
             raft=self._raft(),
             gossip_lan=section(model.GossipTuning, get("gossip_lan").get),

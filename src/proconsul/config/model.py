@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any, ClassVar
 
+from proconsul.util import defaults
 from proconsul.util.address import Address
 from proconsul.util.section import Section
 
@@ -95,7 +96,7 @@ class Tls(Section, frozen=True):
     verify_incoming_https: bool = False
     verify_outgoing: bool = False
     verify_server_hostname: bool = False
-    min_version: str = "tls12"
+    min_version: str = defaults.TLS_MIN_VERSION
     """tls10, tls11, tls12 or tls13."""
     cipher_suites: str = ""
     prefer_server_cipher_suites: bool = False
@@ -226,7 +227,7 @@ class Acl(Section, frozen=True):
 
 
 class Telemetry(Section, frozen=True):
-    metrics_prefix: str = "consul"
+    metrics_prefix: str = defaults.METRICS_PREFIX
     disable_hostname: bool = False
     prometheus_retention_time_s: float = 0.0
     """0 turns the Prometheus format off."""
@@ -256,9 +257,9 @@ class Http(Section, frozen=True):
 
 
 class Soa(Section, frozen=True):
-    refresh: int = 3600
-    retry: int = 600
-    expire: int = 86400
+    refresh: int = defaults.DNS_SOA_REFRESH_S
+    retry: int = defaults.DNS_SOA_RETRY_S
+    expire: int = defaults.DNS_SOA_EXPIRE_S
     min_ttl: int = 0
 
 
@@ -359,11 +360,11 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     timeout."""
     rpc_protocol: int
     session_ttl_min_s: float
-    ae_interval_s: float = 60.0
+    ae_interval_s: float = defaults.ANTI_ENTROPY_S
     """The base interval of the agent's anti-entropy."""
     coordinate_update_period_s: float
-    sync_coordinate_interval_min_s: float = 15.0
-    sync_coordinate_rate_target: float = 64.0
+    sync_coordinate_interval_min_s: float = defaults.COORDINATE_MIN_S
+    sync_coordinate_rate_target: float = defaults.COORDINATE_RATE
     disable_coordinates: bool
     discovery_max_stale_s: float
     translate_wan_addrs: bool

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from proconsul.config import model
 from proconsul.config.merge import Merged
+from proconsul.util import defaults
 
 Port = Literal["internal_rpc", "https", "grpc"]
 
@@ -69,7 +70,7 @@ def _get(merged: Merged, port: Port, name: str, default: Any) -> Any:
 
 
 def _of_port(merged: Merged, port: Port) -> model.Tls:
-    version = _get(merged, port, "tls_min_version", "") or "tls12"
+    version = _get(merged, port, "tls_min_version", "") or defaults.TLS_MIN_VERSION
     own = merged.get(f"tls.{port}.verify_incoming")
     old = _OLD_VERIFY_INCOMING.get(port, "")
     return model.Tls(

@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from proconsul.util import defaults
 from proconsul.util.errors import ProconsulError
 
 
@@ -78,7 +79,7 @@ def create_certificate(
     role: Role,
     *,
     datacenter: str = "dc1",
-    domain: str = "consul",
+    domain: str = defaults.DOMAIN,
     node: str = "",
     days: int = 365,
     dns_names: Iterable[str] = (),

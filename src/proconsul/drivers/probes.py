@@ -16,6 +16,7 @@ from urllib.parse import SplitResult, urljoin, urlsplit
 import httptools
 from msgspec import Struct, field
 
+from proconsul.util import defaults
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
@@ -129,7 +130,7 @@ async def http_probe(
     context: ssl.SSLContext | None = None,
     server_name: str = "",
     timeout_s: float = 10.0,
-    output_max: int = 4096,
+    output_max: int = defaults.CHECK_OUTPUT_MAX,
 ) -> HttpAnswer:
     """Sends a request and follows redirects, as Go's client does. Raises `ProbeError`.
 

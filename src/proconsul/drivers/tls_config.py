@@ -17,6 +17,7 @@ from typing import ClassVar
 
 from msgspec.structs import replace
 
+from proconsul.util import defaults
 from proconsul.util.errors import ConfigError
 from proconsul.util.section import Section
 
@@ -47,7 +48,7 @@ class TlsConfig(Section, frozen=True):
     verify_incoming: bool = False
     verify_outgoing: bool = False
     verify_server_hostname: bool = False
-    min_version: str = "tls12"
+    min_version: str = defaults.TLS_MIN_VERSION
     ciphers: str = ""
     """OpenSSL's list for TLS 1.2. "" means its default."""
 

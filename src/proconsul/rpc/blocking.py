@@ -14,6 +14,7 @@ from typing import Protocol, TypeVar
 from msgspec import Struct
 
 from proconsul.drivers.turns import Turns
+from proconsul.util import defaults
 from proconsul.util.clock import Rng
 
 T = TypeVar("T")
@@ -41,8 +42,8 @@ same question may get the same objects until the next commit."""
 class BlockingLimits(Struct, frozen=True):
     """The default and the longest wait, in seconds."""
 
-    default_s: float = 300.0
-    max_s: float = 600.0
+    default_s: float = defaults.QUERY_S
+    max_s: float = defaults.QUERY_MAX_S
 
 
 def wait_s(requested_ns: int, limits: BlockingLimits, rng: Rng) -> float:

@@ -13,6 +13,7 @@ from proconsul.drivers.tls import client_handshake
 from proconsul.drivers.tls_config import TlsContexts
 from proconsul.drivers.tls_errors import TlsError
 from proconsul.rpc.dialer import TYPE_BYTE_TLS, Destination, Hop, HopError, Purpose
+from proconsul.util import defaults
 from proconsul.util.address import host_port
 
 
@@ -26,7 +27,7 @@ class DirectDialer:
     def __init__(
         self,
         tls: TlsContexts | None = None,
-        domain: str = "consul",
+        domain: str = defaults.DOMAIN,
         source: str | None = None,
     ) -> None:
         """`source` is the IP address to dial from."""

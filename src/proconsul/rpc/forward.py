@@ -34,6 +34,7 @@ from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.shared_calls import SharedCalls
 from proconsul.rpc.shared_reads import Encodings
 from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, Route
+from proconsul.util import defaults
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.errors import ProconsulError, RemoteError
 
@@ -138,7 +139,7 @@ class ForwardConfig(Struct, frozen=True):
 
     datacenter: str
     primary_datacenter: str
-    hold_s: float = 7.0
+    hold_s: float = defaults.RPC_HOLD_S
     acls: bool = False
     """True if ACLs are enabled."""
 

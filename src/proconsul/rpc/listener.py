@@ -33,6 +33,7 @@ from proconsul.rpc.dialer import TYPE_BYTE_TLS, TYPE_BYTE_TLS_INSECURE, Purpose
 from proconsul.rpc.limits import ConnectionLimiter, Unfinished
 from proconsul.rpc.yamux_session import Budget, YamuxSession
 from proconsul.rpc.yamux_stream import YamuxStream
+from proconsul.util import defaults
 from proconsul.util.address import host_port
 from proconsul.util.metrics import Metrics
 
@@ -56,9 +57,9 @@ class ListenerConfig(Struct, frozen=True):
     """Settings of the port. `max_conns_per_client` 0 means no limit."""
 
     datacenter: str
-    domain: str = "consul"
-    handshake_timeout_s: float = 5.0
-    max_conns_per_client: int = 100
+    domain: str = defaults.DOMAIN
+    handshake_timeout_s: float = defaults.HANDSHAKE_S
+    max_conns_per_client: int = defaults.RPC_CONNS_PER_CLIENT_MAX
     insecure_tls: bool = False
     """Serve type byte 7: TLS without a client certificate, for AutoEncrypt and AutoConfig."""
     servers_have_names: bool = False

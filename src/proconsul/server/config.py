@@ -15,6 +15,7 @@ from proconsul.domain.operator import DEFAULT_AUTOPILOT, AutopilotConfig
 from proconsul.drivers.tls_config import TlsConfig
 from proconsul.rpc.limits import Rates
 from proconsul.server.acl.settings import AclSettings
+from proconsul.util import defaults
 from proconsul.util.address import Address
 from proconsul.util.section import Section
 
@@ -39,16 +40,16 @@ class ServerConfig(Section, frozen=True):
     bootstrap: bool = False
     bootstrap_expect: int = 0
     rejoin_after_leave: bool = False
-    leave_drain_s: float = 5.0
-    rpc_hold_s: float = 7.0
-    rpc_handshake_s: float = 5.0
-    rpc_max_conns_per_client: int = 100
+    leave_drain_s: float = defaults.LEAVE_DRAIN_S
+    rpc_hold_s: float = defaults.RPC_HOLD_S
+    rpc_handshake_s: float = defaults.HANDSHAKE_S
+    rpc_max_conns_per_client: int = defaults.RPC_CONNS_PER_CLIENT_MAX
     request_limits: Rates = field(default_factory=Rates)
-    default_query_s: float = 300.0
-    max_query_s: float = 600.0
-    session_ttl_min_s: float = 10.0
+    default_query_s: float = defaults.QUERY_S
+    max_query_s: float = defaults.QUERY_MAX_S
+    session_ttl_min_s: float = defaults.SESSION_TTL_MIN_S
     reconcile_s: float = 60.0
-    coordinate_update_s: float = 5.0
+    coordinate_update_s: float = defaults.COORDINATE_UPDATE_S
     autopilot: AutopilotConfig = DEFAULT_AUTOPILOT
     connect_enabled: bool = False
     ca_config: Mapping[str, Any] = field(default_factory=dict)
@@ -57,7 +58,7 @@ class ServerConfig(Section, frozen=True):
     """`auto_encrypt.allow_tls`: clients may get their certificates from the mesh CA."""
     mesh_gateway_federation: bool = False
     federation_anti_entropy: bool = True
-    federation_prune_s: float = 3600.0
+    federation_prune_s: float = defaults.FEDERATION_PRUNE_S
     config_entries: Sequence[ConfigEntry] = ()
     """The config entries that a new primary datacenter gets."""
     acl: AclSettings = field(default_factory=AclSettings)

@@ -11,13 +11,15 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
+from proconsul.util import defaults
+
 _OWN_PREFIX = "consul."
 
 
 class MetricNames(Struct, frozen=True):
     """The names under which others see one agent's metrics."""
 
-    prefix: str = "consul"
+    prefix: str = defaults.METRICS_PREFIX
     host: str = ""
     """The host's name in the names of gauges; "" omits it."""
     allows: Callable[[str], bool] = lambda _name: True

@@ -22,6 +22,7 @@ from proconsul.drivers.probes import (
     tls_context,
     udp_probe,
 )
+from proconsul.util import defaults
 from proconsul.util.address import parse_host_port
 from proconsul.util.goduration import format_duration
 
@@ -46,7 +47,7 @@ class CheckSpec:
     how: CheckType
     token: str = field(default="", repr=False)
     """The check's own token, with which an alias of another node's service asks the servers."""
-    output_max: int = 4096
+    output_max: int = defaults.CHECK_OUTPUT_MAX
     deregister_after_s: float = 0.0
     """Deregister the service once it was critical for this long; 0: never."""
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
 
+from proconsul.util import defaults
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
@@ -64,11 +65,11 @@ class ChangePending(ConfigurationError):
 class Config(Struct, frozen=True):
     """Time limits and sizes. The defaults are Consul's with `raft_multiplier` 1."""
 
-    heartbeat_timeout_s: float = 1.0
+    heartbeat_timeout_s: float = defaults.RAFT_HEARTBEAT_S
     """A follower that hears nothing for this long (up to twice) becomes a candidate."""
-    election_timeout_s: float = 1.0
+    election_timeout_s: float = defaults.RAFT_ELECTION_S
     """A candidate that does not win within this time (up to twice) starts again."""
-    leader_lease_s: float = 0.5
+    leader_lease_s: float = defaults.RAFT_LEADER_LEASE_S
     """A leader that does not reach a quorum for this long stops leading."""
     commit_timeout_s: float = 0.05
     """Without further writes, a follower learns of a commit after this time."""
@@ -77,11 +78,11 @@ class Config(Struct, frozen=True):
     """The limit for one AppendEntries, which always contains at least one entry."""
     inflight_max: int = 64
     """How many AppendEntries to one follower may await their answers."""
-    snapshot_threshold: int = 16384
+    snapshot_threshold: int = defaults.RAFT_SNAPSHOT_THRESHOLD
     """A snapshot is taken after this many new entries."""
-    snapshot_interval_s: float = 30.0
+    snapshot_interval_s: float = defaults.RAFT_SNAPSHOT_INTERVAL_S
     """How often that number is checked (up to twice as long)."""
-    trailing_logs: int = 10240
+    trailing_logs: int = defaults.RAFT_TRAILING_LOGS
     """Entries that are kept after a snapshot, so that slow followers do not need it."""
     pre_vote: bool = True
     """Ask the voters before an election. Otherwise, a server that returns may depose the leader."""

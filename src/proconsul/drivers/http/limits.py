@@ -11,6 +11,8 @@ from typing import Generic, TypeVar
 
 from msgspec import Struct
 
+from proconsul.util import defaults
+
 
 class HttpLimits(Struct, frozen=True):
     """Limits for what a client may send, keep in memory, and delay."""
@@ -29,7 +31,7 @@ class HttpLimits(Struct, frozen=True):
     unsent_bytes_max: int = 256 << 20
     """Answers that clients have not received yet, on all connections together."""
     connections_max: int = 16_384
-    connections_per_client_max: int = 200
+    connections_per_client_max: int = defaults.HTTP_CONNS_PER_CLIENT_MAX
     """0 or less means no limit."""
     header_timeout_s: float = 10.0
     """From the first byte of a request to the end of its headers."""

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 
+from proconsul.util import defaults
 from proconsul.wire import dns
 
 Recursor = tuple[str, int]
@@ -26,11 +27,11 @@ class DnsSettings:
     alt_domain: dns.Name = ()
     """Empty if there is none."""
     recursors: tuple[Recursor, ...] = ()
-    recursor_timeout_s: float = 2.0
+    recursor_timeout_s: float = defaults.DNS_RECURSOR_TIMEOUT_S
     allow_stale: bool = True
-    max_stale_ns: int = 87600 * 3600 * 10**9
+    max_stale_ns: int = int(defaults.DNS_STALE_MAX_S) * 10**9
     a_record_limit: int = 0
-    udp_answer_limit: int = 3
+    udp_answer_limit: int = defaults.DNS_UDP_ANSWER_LIMIT
     disable_compression: bool = False
     enable_truncate: bool = False
     only_passing: bool = False
@@ -40,9 +41,9 @@ class DnsSettings:
     node_meta_txt: bool = True
     use_cache: bool = False
     cache_max_age_ns: int = 0
-    soa_refresh: int = 3600
-    soa_retry: int = 600
-    soa_expire: int = 86400
+    soa_refresh: int = defaults.DNS_SOA_REFRESH_S
+    soa_retry: int = defaults.DNS_SOA_RETRY_S
+    soa_expire: int = defaults.DNS_SOA_EXPIRE_S
     soa_min_ttl: int = 0
     translate_wan_addrs: bool = False
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec import Struct, field
 
-KV_VALUE_BYTES_MAX = 512 * 1024
+from proconsul.util import defaults
 
 
 class HttpApiConfig(Struct, frozen=True):
@@ -21,8 +21,8 @@ class HttpApiConfig(Struct, frozen=True):
     response_headers: Mapping[str, str] = field(default_factory=dict)
     allow_write_from: tuple[IPv4Network | IPv6Network, ...] = ()
     block_endpoints: tuple[str, ...] = ()
-    kv_value_bytes_max: int = KV_VALUE_BYTES_MAX
-    txn_bytes_max: int = KV_VALUE_BYTES_MAX
+    kv_value_bytes_max: int = defaults.KV_VALUE_BYTES_MAX
+    txn_bytes_max: int = defaults.KV_VALUE_BYTES_MAX
     discovery_max_stale_ns: int = 0
     prometheus_retention_s: float = 0.0
     """Prometheus output is refused unless positive, as in Consul."""
@@ -33,7 +33,7 @@ class HttpApiConfig(Struct, frozen=True):
     acls_enabled: bool = False
     default_policy_allows: bool = True
     """`acl.default_policy`, which every answer tells the client."""
-    down_policy: str = "extend-cache"
+    down_policy: str = defaults.ACL_DOWN_POLICY
     primary_datacenter: str = ""
     """The datacenter that stores legacy tokens."""
     coordinates_disabled: bool = False

@@ -28,6 +28,7 @@ from proconsul.envoy.resources import ResourceSet
 from proconsul.interfaces.xds.requests import request_steps
 from proconsul.interfaces.xds.subscriptions import Refusal, Request, Response, Subscriptions
 from proconsul.rpc.table import Cost
+from proconsul.util import defaults
 from proconsul.util.errors import ProconsulError, WireError
 
 log = logging.getLogger("proconsul.envoy")
@@ -61,8 +62,8 @@ class XdsConfig:
     certificate: Certificate | None = None
     streams_max: int = 1000
     request_bytes_max: int = 4 * 1024 * 1024
-    keepalive_interval_s: float = 30.0
-    keepalive_timeout_s: float = 20.0
+    keepalive_interval_s: float = defaults.GRPC_KEEPALIVE_INTERVAL_S
+    keepalive_timeout_s: float = defaults.GRPC_KEEPALIVE_TIMEOUT_S
     stop_grace_s: float = 0.2
     """How long `stop` waits for streams to finish. Envoy keeps its configuration and reconnects."""
 

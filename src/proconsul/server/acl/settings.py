@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
+from proconsul.util import defaults
 from proconsul.util.section import Section
 
 TOKEN_LIFE_S_MIN = 60.0
@@ -16,12 +17,12 @@ class AclSettings(Section, frozen=True):
     hidden: ClassVar = frozenset(["master_token"])
 
     enabled: bool = False
-    default_policy: str = "allow"
-    down_policy: str = "extend-cache"
-    token_ttl_s: float = 30.0
-    policy_ttl_s: float = 30.0
-    role_ttl_s: float = 30.0
-    disabled_ttl_s: float = 120.0
+    default_policy: str = defaults.ACL_DEFAULT_POLICY
+    down_policy: str = defaults.ACL_DOWN_POLICY
+    token_ttl_s: float = defaults.ACL_TOKEN_TTL_S
+    policy_ttl_s: float = defaults.ACL_POLICY_TTL_S
+    role_ttl_s: float = defaults.ACL_ROLE_TTL_S
+    disabled_ttl_s: float = defaults.ACL_DISABLED_TTL_S
     """How long a client takes ACLs for off after its servers said so."""
     enable_key_list_policy: bool = False
     token_replication: bool = False
