@@ -14,6 +14,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from proconsul.domain.server_names import server_name
+from proconsul.util.defaults import DOMAIN
+
 
 @dataclass(frozen=True, slots=True)
 class CertificateFiles:
@@ -50,8 +53,8 @@ class TestAuthority:
     def server(self, node: str, datacenter: str, *, expired: bool = False) -> CertificateFiles:
         """Creates a certificate like `tls cert create -server -dc DATACENTER -node NODE`."""
         names = (
-            f"{node}.server.{datacenter}.consul",
-            f"server.{datacenter}.consul",
+            server_name(datacenter, DOMAIN, node),
+            server_name(datacenter, DOMAIN),
             "localhost",
         )
         return self.issue(f"{datacenter}-{node}", names, expired=expired)

@@ -11,7 +11,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from proconsul.domain.server_names import server_name
 from proconsul.testing.datacenters.spec import GATEWAY_PORT, GATEWAY_SERVICE, RPC_PORT, Host
+from proconsul.util.defaults import DOMAIN
 
 _TYPE = "type.googleapis.com/envoy.extensions"
 
@@ -27,15 +29,17 @@ def write_static(
     datacenter = gateway.datacenter.name
     servers = [h for h in hosts if h.is_server and h.datacenter.name == datacenter]
     clusters = [_cluster("servers", [(h.lan, RPC_PORT) for h in servers])]
-    chains = [_chain([f"server.{datacenter}.consul"], "servers")]
+    chains = [_chain([server_name(datacenter, DOMAIN)], "servers")]
     for server in servers:
         clusters.append(_cluster(server.label, [(server.lan, RPC_PORT)]))
-        chains.append(_chain([f"{server.name}.server.{datacenter}.consul"], server.label))
+        chains.append(_chain([server_name(datacenter, DOMAIN, server.name)], server.label))
     for other in dict.fromkeys(h.datacenter.name for h in hosts):
         if other != datacenter:
             gateways = [h for h in hosts if h.is_gateway and h.datacenter.name == other]
             clusters.append(_cluster(other, [(h.wan, GATEWAY_PORT) for h in gateways]))
-            chains.append(_chain([f"server.{other}.consul", f"*.server.{other}.consul"], other))
+            chains.append(
+                _chain([server_name(other, DOMAIN), server_name(other, DOMAIN, "*")], other)
+            )
     config = {
         "admin": {"address": _address(*admin)},
         "static_resources": {
