@@ -1,1 +1,1 @@
-"""The only folder that uses sockets, TLS, files, LMDB, clocks and threads."""
+"""Wraps sockets, TLS, files, LMDB, clocks and threads. The folders below this one do no I/O."""
