@@ -1,0 +1,45 @@
+"""Helpers for the measurements that use real agents."""
+
+from __future__ import annotations
+
+import http.client
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from bench import beside
+
+WAIT_MAX_S = 240.0
+"""A member that misses a rumour learns it from a push/pull, which among 100 members is 90 s apart."""
+
+
+def connect(host: str) -> http.client.HTTPConnection:
+    """Returns a connection to the HTTP API of an agent. It opens with its first request."""
+    return http.client.HTTPConnection(host, beside.PORT, timeout=WAIT_MAX_S)
+
+
+def ask(connection: http.client.HTTPConnection, method: str, path: str, body: bytes = b"") -> bytes:
+    """Returns the body of the answer. Raises SystemExit unless its status is 200."""
+    connection.request(method, path, body)
+    answer = connection.getresponse()
+    data = answer.read()
+    if answer.status != 200:
+        raise SystemExit(f"{method} {connection.host}{path}: {answer.status} {data[:200]!r}")
+    return data
+
+
+def wait_for(host: str, path: str, wanted: Callable[[bytes], bool] = bool) -> None:
+    """Polls until a GET succeeds with a `wanted` body. Raises SystemExit after `WAIT_MAX_S`."""
+    deadline = time.monotonic() + WAIT_MAX_S
+    while time.monotonic() < deadline:
+        status, body = beside.request(host, "GET", path, b"")
+        if status == 200 and wanted(body):
+            return
+        time.sleep(0.05)
+    raise SystemExit(f"GET {host}{path}: no expected answer within {WAIT_MAX_S:g} s")
+
+
+def memory_mb(agent: beside.Running) -> float:
+    """Returns the proportional set size (PSS), which divides shared pages among their users."""
+    rollup = Path(f"/proc/{agent.pid}/smaps_rollup").read_text()
+    return int(rollup.partition("\nPss:")[2].split()[0]) / 1024

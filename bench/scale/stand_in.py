@@ -1,0 +1,70 @@
+"""Cheap members of a simulated pool, which answer a real member but keep no table of their own."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from proconsul.core.gossip.memberlist import OpenStream, Output, SendPacket, WriteStream
+from proconsul.core.gossip.memberlist.types import packed
+from proconsul.core.gossip.serf import SerfConfig
+from proconsul.util.address import Address
+from proconsul.wire import memberlist, serf
+from proconsul.wire.memberlist_packet import unwrap_packet
+from proconsul.wire.memberlist_stream import encode_push_pull
+
+_COORDINATE = serf.encode_coordinate([0.001] * 8, 0.5, 0.0, 0.0001)
+
+
+def encoded_table(members: Sequence[SerfConfig]) -> bytes:
+    """Returns an uncompressed push/pull in which all `members` are alive."""
+    rows = []
+    for member in members:
+        host, port = member.memberlist.advertise
+        tags = serf.encode_tags(member.tags, member.protocol_version)
+        alive, versions = memberlist.NodeState.ALIVE, member.memberlist.versions
+        rows.append(
+            memberlist.NodeRow(member.node_name, packed(host), port, tags, 1, alive, versions)
+        )
+    state = serf.PushPull(2, {row.name: 1 for row in rows}, [], 1, [], 1)
+    return encode_push_pull(False, rows, serf.encode_push_pull(state))
+
+
+class StandIn:
+    """A `GossipMachine` that answers pings and push/pulls, and ignores rumours.
+
+    In a real pool, a member receives as many pings and push/pulls as it sends. A stand-in therefore
+    follows each answer with the same request of its own, if `asks_back` is set.
+    """
+
+    def __init__(self, table: bytes) -> None:
+        self.asks_back = False
+        self._table = table
+        self._outputs: list[Output] = []
+
+    def handle_packet(self, data: bytes, source: Address, now: float) -> None:
+        for kind, body in unwrap_packet(data):
+            if kind == memberlist.Kind.PING:
+                ping = memberlist.decode_ping(body)
+                ack = memberlist.encode_ack(memberlist.Ack(ping.seq_no, _COORDINATE))
+                self._outputs.append(SendPacket("", source, ack))
+                if self.asks_back:
+                    back = memberlist.Ping(ping.seq_no, ping.source_node, source_node=ping.node)
+                    self._outputs.append(SendPacket("", source, memberlist.encode_ping(back)))
+
+    def stream_accepted(self, sid: int, source: Address, now: float) -> None:
+        self._outputs.append(WriteStream(sid, self._table))
+        if self.asks_back:
+            # Accepted streams have odd ids, so the next even one is free.
+            self._outputs.append(OpenStream(sid + 1, "", source, float("inf")))
+
+    def stream_connected(self, sid: int, now: float) -> None:
+        self._outputs.append(WriteStream(sid, self._table))
+
+    def take_outputs(self) -> list[Output]:
+        outputs, self._outputs = self._outputs, []
+        return outputs
+
+    def _ignore(self, *_: object) -> None:
+        """A stand-in has no timers and reads nothing from streams."""
+
+    start = stream_data = stream_eof = stream_failed = handle_timer = get_timer = _ignore
