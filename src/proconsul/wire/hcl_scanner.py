@@ -156,10 +156,7 @@ class Scanner:
             if offset - start > STRING_CHARS_MAX:
                 raise self._fail(start, f"string of more than {STRING_CHARS_MAX} characters")
             char = text[offset : offset + 1]
-            if char == "\n" and not braces:
-                line, column = self._at(offset).split(":")
-                raise HclError(f"At {int(line) + 1}:{int(column) - 1}: literal not terminated")
-            if not char:
+            if not char or (char == "\n" and not braces):
                 raise self._fail(offset, "literal not terminated")
             if char == '"' and not braces:
                 return self._made(Kind.STRING, offset + 1, start, at, "".join(parts))

@@ -54,7 +54,7 @@ def test_blocks_may_be_repeated_and_labelled() -> None:
     [
         ("server = true\nports {\n  http = = 1\n}", "At 3:10: "),
         ('server = true\nretry_join = ["a" "b"]', "At 2:19: "),
-        ('server = true\nnode_name = "a\n', "literal not terminated"),
+        ('server = true\nnode_name = "a\ndatacenter = "b"', "At 2:15: literal not terminated"),
         ('{\n "server": true\n "a": 1}', "line 3 column 2"),
     ],
 )

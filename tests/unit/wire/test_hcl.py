@@ -60,7 +60,7 @@ def test_objects_of_objects_in_json_are_items_with_more_keys() -> None:
         ("{", "Expecting property name"),
         ("a = [1 2]", "At 1:8: error parsing list, expected comma or list end, got: NUMBER"),
         ("a = b", "At 1:5: Unknown token: 1:5 IDENT b"),
-        ('\n a = "b\n', "At 3:7: literal not terminated"),
+        ('\n a = "b\n', "At 2:8: literal not terminated"),
         ("a = <<E\nb", "heredoc not terminated"),
         ("/* a", "comment not terminated"),
         ("a = \0", "At 1:5: unexpected null character (0x00)"),
