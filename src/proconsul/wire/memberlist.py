@@ -6,7 +6,7 @@ messages, `wire.memberlist_stream` the streams, and `wire.memberlist_crypto` the
 
 from __future__ import annotations
 
-from enum import IntEnum
+from enum import Enum, IntEnum
 from functools import lru_cache
 from typing import Any
 
@@ -38,6 +38,44 @@ class Kind(IntEnum):
     NACK = 11
     HAS_CRC = 12
     ERR = 13
+
+
+class Cost(Enum):
+    """The cost class of a message. Its value is the size in bytes above which decoding is refused.
+
+    Every holder of the gossip key may send every message. Without encryption, anybody may.
+    """
+
+    POINT = 4 * NAME_BYTES_MAX
+    """It concerns one member and is handled in one step."""
+    SERF = 64 << 10
+    """It holds one message of Serf, such as an event or a query, and is handled in one step."""
+    TABLE = 32 << 20
+    """It lists all members. Only streams carry it, and it is read and merged in steps."""
+
+
+COSTS: dict[int, Cost] = {
+    Kind.PING: Cost.POINT,
+    Kind.INDIRECT_PING: Cost.POINT,
+    Kind.ACK: Cost.POINT,
+    Kind.NACK: Cost.POINT,
+    Kind.SUSPECT: Cost.POINT,
+    Kind.ALIVE: Cost.POINT,
+    Kind.DEAD: Cost.POINT,
+    Kind.ERR: Cost.POINT,
+    Kind.USER: Cost.SERF,
+    Kind.PUSH_PULL: Cost.TABLE,
+}
+"""The other kinds only wrap messages. Packets and streams limit what they may expand to."""
+
+
+def check_cost(kind: int, size_bytes: int) -> None:
+    """Raises `WireError` if a message is too large for its cost class. Unknown kinds count as points."""
+    limit = COSTS.get(kind, Cost.POINT).value
+    if size_bytes > limit:
+        raise WireError(
+            f"message of type {kind} is too large: {size_bytes} bytes, more than {limit}"
+        )
 
 
 class NodeState(IntEnum):
@@ -373,7 +411,7 @@ def decode_alive(body: bytes) -> Alive:
 
 
 def _bounded(body: bytes) -> bytes:
-    if len(body) > 4 * NAME_BYTES_MAX:
+    if len(body) > Cost.POINT.value:
         raise WireError("memberlist message too large")
     return body
 

@@ -10,7 +10,7 @@ import zlib
 
 from proconsul.util.errors import WireError
 from proconsul.wire import lzw
-from proconsul.wire.memberlist import MAP_ITEMS_MAX, Kind
+from proconsul.wire.memberlist import MAP_ITEMS_MAX, Cost, Kind, check_cost
 from proconsul.wire.msgpack import as_bytes, as_uint, raw, unpack
 
 PACKET_BYTES_MAX = 64 << 10
@@ -24,6 +24,7 @@ USER_BYTES = 1
 COMPRESSED_HEAD = b"\x09\x82\xa4Algo\x00\xa3Buf"
 """The bytes before the compressed ones. Go's codec sorts the fields, and there is only one algorithm."""
 _NESTING_MAX = 4
+_POINT_BYTES = Cost.POINT.value
 _NESTS = (int(Kind.COMPOUND), int(Kind.COMPRESS))
 
 
@@ -77,8 +78,8 @@ def unwrap_packet(packet: bytes) -> list[tuple[int, bytes]]:
     """Returns the plain messages of a decrypted packet as (type byte, body), in order.
 
     Checks the CRC, decompresses, and splits compounds. Messages that were cut off are ignored. Raises
-    `WireError` if anything is malformed, nested in more than 4 levels, or decompresses to more than
-    `PLAIN_PACKET_BYTES_MAX`.
+    `WireError` if anything is malformed, too large for its cost class, nested in more than 4 levels, or
+    decompresses to more than `PLAIN_PACKET_BYTES_MAX`.
     """
     if len(packet) > PACKET_BYTES_MAX:
         raise WireError(f"packet larger than {PACKET_BYTES_MAX} bytes")
@@ -88,6 +89,9 @@ def unwrap_packet(packet: bytes) -> list[tuple[int, bytes]]:
         packet = packet[5:]
     messages: list[tuple[int, bytes]] = []
     _unwrap(packet, messages, PLAIN_PACKET_BYTES_MAX, _NESTING_MAX)
+    for kind, body in messages:
+        if len(body) > _POINT_BYTES:  # Smaller messages fit every class.
+            check_cost(kind, len(body))
     return messages
 
 

@@ -15,12 +15,15 @@ from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps
 from proconsul.wire import lzw
 from proconsul.wire.memberlist import (
+    COSTS,
     MAP_ITEMS_MAX,
     Ack,
+    Cost,
     Kind,
     NodeRow,
     Ping,
     ack_of,
+    check_cost,
     encode_row,
     ping_of,
     row_of,
@@ -31,7 +34,7 @@ from proconsul.wire.msgpack import StreamDecoder, as_text, as_uint, pack
 
 STATE_BYTES_MAX = 20 << 20
 """The limit for a push/pull or user message on the wire (memberlist's own limit for encrypted ones)."""
-PLAIN_BYTES_MAX = 32 << 20
+PLAIN_BYTES_MAX = Cost.TABLE.value
 """The limit for the same after decompression."""
 NODES_MAX = 100_000
 _HEADER_BYTES = 5
@@ -108,8 +111,8 @@ class StreamReader:
     """
 
     __slots__ = (
-        "_buffer", "_decoder", "_expanded", "_keyring", "_kind", "_left", "_lzw", "_received",
-        "_require_encryption", "_rows", "_steps", "_whole", "busy",
+        "_buffer", "_decoded", "_decoder", "_expanded", "_keyring", "_kind", "_left", "_lzw",
+        "_received", "_require_encryption", "_rows", "_steps", "_whole", "busy",
     )  # fmt: skip
 
     def __init__(self, keyring: Keyring | None = None, require_encryption: bool = True) -> None:
@@ -124,7 +127,7 @@ class StreamReader:
         """How many compressed bytes are missing."""
         self._decoder = StreamDecoder(PLAIN_BYTES_MAX, MAP_ITEMS_MAX)
         self._kind = -1
-        self._received = self._expanded = self._rows = 0
+        self._received = self._expanded = self._decoded = self._rows = 0
         self._steps = self._message()
         self.busy = False
 
@@ -185,7 +188,7 @@ class StreamReader:
         if kind == Kind.PUSH_PULL:
             return (yield from self._push_pull(value))
         if kind == Kind.USER:
-            return UserMessage((yield from self._raw(_length(value.get(b"UserMsgLen")))))
+            return UserMessage((yield from self._raw(_length(kind, value.get(b"UserMsgLen")))))
         if kind == Kind.PING:
             return ping_of(value)
         return (
@@ -235,6 +238,9 @@ class StreamReader:
                 yield
         if self._kind < 0 and portion:
             self._kind, portion = portion[0], portion[1:]
+        self._decoded += len(portion)
+        if self._kind in COSTS:  # All other kinds are refused with memberlist's own error.
+            check_cost(self._kind, self._decoded)
         self._decoder.feed(portion)
 
     def _decompressed(self, stream: lzw.Decompressor, data: bytes) -> bytes:
@@ -265,7 +271,7 @@ class StreamReader:
         nodes = as_uint(head.get(b"Nodes"), 32)
         if nodes > NODES_MAX:
             raise WireError(f"push/pull of more than {NODES_MAX} nodes")
-        user_size = _length(head.get(b"UserStateLen"))
+        user_size = _length(Kind.PUSH_PULL, head.get(b"UserStateLen"))
         rows = []
         for self._rows in range(1, nodes + 1):
             rows.append(row_of((yield from self._value())))
@@ -275,8 +281,7 @@ class StreamReader:
         return PushPull(head.get(b"Join") is True, tuple(rows), user_state)
 
 
-def _length(value: object) -> int:
+def _length(kind: int, value: object) -> int:
     size = as_uint(value, 32)
-    if size > PLAIN_BYTES_MAX:
-        raise WireError(f"announced {size} bytes, more than {PLAIN_BYTES_MAX}")
+    check_cost(kind, size)
     return size

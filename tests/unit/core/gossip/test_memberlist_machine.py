@@ -28,7 +28,7 @@ from proconsul.testing.simnet import RecordingDelegate, SimHost, SimNet
 from proconsul.util.errors import ConfigError
 from proconsul.wire import memberlist as ml
 from proconsul.wire.memberlist_packet import unwrap_packet
-from proconsul.wire.memberlist_stream import encode_push_pull, encode_user_stream, wrap_stream
+from proconsul.wire.memberlist_stream import encode_push_pull, wrap_stream
 
 _VERSIONS = b"\1\5\2\2\5\4"
 
@@ -508,7 +508,7 @@ def test_a_large_view_is_read_between_other_work_though_its_sender_has_closed() 
 
 def test_hostile_streams_share_the_time_that_reading_may_take() -> None:
     noise = random.Random(1).randbytes(1 << 20)
-    bomb = wrap_stream(encode_user_stream(noise), compress=True)
+    bomb = wrap_stream(encode_push_pull(False, [], noise), compress=True)
 
     def longest_portion() -> float:
         machine, _ = _alone()
