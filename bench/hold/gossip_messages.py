@@ -15,7 +15,7 @@ from bench.hold.state import NOBODY
 from proconsul.wire import serf
 from proconsul.wire.memberlist import NodeRow, NodeState
 from proconsul.wire.memberlist_packet import encode_compress
-from proconsul.wire.memberlist_stream import encode_push_pull, encode_user_stream
+from proconsul.wire.memberlist_stream import encode_push_pull
 
 _SECONDS = 4.0
 _DATAGRAM_BYTES = 1400
@@ -43,8 +43,8 @@ def _sent(count: int, message: Callable[[int], bytes]) -> Send:
 
 @functools.cache
 def _incompressible() -> bytes:
-    """A compressed message of some 8 MB."""
-    return encode_compress(encode_user_stream(os.urandom(5_500_000)))
+    """A compressed push/pull of 16 MB. Other messages of this size are refused unread."""
+    return encode_compress(encode_push_pull(False, [], os.urandom(11_700_000)))
 
 
 def _strangers() -> bytes:
@@ -84,7 +84,7 @@ def _event(number: int) -> bytes:
 
 
 GOSSIP_MESSAGES = (
-    Scenario("gossip: 8 MB of LZW on a stream", NOBODY, _streamed(_incompressible), short=True),
+    Scenario("gossip: 16 MB of LZW on a stream", NOBODY, _streamed(_incompressible), short=True),
     Scenario("gossip: 400 datagrams of 250 unknown messages", NOBODY, _sent(400, _small_messages)),
     Scenario("gossip: 1,000 queries with slow filters", NOBODY, _sent(1000, _query)),
     Scenario("gossip: 4,000 events", NOBODY, _sent(4000, _event)),
