@@ -350,6 +350,12 @@ def test_a_server_that_returns_under_a_new_name_stays_in_raft(tmp_path: Path) ->
                 assert first.raft.configuration() == configuration
                 assert _node_id(first, "new") == node_id
 
+                await first.lan.force_leave("old", prune=True)  # reaps the old name
+                await until(lambda: "old" not in {m.name for m in first.lan.members()})
+                await _whole_round(first)
+                assert first.raft.configuration() == configuration
+                assert _node_id(first, "new") == node_id
+
     _run(test)
 
 
