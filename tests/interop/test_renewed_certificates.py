@@ -1,10 +1,11 @@
-"""After a reload every port of an agent shows the renewed certificate, and the log says so."""
+"""After a reload every port and dialler of an agent shows the renewed certificate, and the log says so."""
 
 from __future__ import annotations
 
 import shutil
 import socket
 import ssl
+from contextlib import closing, suppress
 from pathlib import Path
 
 from agent_support import OURS, Agents, ready, until
@@ -52,3 +53,54 @@ def test_all_ports_show_it(tmp_path: Path) -> None:
         assert "consul.agent.tls.cert.expiry" in names
     finally:
         agents.close()
+
+
+def _presented(listener: socket.socket, files: CertificateFiles) -> str:
+    """Accepts one connection, and returns the certificate of the dialler."""
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=files.ca)
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.load_cert_chain(files.certificate, files.key)
+    listener.settimeout(1)
+    with listener.accept()[0] as plain:
+        plain.settimeout(5)
+        if plain.recv(1, socket.MSG_PEEK) == b"\x03":  # RPC announces TLS with this byte.
+            plain.recv(1)
+        with context.wrap_socket(plain, server_side=True) as connection:
+            der = connection.getpeercert(binary_form=True)
+    assert der is not None
+    return ssl.DER_cert_to_PEM_cert(der)
+
+
+def test_calls_to_servers_and_checks_present_it(tmp_path: Path) -> None:
+    authority = TestAuthority(tmp_path)
+    files, renewed, peer = (authority.server(name, "dc1") for name in ("c1", "renewed", "s1"))
+    before, after = (Path(pair.certificate).read_text() for pair in (files, renewed))
+    with (
+        closing(Agents(tmp_path / "agents")) as agents,
+        socket.create_server(("127.0.0.1", 0)) as checked,
+    ):
+        server = agents.server(
+            OURS, "s1", ca_file=peer.ca, cert_file=peer.certificate, key_file=peer.key
+        )
+        url = f"https://127.0.0.1:{checked.getsockname()[1]}"
+        client = agents.client(
+            OURS, "c1", server, ca_file=files.ca, cert_file=files.certificate, key_file=files.key,
+            verify_outgoing=True, enable_agent_tls_for_checks=True,
+            gossip_lan={"suspicion_mult": 100},  # The test takes the place of the server below.
+        )  # fmt: skip
+        check = {"Name": "web", "HTTP": url, "Interval": "1s", "TLSSkipVerify": True}
+        ready(client).put("/v1/agent/check/register", check)
+        until(lambda: _presented(checked, peer) == before, 20)
+        shutil.copy(renewed.certificate, files.certificate)
+        shutil.copy(renewed.key, files.key)
+        client.put("/v1/agent/reload")
+        until(lambda: _presented(checked, peer) == after, 20)
+        server.stop()
+        with socket.create_server((server.address, 8300)) as listener:
+
+            def presented_by_a_call() -> str:
+                with suppress(TimeoutError):
+                    client.ask("GET", "/v1/kv/a", timeout=0.2)
+                return _presented(listener, peer)
+
+            assert until(presented_by_a_call, 20) == after
