@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import gzip
+import json
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from agent_support import (
@@ -62,7 +65,46 @@ def test_the_same_output_and_status(both: tuple[AgentProcess, AgentProcess]) -> 
 
 def test_info_has_the_same_sections(both: tuple[AgentProcess, AgentProcess]) -> None:
     ours, theirs = (set(re.findall(r"^(\S+):$", a.cli(THEIRS, "info")[1], re.M)) for a in both)
-    assert ours >= theirs - {"runtime"}, "Go's runtime is not ours"
+    assert ours >= theirs
+
+
+def test_the_runtime_is_described_with_the_same_keys(
+    both: tuple[AgentProcess, AgentProcess],
+) -> None:
+    ours, theirs = (agent.get("/v1/agent/self")["Stats"]["runtime"] for agent in both)
+    assert ours.keys() == theirs.keys()
+    assert (ours["os"], ours["arch"]) == (theirs["os"], theirs["arch"])
+    assert all(int(ours[key]) > 0 for key in ("cpu_count", "goroutines", "max_procs"))
+
+
+def test_debug_captures_the_agent_with_its_profiles(
+    both: tuple[AgentProcess, AgentProcess], tmp_path: Path
+) -> None:
+    output = tmp_path / "capture"
+    # Consul accepts no shorter times.
+    status, out, err = both[0].cli(
+        THEIRS, "debug", "-duration=10s", "-interval=5s", "-archive=false", f"-output={output}"
+    )
+    assert (status, err) == (0, ""), out
+    for name in ("agent", "cluster", "host", "metrics"):
+        assert json.loads(min(output.rglob(f"{name}.json")).read_text())
+    for name in ("heap", "profile", "goroutine"):
+        assert gzip.decompress(min(output.rglob(f"{name}.prof")).read_bytes())
+
+
+def test_our_command_line_reads_and_removes_names_with_two_slashes(
+    both: tuple[AgentProcess, AgentProcess],
+) -> None:
+    agent = both[0]
+    assert agent.cli(OURS, "kv", "put", "a//b", "value")[0] == 0
+    assert agent.get("/v1/kv/a/?keys") == ["a//b"]
+    assert agent.cli(OURS, "kv", "get", "a//b") == (0, "value\n", "")
+    assert agent.cli(OURS, "kv", "delete", "a//b")[0] == 0
+    assert agent.ask("GET", "/v1/kv/a/?keys")[0] == 404
+    assert agent.cli(OURS, "services", "register", "-name=web", "-id=a//b")[0] == 0
+    assert "a//b" in agent.get("/v1/agent/services")
+    assert agent.cli(OURS, "services", "deregister", "-id=a//b")[0] == 0
+    assert "a//b" not in agent.get("/v1/agent/services")
 
 
 def test_join_and_leave(tmp_path_factory: pytest.TempPathFactory) -> None:
