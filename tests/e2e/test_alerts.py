@@ -81,14 +81,32 @@ def _alerts(series: Series, directory: Path) -> str:
     rules = directory / "rules.yml"
     rules.write_text(re.sub(r"^ +for: .*\n", "", RULES.read_text(), flags=re.MULTILINE))
     fired = {"expr": "group by (alertname, instance) (ALERTS)", "eval_time": f"{SCRAPES - 1}s"}
+    return _unexpected(series, [fired], [rules], directory)
+
+
+def _empty_panels(series: Series, directory: Path) -> str:
+    """Returns what `promtool` says about queries of the dashboard that fail or have no result."""
+    panels = json.loads(DASHBOARD.read_text())["panels"]
+    queries = [target["expr"] for panel in panels for target in panel.get("targets", ())]
+    assert queries
+    # A healthy federation need not have counted failures, so these queries only have to be valid.
+    queries = [f"({q}) or vector(0)" if re.search("_(error|failed)", q) else q for q in queries]
+    absent = [{"expr": f"absent({query})", "eval_time": f"{SCRAPES - 1}s"} for query in queries]
+    return _unexpected(series, absent, [], directory)
+
+
+def _unexpected(
+    series: Series, queries: list[dict[str, str]], rules: list[Path], directory: Path
+) -> str:
+    """Evaluates queries with Prometheus. Returns its complaints about those that have a result."""
     inputs = [{"series": name, "values": " ".join(values)} for name, values in series.items()]
     test = directory / "test.yml"  # JSON is YAML
     test.write_text(
         json.dumps(
             {
-                "rule_files": [str(rules)],
+                "rule_files": [str(file) for file in rules],
                 "evaluation_interval": "1s",
-                "tests": [{"interval": "1s", "input_series": inputs, "promql_expr_test": [fired]}],
+                "tests": [{"interval": "1s", "input_series": inputs, "promql_expr_test": queries}],
             }
         )
     )
@@ -102,8 +120,10 @@ def test_nothing_fires_in_a_healthy_idle_federation_and_all_metrics_exist(
 ) -> None:
     series = _scraped(world)
     assert _alerts(series, tmp_path) == ""
+    assert _empty_panels(series, tmp_path) == ""
     series = _without_host(series)
     assert _alerts(series, tmp_path) == ""
+    assert _empty_panels(series, tmp_path) == ""
 
     # Some are there only once something happened: those stand in the code
     known = {_OF_SAMPLES.sub("", name.partition("{")[0]) for name in series}
