@@ -9,7 +9,7 @@ from pathlib import Path
 
 from bench import beside
 
-WAIT_MAX_S = 240.0
+WAIT_MAX_S = 120.0
 """A member that misses a rumour learns it from a push/pull, which among 100 members is 90 s apart."""
 
 
@@ -28,10 +28,15 @@ def ask(connection: http.client.HTTPConnection, method: str, path: str, body: by
     return data
 
 
-def wait_for(host: str, path: str, wanted: Callable[[bytes], bool] = bool) -> None:
-    """Polls until a GET succeeds with a `wanted` body. Raises SystemExit after `WAIT_MAX_S`."""
-    deadline = time.monotonic() + WAIT_MAX_S
-    while time.monotonic() < deadline:
+def wait_for(
+    host: str, path: str, wanted: Callable[[bytes], bool] = bool, since: float | None = None
+) -> None:
+    """Polls until a GET succeeds with a `wanted` body. Raises SystemExit after `WAIT_MAX_S`.
+
+    The limit counts from `since`, a value of `time.perf_counter`, so that several waits can share it.
+    """
+    deadline = (since or time.perf_counter()) + WAIT_MAX_S
+    while time.perf_counter() < deadline:
         status, body = beside.request(host, "GET", path, b"")
         if status == 200 and wanted(body):
             return

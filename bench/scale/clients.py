@@ -2,6 +2,7 @@
 
 All agents share the processors, so the times compare programs and do not predict a real network.
 The clients start first and join afterwards, so that the cost of starting does not hide that of joining.
+Run it on a quiet machine: agents that get too little CPU suspect each other, which costs even more CPU.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from contextlib import ExitStack, closing
 from bench import beside
 from bench.scale.agents import WAIT_MAX_S, ask, connect, memory_mb, wait_for
 
-_SERVERS = ("127.72.0.1", "127.72.0.2", "127.72.0.3")
+_SERVERS = ("127.18.0.1", "127.18.0.2", "127.18.0.3")
 _STARTS_AT_ONCE = 4
 """More could starve the servers and cause an election."""
 _SETTLE_S, _IDLE_S = 10.0, 10.0
@@ -34,7 +35,7 @@ def measure(program: beside.Program, clients: int = 100) -> dict[str, float]:
                 "retry_interval": "1s"}  # fmt: skip
         servers = _start(stack, program, _SERVERS, role)
         beside.until("the servers elect a leader", lambda: beside.leads(_SERVERS[0]))
-        hosts = [f"127.72.{1 + number // 250}.{1 + number % 250}" for number in range(clients)]
+        hosts = [f"127.18.{1 + number // 250}.{1 + number % 250}" for number in range(clients)]
         began = time.perf_counter()
         agents = _start(stack, program, hosts, {})
         figures = {"start all clients, s": time.perf_counter() - began}
@@ -75,7 +76,7 @@ def _join(servers: list[beside.Running], clients: list[beside.Running]) -> dict[
         _SERVERS[0], "/v1/health/state/passing", lambda body: len(json.loads(body)) == len(agents)
     )
     for agent in agents:
-        wait_for(agent.host, "/v1/agent/members", all_alive)
+        wait_for(agent.host, "/v1/agent/members", all_alive, since=began)
     return {
         "join until all know each other, s": time.perf_counter() - began,
         "CPU of all agents to join, s": _cpu_s(agents) - cpu_before_s,

@@ -1,7 +1,6 @@
 """Draws series as small log-log panels in plain SVG, with a column for each subject.
 
-All panels of a column have the same scale, so that equal slopes mean equal growth. Only a panel whose
-values would not fit is compressed.
+Each panel has its own vertical scale, and a guide for linear growth that starts at its first point.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from bench.scale.series import Series, rounded
 _MARGIN, _HEADER = 16, 96
 _WIDTH, _HEIGHT, _GAP = 228, 160, 10
 """Of one panel, in pixels."""
-_LEFT, _RIGHT, _TOP, _BOTTOM = 32, 192, 48, 130
+_LEFT, _RIGHT, _TOP, _BOTTOM = 32, 192, 40, 116
 """The area of the points within a panel."""
 _INK, _GREY, _BLUE, _RED = "#1f2328", "#6e7781", "#0969da", "#cf222e"
 _LEGEND = (
@@ -65,7 +64,7 @@ def _panel(figure: Series) -> Iterator[str]:
     yield _line(points, colour, 'stroke-width="2"')
     for (x, y), size, value in zip(points, sizes, values, strict=True):
         yield f'<circle cx="{x}" cy="{y}" r="3" fill="{colour}"/>'
-        yield _text(x - 5, y - 10, rounded(value), 12, colour, "middle")
+        yield _text(x + 4, y + 17, rounded(value), 12, colour, "middle")
         yield _text(x, _HEIGHT - 10, f"{size:,}", 11, _GREY, "middle")
 
 

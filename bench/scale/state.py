@@ -22,7 +22,7 @@ from itertools import islice
 from bench import beside
 from bench.scale.agents import ask, connect, memory_mb, wait_for
 
-_HOST = "127.71.0.1"
+_HOST = "127.17.0.1"
 _OPERATIONS_MAX = 64
 """Of one transaction, as Consul allows."""
 _WRITERS = 4
