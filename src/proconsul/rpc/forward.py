@@ -13,6 +13,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, nullcontext
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
@@ -333,7 +334,8 @@ class Forwarder:
         routed = method.route is not Route.HERE
         datacenter = getattr(request, method.datacenter_field) if routed else ""
         if datacenter not in ("", self._config.datacenter):
-            return await self._to_datacenter(method, datacenter, request, body()), None
+            there = partial(self._to_datacenter, method, datacenter, request)
+            return await self._forwarded(method, request, body(), there), None
         loop = asyncio.get_running_loop()
         give_up = 0.0
         while True:
@@ -342,7 +344,8 @@ class Forwarder:
             try:
                 if self._answers(method, request):
                     return None, await self._here(endpoint, request, source)
-                return await self._from_leader(method, deadline, request, body()), None
+                leader = partial(self._to_leader, method, deadline)
+                return await self._forwarded(method, request, body(), leader), None
             except (ProconsulError, TimeoutError) as error:
                 now, hold_s = loop.time(), self._config.hold_s
                 if not give_up or now - began >= hold_s:
@@ -364,16 +367,14 @@ class Forwarder:
         except TimeoutError:
             return
 
-    def _from_leader(
-        self, method: Method, deadline: float, request: Any, body: bytes
+    def _forwarded(
+        self, method: Method, request: Any, body: bytes, send: Callable[[bytes], Awaitable[bytes]]
     ) -> Awaitable[bytes]:
-        """Returns the leader's answer. Equal reads that do not block share a request."""
+        """Returns the answer to `send(body)`. Equal reads that do not block share a request."""
         blocks = bool(getattr(request, "min_query_index", 0))
         if blocks or method.is_random or not method.is_read:
-            return self._to_leader(method, deadline, body)
-        return self._shared.answer(
-            (method.name, body), lambda: self._to_leader(method, deadline, body)
-        )
+            return send(body)
+        return self._shared.answer((method.name, body), partial(send, body))
 
     async def _to_leader(self, method: Method, deadline: float, body: bytes) -> bytes:
         leader = None if self._server.is_leaving else self._server.leader()

@@ -1,4 +1,4 @@
-"""Sends equal reads to the leader as one request.
+"""Sends equal reads to the leader, or to another datacenter, as one request.
 
 While a read is under way, equal ones wait for its end and then share the next request. **All of them arrived
 before it was sent**, so that their answer is as new as if each had sent its own. `consistent` reads need
@@ -17,11 +17,11 @@ PATIENCE_S = 0.01
 """How long reads wait for the end of an earlier one. A slow answer does not hold up all that follow."""
 
 Key: TypeAlias = tuple[str, bytes]
-"""The method and the encoded request, which includes the token."""
+"""The method and the encoded request, which includes the token and the datacenter."""
 
 
 class SharedCalls:
-    """The reads that are under way to the leader, and those that wait to be sent."""
+    """The reads that are under way to other servers, and those that wait to be sent."""
 
     def __init__(self) -> None:
         self._under_way: dict[Key, asyncio.Future[None]] = {}
@@ -61,9 +61,8 @@ class SharedCalls:
             if self._under_way.get(key) is over:
                 del self._under_way[key]
             _end(over)
-            if (
-                others
-            ):  # one turn later, so that the next request is on its way before they continue
+            if others:
+                # One turn later, so that the next request is on its way before they continue.
                 loop.call_soon(_settle, others, answer, failure)
 
     async def _gather(

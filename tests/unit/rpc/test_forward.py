@@ -661,3 +661,15 @@ def test_what_else_is_wrong_may_come_before_that_there_is_no_such_token() -> Non
         request = kv.KeyRequest(datacenter="dc1", key=key, token="t", min_query_index=1)
         with pytest.raises(errors.DomainError, match=error):
             _call(forwarder, "KVS.Get", request)
+
+
+def test_equal_reads_from_another_datacenter_share_the_next_request_and_writes_do_not() -> None:
+    async def sent(method: str, request: Any, answer: Any) -> int:
+        server = _Server(known={"dc2": [_to("s1", "dc2")]}, outcomes=[encode(answer)])
+        server.before_send = lambda _: asyncio.sleep(0.001)
+        forwarder = _forwarder(server)
+        await asyncio.gather(*(forwarder.call(method, request) for _ in range(10)))
+        return len(server.sent)
+
+    assert virtual_time.run(sent("KVS.Get", THERE, ANSWER)) == 2
+    assert virtual_time.run(sent("KVS.Apply", WRITE, True)) == 10
