@@ -78,7 +78,7 @@ format: setup
 	$(BIN)/ruff format
 
 bench: setup peers
-	$(BIN)/python -m bench.federation $(ARGS)
+	$(BIN)/python -m bench.table $(ARGS)
 
 hold: setup peers
 	$(BIN)/python -m bench.hold $(ARGS)

@@ -1,6 +1,6 @@
 """Two federated datacenters of ours against two of real Consul 1.8.7, in the same kind of world.
 
-    make bench [ARGS="-idle 20 -only proconsul"]
+    .venv/bin/python -m bench.federation [-idle 20] [-only proconsul]
 
 Network namespaces, one server a datacenter, one gateway each; real Consul's gateways are Envoys of
 static configuration, since it cannot drive a current Envoy. Needs root.
@@ -128,7 +128,7 @@ def starting(world: World) -> Figures:
     return {"alive_s": alive, "kv_s": time.monotonic() - began}
 
 
-def reading(world: World) -> Figures:
+def reading(world: World, duration_s: float = 8.0) -> Figures:
     """dc2's server is asked for a key of dc1."""
     _kv_both_ways(world)
     asked = world.servers("dc2")[0]
@@ -137,11 +137,13 @@ def reading(world: World) -> Figures:
     latencies(connection, path, 500)
     seconds = sorted(latencies(connection, path, 3000))
     sockets = [_open(world, asked).sock for _ in range(16)]
-    rates = [throughput(sockets, path, 4.0) for _ in range(2)]
+    rate = throughput(sockets, path, duration_s)
+    for sock in (connection.sock, *sockets):
+        sock.close()
     return {
         "kv_median_ms": statistics.median(seconds) * 1e3,
         "kv_p99_ms": seconds[int(len(seconds) * 0.99)] * 1e3,
-        "kv_rps": max(rates),
+        "kv_rps": rate,
     }
 
 

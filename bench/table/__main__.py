@@ -1,0 +1,142 @@
+"""Everything in docs/performance.md, measured in turns with real Consul 1.8.7.
+
+    make bench [ARGS="--parts servers --only 'KV PUT' --base DIRECTORY"]
+
+A complete run rewrites the tables and the plot of that page. A partial run only prints. It needs `wrk`,
+and root for the part `federation`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import re
+import resource
+import shutil
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+
+from bench import beside, federation, start
+from bench.scale import clients, growth, plot
+from bench.table import loads
+from bench.table.figures import Row, markdown
+from bench.table.quorum import quorum
+
+from proconsul.testing.datacenters import netns
+from proconsul.testing.datacenters.netns_network import NetnsNetwork
+from proconsul.testing.datacenters.programs import Programs
+from proconsul.testing.datacenters.spec import Software, world_spec
+from proconsul.testing.datacenters.world import World
+
+PAGE = beside.ROOT / "docs/performance.md"
+PLOT = beside.ROOT / "docs/performance.svg"
+
+
+def server_rows(options: argparse.Namespace) -> Iterator[Row]:
+    """Measures three servers of each program under all loads, and then their memory."""
+    with ExitStack() as stack:
+        quorums = {
+            program.name: stack.enter_context(quorum(program, f"127.58.{number}"))
+            for number, program in enumerate(beside.programs(options), 1)
+        }
+        turns = [*quorums.items()] * options.rounds
+        for load in loads.LOADS:
+            if re.search(options.only, load.work):
+                row = Row(f"{load.work}, 1/s", load.goal)
+                for name, servers in turns:
+                    row.add(name, load.rate(servers, options.seconds))
+                yield row
+        row = Row("a write wakes 1,000 blocking queries, ms", 0.3, less_is_better=True)
+        if re.search(options.only, row.work):
+            for name, servers in turns:
+                row.add(name, loads.wake_ms(servers))
+            yield row
+        row = Row("memory of the three servers after that, MiB", 0.5, less_is_better=True)
+        for name, servers in quorums.items():
+            row.add(name, servers.memory_mib())
+        yield row
+
+
+def start_rows(options: argparse.Namespace) -> Iterator[Row]:
+    """Measures the time from exec to the first answer of a dev agent."""
+    row = Row("start of a dev agent, ms", 2, less_is_better=True)
+    for program in beside.programs(options):
+        start.agent(program)  # fills the caches of files and compiled modules
+    for program in beside.programs(options) * options.rounds * 3:
+        row.add(program.name, start.agent(program)[0] * 1e3)
+    yield row
+
+
+def federation_rows(options: argparse.Namespace) -> Iterator[Row]:
+    """Measures reads from another datacenter, through two Envoys."""
+    alone = Row("KV GET through two Envoys, 1 connection (by the median), 1/s", 1)
+    together = Row("KV GET through two Envoys, 16 connections, 1/s", 1.2)
+    with ExitStack() as stack:
+        worlds = {}
+        for name, software in (("ours", Software.PROCONSUL), ("consul", Software.CONSUL)):
+            spec, programs = world_spec(2, software=software), Programs(consul=options.consul)
+            worlds[name] = stack.enter_context(World(spec, NetnsNetwork(), programs))
+            federation.starting(worlds[name])
+        for name, world in [*worlds.items()] * options.rounds:
+            figures = federation.reading(world, options.seconds)
+            alone.add(name, 1e3 / figures["kv_median_ms"])
+            together.add(name, figures["kv_rps"])
+    yield from (alone, together)
+
+
+def client_rows(options: argparse.Namespace) -> Iterator[Row]:
+    """Measures 100 client agents of one program after the other."""
+    rows: dict[str, Row] = {}
+    for program in beside.programs(options):
+        for work, value in clients.measure(program).items():
+            row = rows.setdefault(work, Row(f"100 clients: {work}", less_is_better=True))
+            row.add(program.name, value)
+    yield from rows.values()
+
+
+COMPARISONS = {
+    "servers": server_rows,
+    "start": start_rows,
+    "federation": federation_rows,
+    "clients": client_rows,
+}
+PARTS = [*COMPARISONS, "growth"]
+
+
+def rewrite(section: str, text: str) -> None:
+    """Replaces what stands between `<!-- section -->` and `<!-- end -->` in the page."""
+    before, opening, rest = PAGE.read_text().partition(f"<!-- {section} -->\n")
+    _, closing, after = rest.partition("<!-- end -->")
+    PAGE.write_text(f"{before}{opening}{text.strip()}\n{closing}{after}")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    beside.arguments(parser)
+    parser.set_defaults(rounds=3)
+    parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS)
+    parser.add_argument("--only", default="", help="a regular expression for the rows of servers")
+    options = parser.parse_args()
+    if "servers" in options.parts and not shutil.which("wrk"):
+        raise SystemExit("bench: wrk is missing; as root, run: apt-get install wrk")
+    if "federation" in options.parts and (reason := netns.why_not()):
+        raise SystemExit(f"bench: {reason}; run it as root, or leave `federation` out of --parts")
+    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    rows = []
+    for part, measure in COMPARISONS.items():
+        for row in measure(options) if part in options.parts else ():
+            print(f"{row.work}: {row.ratio('consul'):.2f}", file=sys.stderr)
+            rows.append(row)
+    print(markdown(rows))
+    if "growth" in options.parts:
+        series = growth.measure()
+        print(growth.markdown(series))
+        if options.parts == PARTS and not options.only and not options.base:
+            rewrite("comparison", markdown(rows))
+            rewrite("growth", growth.markdown(series))
+            PLOT.write_text(plot.svg(series))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,124 @@
+"""The loads that three servers get, each with its goal. Most are sent by `wrk`."""
+
+from __future__ import annotations
+
+import http.client
+import selectors
+import tempfile
+import time
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+
+from bench import beside
+from bench.table.quorum import KEYS, Quorum
+
+# Requests are formatted in advance where possible, since wrk shares the cores with the servers.
+MANY_KEYS = """
+local reads, count, writes_every = {}, 0, %d
+init = function()
+  for i = 1, %d do reads[i] = wrk.format("GET", "/v1/kv/k" .. (i - 1)) end
+end
+request = function()
+  count = count + 1
+  local key = math.random(#reads)
+  if writes_every == 0 or count %% writes_every ~= 0 then return reads[key] end
+  return wrk.format("PUT", "/v1/kv/k" .. (key - 1), nil, os.time() .. " is a new value " .. count)
+end
+"""
+PUT = """
+local count = 0
+request = function()
+  count = count + 1
+  return wrk.format("PUT", "/v1/kv/w" .. (count % 1000), nil, "a value of some length: " .. count)
+end
+"""
+REGISTER = """
+local count = 0
+request = function()
+  count = count + 1
+  local body = '{"Node":"r%d","Address":"10.2.0.1","Service":{"Service":"api","Port":%d}}'
+  return wrk.format("PUT", "/v1/catalog/register", nil, body:format(count % 100, 1 + count % 59999))
+end
+"""
+WATCHERS = 1000
+SETTLE_S = 1.0
+"""The time that a server gets to receive all blocking queries."""
+
+
+@dataclass(frozen=True, slots=True)
+class Load:
+    """Requests on kept-alive connections, each of which has one request under way."""
+
+    work: str
+    goal: float | None
+    path: str = "/v1/kv/k0"
+    connections: int = 32
+    script: str = ""
+    """Lua for wrk, if the requests differ."""
+    at_follower: bool = False
+
+    def rate(self, servers: Quorum, seconds: int) -> float:
+        """Returns requests a second. Raises SystemExit unless all succeed."""
+        host = servers.follower() if self.at_follower else servers.leader()
+        with tempfile.NamedTemporaryFile("w", suffix=".lua") as script:
+            script.write(self.script)
+            script.flush()
+            url = f"http://{host}:{beside.PORT}{self.path}"
+            return beside.wrk(url, seconds, self.connections, script=script.name)
+
+
+HEALTH = "/v1/health/service/web"
+LOADS = (
+    Load("KV GET, 1 connection", 2, connections=1),
+    Load("KV GET", 3),
+    Load("KV GET at a follower", 1.2, at_follower=True),
+    Load("KV GET at a follower, `stale`", 3, "/v1/kv/k0?stale", at_follower=True),
+    Load("KV GET at a follower, `consistent`", 1.2, "/v1/kv/k0?consistent", at_follower=True),
+    Load("KV GET of 10,000 keys", 2, script=MANY_KEYS % (0, KEYS)),
+    Load("KV GET of 10,000 keys with 5% writes", 1.5, script=MANY_KEYS % (20, KEYS)),
+    Load("KV GET of 10,000 keys at a follower", None, script=MANY_KEYS % (0, KEYS), at_follower=True),
+    Load("health of 10 instances", 3, f"{HEALTH}10"),
+    Load("health of 200 instances", 40, f"{HEALTH}200"),
+    Load("health of 1,000 instances", 100, f"{HEALTH}1000"),
+    Load("health of 200 at a follower, `passing`, `stale`", 40, f"{HEALTH}200?passing&stale",
+         at_follower=True),
+    Load("list of services", 5, "/v1/catalog/services"),
+    Load("list of 1,000 nodes", 5, "/v1/catalog/nodes"),
+    Load("KV PUT, 1 connection", 1.3, connections=1, script=PUT),
+    Load("KV PUT", 2, script=PUT),
+    Load("KV PUT, 128 connections", 2, connections=128, script=PUT),
+    Load("KV PUT at a follower", 1.5, script=PUT, at_follower=True),
+    Load("registrations", None, script=REGISTER),
+)  # fmt: skip
+
+
+def wake_ms(servers: Quorum) -> float:
+    """Returns the time from a write until the last of 1,000 queries that wait for it has its answer."""
+    host, path = servers.leader(), "/v1/kv/x"
+    with ExitStack() as stack, selectors.DefaultSelector() as selector:
+        writer, *watchers = (
+            stack.enter_context(closing(http.client.HTTPConnection(host, beside.PORT, timeout=30)))
+            for _ in range(1 + WATCHERS)
+        )
+        writer.request("GET", path)
+        index = _index(writer)
+        for watcher in watchers:
+            watcher.request("GET", f"{path}?index={index}&wait=20s")
+            selector.register(watcher.sock, selectors.EVENT_READ)
+        time.sleep(SETTLE_S)
+        began = time.perf_counter()
+        writer.request("PUT", path, str(began))
+        # Each answer fits into one packet. They are parsed later, to keep that out of the figure.
+        while selector.get_map():
+            for key, _ in selector.select():
+                selector.unregister(key.fd)
+        took_s = time.perf_counter() - began
+        if any(_index(watcher) <= index for watcher in watchers):
+            raise SystemExit(f"{host}: a blocking query ended without the change")
+        return took_s * 1e3
+
+
+def _index(connection: http.client.HTTPConnection) -> int:
+    answer = connection.getresponse()
+    answer.read()
+    return int(answer.headers["X-Consul-Index"])

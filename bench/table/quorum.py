@@ -1,0 +1,76 @@
+"""Three servers with default settings and logs on disk, filled with what the loads ask for."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from bench import beside
+
+KEYS = 10_000
+SERVICE_SIZES = (10, 200, 1000)
+"""For each number there is a service with so many instances, such as `web10`."""
+TRANSACTION_OPERATIONS_MAX = 64
+
+
+@dataclass(frozen=True, slots=True)
+class Quorum:
+    """The running servers of one program."""
+
+    members: tuple[beside.Running, ...]
+
+    def leader(self) -> str:
+        """Returns the host of the server that leads now."""
+        answer = beside.request(self.members[0].host, "GET", "/v1/status/leader")[1]
+        return str(json.loads(answer).rpartition(":")[0])
+
+    def follower(self) -> str:
+        """Returns the host of a server that does not lead."""
+        leader = self.leader()
+        return next(member.host for member in self.members if member.host != leader)
+
+    def memory_mib(self) -> float:
+        """Returns the resident memory of all servers together."""
+        texts = (Path(f"/proc/{member.pid}/status").read_text() for member in self.members)
+        return sum(int(text.split("VmRSS:")[1].split()[0]) for text in texts) / 1024
+
+
+@contextmanager
+def quorum(program: beside.Program, network: str) -> Iterator[Quorum]:
+    """Runs servers at `network`.1 to .3. Raises SystemExit if they elect no leader."""
+    hosts = [f"{network}.{number}" for number in (1, 2, 3)]
+    role = {"server": True, "bootstrap_expect": 3, "retry_join": hosts, "retry_interval": "1s"}
+    with ExitStack() as stack:
+        servers = Quorum(tuple(stack.enter_context(beside.agent(program, h, role)) for h in hosts))
+        for host in hosts:
+            beside.until(f"{program.name} at {host}", partial(beside.leads, host))
+        _fill(servers.leader())
+        yield servers
+
+
+def register(host: str, service: str, number: int, port: int = 80) -> None:
+    """Registers the instance of a service on node `number`, with a passing check."""
+    instance = {"Service": service, "ID": service, "Port": port, "Tags": ["a", "b"],
+                "Meta": {"version": "1.2.3"}}  # fmt: skip
+    check = {"CheckID": service, "ServiceID": service, "Name": service, "Status": "passing"}
+    node = {"Node": f"n{number}", "Address": f"10.1.{number >> 8}.{number & 255}"}
+    _put(host, "/v1/catalog/register", {**node, "Service": instance, "Check": check})
+
+
+def _fill(host: str) -> None:
+    writes = [{"KV": {"Verb": "set", "Key": f"k{n}", "Value": "dmFsdWUh" * 5}} for n in range(KEYS)]
+    for start in range(0, KEYS, TRANSACTION_OPERATIONS_MAX):
+        _put(host, "/v1/txn", writes[start : start + TRANSACTION_OPERATIONS_MAX])
+    for size in SERVICE_SIZES:
+        for number in range(size):
+            register(host, f"web{size}", number)
+
+
+def _put(host: str, path: str, body: object) -> None:
+    status, answer = beside.request(host, "PUT", path, body)
+    if status != 200:
+        raise SystemExit(f"PUT {path} at {host}: {status} {answer!r}")
