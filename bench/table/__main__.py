@@ -43,14 +43,17 @@ def server_rows(options: argparse.Namespace) -> Iterator[Row]:
         for load in loads.LOADS:
             if re.search(options.only, load.work):
                 row = Row(f"{load.work}, 1/s", load.goal)
+                for servers in quorums.values() if load.warm_up_s else ():
+                    load.rate(servers, load.warm_up_s)
                 for name, servers in turns:
                     row.add(name, load.rate(servers, options.seconds))
                 yield row
-        row = Row("a write wakes 1,000 blocking queries, ms", 0.3, less_is_better=True)
-        if re.search(options.only, row.work):
-            for name, servers in turns:
-                row.add(name, loads.wake_ms(servers))
-            yield row
+        for what, path in loads.WATCHED.items():
+            row = Row(f"a write wakes 1,000 queries for {what}, ms", 0.3, less_is_better=True)
+            if re.search(options.only, row.work):
+                for name, servers in turns:
+                    row.add(name, loads.wake_ms(servers, path))
+                yield row
         row = Row("memory of the three servers after that, MiB", 0.5, less_is_better=True)
         for name, servers in quorums.items():
             row.add(name, servers.memory_mib())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import json
 import selectors
 import tempfile
 import time
@@ -56,6 +57,8 @@ class Load:
     script: str = ""
     """Lua for wrk, if the requests differ."""
     at_follower: bool = False
+    warm_up_s: int = 0
+    """How long the load runs before it is measured."""
 
     def rate(self, servers: Quorum, seconds: int) -> float:
         """Returns requests a second. Raises SystemExit unless all succeed."""
@@ -74,7 +77,7 @@ LOADS = (
     Load("KV GET at a follower", 1.2, at_follower=True),
     Load("KV GET at a follower, `stale`", 3, "/v1/kv/k0?stale", at_follower=True),
     Load("KV GET at a follower, `consistent`", 1.2, "/v1/kv/k0?consistent", at_follower=True),
-    Load("KV GET of 10,000 keys", 2, script=MANY_KEYS % (0, KEYS)),
+    Load("KV GET of 10,000 keys", 2, script=MANY_KEYS % (0, KEYS), warm_up_s=5),
     Load("KV GET of 10,000 keys with 5% writes", 1.5, script=MANY_KEYS % (20, KEYS)),
     Load("KV GET of 10,000 keys at a follower", None, script=MANY_KEYS % (0, KEYS), at_follower=True),
     Load("health of 10 instances", 3, f"{HEALTH}10"),
@@ -92,9 +95,12 @@ LOADS = (
 )  # fmt: skip
 
 
-def wake_ms(servers: Quorum) -> float:
+WATCHED = {"a key": "/v1/kv/x", "10 instances": f"{HEALTH}10"}
+
+
+def wake_ms(servers: Quorum, path: str) -> float:
     """Returns the time from a write until the last of 1,000 queries that wait for it has its answer."""
-    host, path = servers.leader(), "/v1/kv/x"
+    host = servers.leader()
     with ExitStack() as stack, selectors.DefaultSelector() as selector:
         writer, *watchers = (
             stack.enter_context(closing(http.client.HTTPConnection(host, beside.PORT, timeout=30)))
@@ -107,8 +113,8 @@ def wake_ms(servers: Quorum) -> float:
             selector.register(watcher.sock, selectors.EVENT_READ)
         time.sleep(SETTLE_S)
         began = time.perf_counter()
-        writer.request("PUT", path, str(began))
-        # Each answer fits into one packet. They are parsed later, to keep that out of the figure.
+        writer.request("PUT", "/v1/txn", _change(str(began)))
+        # The answers are small. They are parsed later, to keep that out of the figure.
         while selector.get_map():
             for key, _ in selector.select():
                 selector.unregister(key.fd)
@@ -116,6 +122,19 @@ def wake_ms(servers: Quorum) -> float:
         if any(_index(watcher) <= index for watcher in watchers):
             raise SystemExit(f"{host}: a blocking query ended without the change")
         return took_s * 1e3
+
+
+def _change(text: str) -> str:
+    """Returns a transaction that changes everything in WATCHED."""
+    check = {
+        "Node": "n0",
+        "CheckID": "web10",
+        "ServiceID": "web10",
+        "Status": "passing",
+        "Output": text,
+    }
+    key = {"Verb": "set", "Key": "x", "Flags": time.monotonic_ns()}
+    return json.dumps([{"KV": key}, {"Check": {"Verb": "set", "Check": check}}])
 
 
 def _index(connection: http.client.HTTPConnection) -> int:

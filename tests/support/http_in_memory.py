@@ -58,7 +58,7 @@ class HttpInMemory:
         )  # fmt: skip
         agent: Any = SimpleNamespace(
             metrics=self.metrics, turns=self.turns, rpc=core.rpc, try_rpc=core.try_rpc,
-            contact_if_unchanged=core.contact_if_unchanged,
+            contact_if_unchanged=core.contact_if_unchanged, counts_calls=core.counts_calls,
         )  # fmt: skip
         config = HttpApiConfig("dc1", "n1", lambda: self.default_token, acls_enabled=acls)
         self._api = build_api(agent, config)
@@ -94,7 +94,8 @@ class HttpInMemory:
         return f"GET {path} HTTP/1.1\r\nX-Consul-Token: {token}\r\n\r\n".encode()
 
     def recall(self, path: str, token: str = "") -> Response | None:
-        return self.remembered.recall(self.received(path, token))
+        data = self.received(path, token)
+        return self.remembered.recall({data: ["a connection"]}).get(data)
 
     async def ask(self, path: str, token: str = "", *, is_stored: bool = True) -> Response:
         """Answers in the ordinary way. With `is_stored`, the answer may be remembered."""

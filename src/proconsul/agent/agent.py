@@ -77,7 +77,7 @@ class Agent:
         # Calls of HTTP and DNS clients go to the core without a step in between: they are many.
         self.turns, self.rpc, self.try_rpc = core.turns, core.rpc, core.try_rpc
         self.state_version, self.snapshot = core.state_version, core.snapshot
-        self.contact_if_unchanged = core.contact_if_unchanged
+        self.contact_if_unchanged, self.counts_calls = core.contact_if_unchanged, core.counts_calls
         core.on_lan_event = self._lan_event
         self._make_registrations()
         self._make_mesh()

@@ -208,6 +208,10 @@ class Client:
         """Nothing is known without asking a server."""
         return
 
+    def counts_calls(self) -> bool:
+        """Returns True if `limits.rpc_rate` is set."""
+        return self.limit.is_set
+
     @staticmethod
     def contact_if_unchanged(_grounds: Grounds) -> None:
         """Nothing is answered from our own state."""

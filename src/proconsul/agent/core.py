@@ -72,8 +72,12 @@ class AgentCore(Protocol):
         """
         ...
 
+    def counts_calls(self) -> bool:
+        """Returns True if limits are set, against which each request has to be counted."""
+        ...
+
     def contact_if_unchanged(self, grounds: Grounds) -> tuple[bool, int] | None:
-        """None unless `try_rpc` would give the answer with these grounds again.
+        """None unless `try_rpc` would give the answer with these grounds again while its watch is current.
 
         Otherwise whether a leader is known, and the nanoseconds since its last message. Only these may have
         changed.

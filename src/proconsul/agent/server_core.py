@@ -62,9 +62,13 @@ class ServerCore:
             self.limit.admit()
         return answer
 
+    def counts_calls(self) -> bool:
+        """Returns True if `limits.rpc_rate` or `limits.request_limits` is set."""
+        return self._request_limits.enabled or self.limit.is_set
+
     def contact_if_unchanged(self, grounds: Grounds) -> tuple[bool, int] | None:
         """Returns None if there are limits, because every call must be counted against them."""
-        if self._request_limits.enabled or self.limit.is_set:
+        if self.counts_calls():
             return None
         return self.server.context.contact() if self.server.still_holds(grounds) else None
 

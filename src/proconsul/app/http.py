@@ -36,7 +36,7 @@ class HttpInterface:
             remembered,
             admit=api.admit,
             spools=api.spools,
-            recall=remembered.recall,
+            repeatable=remembered,
             metrics=agent.metrics,
             limits=_limits(config),
         )

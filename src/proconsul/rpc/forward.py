@@ -222,10 +222,9 @@ class Forwarder:
         return answer
 
     def still_holds(self, grounds: Grounds) -> bool:
-        """Returns True if `try_call` would give the same answer again, apart from its age on a follower."""
+        """Returns True if `try_call` would give the same answer again, provided that its watch is current."""
         return (
-            grounds.watch.is_current(grounds.index)
-            and self._answers(grounds.method, grounds.request)
+            self._answers(grounds.method, grounds.request)
             and self._rights(grounds.request) is grounds.authorizer
         )
 

@@ -1,13 +1,14 @@
 """What an answer follows from, so that it can be given again as long as all of that is unchanged.
 
 A caller that wants to repeat answers runs a request within `collecting`. The endpoints' reads and
-`Forwarder.try_call` then note what they used. Later, `Forwarder.still_holds` compares it with the present.
+`Forwarder.try_call` then note what they used. Later, `Forwarder.still_holds` and the watch compare it
+with the present.
 This is not for blocking queries, which wait for a change (`rpc.blocking`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
@@ -40,6 +41,13 @@ class Grounds:
     def are_complete(self) -> bool:
         """True if the answer follows from exactly one call with one query."""
         return self._calls == self._watches == 1
+
+    @property
+    def circumstances(self) -> Hashable:
+        """Everything that `Forwarder.still_holds` looks at."""
+        request = self.request
+        datacenter = getattr(request, self.method.datacenter_field, "")
+        return self.method.name, datacenter, request.allow_stale, request.token, id(self.authorizer)
 
     def read(self, watch: Watch, index: int | None) -> None:
         """Notes the watch of a query and the index of its answer."""

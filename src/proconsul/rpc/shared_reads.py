@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Generator, Hashable
 from functools import cache
+from operator import attrgetter
 from typing import Any, Generic, TypeVar, cast
 
 import msgspec
@@ -86,8 +87,13 @@ class SharedReads:
             self._version = version
             self._readings.clear()
         identity = cast("Hashable", authorizer)  # another authorizer may allow to read other rows
-        key = (method, identity, *(_hashable(getattr(request, f)) for f in _fields(type(request))))
-        reading = self._readings.get(key)
+        question = _question_of(type(request))(request)
+        key = (method, identity, question)
+        try:
+            reading = self._readings.get(key)
+        except TypeError:  # few questions have lists or maps, and converting them is slow
+            key = (method, identity, tuple(map(_hashable, question)))
+            reading = self._readings.get(key)
         if reading is None or not reading.is_current:
             if sum(kept.rows for kept in self._readings.values()) > ROWS_MAX:
                 self._readings.clear()
@@ -96,11 +102,10 @@ class SharedReads:
 
 
 @cache
-def _fields(request: type[QueryOptions]) -> tuple[str, ...]:
-    """Returns the names of the fields that decide the answer, without the token and the waiting time."""
-    return tuple(
-        f.name for f in msgspec.structs.fields(request) if f.name not in _NOT_PART_OF_QUESTION
-    )
+def _question_of(request: type[QueryOptions]) -> Callable[[QueryOptions], tuple[Any, ...]]:
+    """Returns a getter of the fields that decide the answer, without the token and the waiting time."""
+    names = request.__struct_fields__
+    return attrgetter(*(name for name in names if name not in _NOT_PART_OF_QUESTION))
 
 
 def _rows_of(value: Any) -> int:

@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from typing import TypeAlias
 
 Labels: TypeAlias = tuple[tuple[str, str], ...]
-_Count: TypeAlias = Callable[[str, float, Labels], None]
+_Count: TypeAlias = Callable[[str, float, Labels, int], None]
 
 
 class Counted:
@@ -22,12 +22,19 @@ class Counted:
         self.is_open = False
         """True while notes are taken. Tasks that a request has started may outlive that."""
 
-    def repeat(self, took_ms: float) -> None:
-        """Counts everything again. Each timer gets the duration `took_ms`."""
+    def repeat(self, took_ms: float, times: int = 1) -> None:
+        """Counts everything again, for so many requests. Each timer gets the duration `took_ms`."""
         for count, name, value, labels in self.counters:
-            count(name, value, labels)
+            count(name, value, labels, times)
         for count, name, labels in self.timers:
-            count(name, took_ms, labels)
+            count(name, took_ms, labels, times)
+
+    def only(self, prefixes: tuple[str, ...]) -> Counted:
+        """Returns the notes whose names begin with one of `prefixes`."""
+        chosen = Counted()
+        chosen.counters = [note for note in self.counters if note[1].startswith(prefixes)]
+        chosen.timers = [note for note in self.timers if note[1].startswith(prefixes)]
+        return chosen
 
 
 _current: ContextVar[Counted | None] = ContextVar("counted", default=None)

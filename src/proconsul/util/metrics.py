@@ -45,11 +45,11 @@ class Aggregate:
         self.greatest = -math.inf
         self.recent: deque[float] | None = deque(maxlen=RECENT_VALUES) if keep_recent else None
 
-    def ingest(self, value: float) -> None:
-        """Adds one value."""
-        self.count += 1
-        self.sum += value
-        self.squares += value * value
+    def ingest(self, value: float, times: int = 1) -> None:
+        """Adds a value that occurred so many times. The quantiles take it once."""
+        self.count += times
+        self.sum += value * times
+        self.squares += value * value * times
         if value < self.least:  # noqa: PLR1730 - several times faster than `min`
             self.least = value
         if value > self.greatest:  # noqa: PLR1730
@@ -117,14 +117,14 @@ class Metrics:
     def incr(self, name: str, value: float = 1, labels: Labels = ()) -> None:
         """Adds `value` to a counter."""
         if (notes := counted.current()) is not None:
-            notes.counters.append((self.incr, name, value, labels))
-        self._ingest(self._interval().counters, name, value, labels, keep_recent=False)
+            notes.counters.append((self._count, name, value, labels))
+        self._count(name, value, labels, 1)
 
     def sample(self, name: str, value: float, labels: Labels = ()) -> None:
         """Records one value. Consul's timers are in milliseconds."""
         if (notes := counted.current()) is not None:
-            notes.timers.append((self.sample, name, labels))
-        self._ingest(self._interval().samples, name, value, labels, keep_recent=True)
+            notes.timers.append((self._record, name, labels))
+        self._record(name, value, labels, 1)
 
     def gauge(self, name: str, value: float, labels: Labels = ()) -> None:
         """Sets a value that stays until it is set again."""
@@ -213,23 +213,22 @@ class Metrics:
             if shown is not None:
                 yield shown, labels, value
 
-    def _ingest(
-        self,
-        series: dict[_Key, Aggregate],
-        name: str,
-        value: float,
-        labels: Labels,
-        *,
-        keep_recent: bool,
-    ) -> None:
-        key: _Key = (name, labels) if labels else name
-        found = series.get(key)
-        if found is None:
-            if len(series) >= SERIES_MAX:
-                self.dropped += 1
-                return
-            found = series[key] = Aggregate(keep_recent=keep_recent)
-        found.ingest(value)
+    def _count(self, name: str, value: float, labels: Labels, times: int) -> None:
+        series, key = self._interval().counters, (name, labels) if labels else name
+        (series.get(key) or self._added(series, key, Aggregate())).ingest(value, times)
+
+    def _record(self, name: str, value: float, labels: Labels, times: int) -> None:
+        series, key = self._interval().samples, (name, labels) if labels else name
+        found = series.get(key) or self._added(series, key, Aggregate(keep_recent=True))
+        found.ingest(value, times)
+
+    def _added(self, series: dict[_Key, Aggregate], key: _Key, new: Aggregate) -> Aggregate:
+        """Returns `new`, and keeps it if there is room."""
+        if len(series) < SERIES_MAX:
+            series[key] = new
+        else:
+            self.dropped += 1
+        return new
 
     def _interval(self) -> Interval:
         now = self._wall()

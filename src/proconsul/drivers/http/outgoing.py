@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from itertools import chain, islice
 from typing import TYPE_CHECKING
 
 from proconsul.drivers.http.message import STATUS_LINES, Request, Response
@@ -26,7 +27,7 @@ BUFFERED_BYTES_MAX = 16 * 1024
 class Outgoing:
     """Sends answers to one client."""
 
-    __slots__ = ("_drained", "_server", "_unsent", "busy", "transport")
+    __slots__ = ("_drained", "_portions_at_once", "_server", "_unsent", "busy", "transport")
 
     def __init__(self, server: HttpServer) -> None:
         self._server = server
@@ -36,6 +37,7 @@ class Outgoing:
         """The rest of a large answer."""
         self._drained: asyncio.Event | None = None
         """Set once the transport has room again; None while it has room."""
+        self._portions_at_once = 1
         self.busy = False
         """True while the client still has to receive an answer."""
 
@@ -48,6 +50,9 @@ class Outgoing:
         """Reports that the connection is open."""
         transport.set_write_buffer_limits(BUFFERED_BYTES_MAX)
         self.transport = transport
+        if transport.get_extra_info("sslcontext") is None:
+            # uvloop passes them to the kernel in one call, and copies nothing that remains.
+            self._portions_at_once = TURN_BYTES // PORTION_BYTES
 
     def lost(self) -> None:
         """Reports that the connection is closed. Nothing more is written, and waiting tasks continue."""
@@ -72,26 +77,20 @@ class Outgoing:
             self.transport.write(data)
 
     def send(self, response: Response, *, silent: bool, close: bool) -> None:
-        """Writes the response, or the beginning of a large one. `silent` omits the body."""
+        """Writes the response, or leaves a large one to `send_more`. `silent` omits the body."""
         body, portions = response.body, response.portions
         size = sum(map(len, portions)) if portions else len(body)
         large = size > PORTION_BYTES
         if portions and not large:
             body = b"".join(portions)
-        self.write(
-            b"%b%bDate: %b\r\n%bContent-Length: %d\r\n\r\n%b"
-            % (
-                STATUS_LINES[response.status],
-                response.head,
-                self._server.date(),
-                b"Connection: close\r\n" if close else b"",
-                size,
-                b"" if silent or large else body,
-            )
-        )
-        if large and not silent:
-            self._unsent = iter(portions) if portions else _cut(body)
+        head = head_of(response, self._server.date(), size, close=close)
+        if silent:
+            self.write(head)
+        elif large:
+            self._unsent = chain((head,), portions or _cut(body))
             self.busy = True
+        else:
+            self.write(head + body)
 
     def send_more(self) -> bool:
         """Writes as much of a large answer as the client accepts and one turn of the loop allows.
@@ -99,13 +98,13 @@ class Outgoing:
         Returns False if it must be called again in the next turn, although the transport has room.
         """
         written = 0
-        while self._unsent is not None and self._drained is None:
-            if (portion := next(self._unsent, None)) is None:
+        while self._unsent is not None and self._drained is None and self.transport is not None:
+            if not (portions := list(islice(self._unsent, self._portions_at_once))):
                 self._unsent = None
-                self.busy = self._drained is not None
+                self.busy = False
                 break
-            self.write(portion)
-            written += len(portion)
+            self.transport.writelines(portions)
+            written += sum(map(len, portions))
             if written >= TURN_BYTES:
                 return False
         return True
@@ -130,6 +129,17 @@ class Outgoing:
                 await close()
         if not old:
             self.write(b"0\r\n\r\n")
+
+
+def head_of(response: Response, date: bytes, size: int, *, close: bool) -> bytes:
+    """Returns everything that precedes a body of `size` bytes."""
+    return b"%b%bDate: %b\r\n%bContent-Length: %d\r\n\r\n" % (
+        STATUS_LINES[response.status],
+        response.head,
+        date,
+        b"Connection: close\r\n" if close else b"",
+        size,
+    )
 
 
 def _cut(body: bytes) -> Iterator[memoryview]:

@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+import math
+from collections.abc import Callable, Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias, cast
 
 from typing_extensions import override
@@ -19,6 +20,7 @@ from typing_extensions import override
 from proconsul.drivers.http.incoming import Incoming, Phase, forget, not_kept
 from proconsul.drivers.http.message import Request, Response, plain_error
 from proconsul.drivers.http.outgoing import Outgoing
+from proconsul.drivers.http.repeats import REQUEST_BYTES_MAX
 
 if TYPE_CHECKING:
     from proconsul.drivers.http.server import HttpServer
@@ -33,6 +35,9 @@ CHUNK_COST_BYTES = 64
 """The memory of a received chunk in addition to its content."""
 _RECALLED = Request("GET", b"", ("", 0))
 """Stands for all requests that are answered without parsing them."""
+_SHUTTING_DOWN = "agent is shutting down"
+_IDLE = Phase.IDLE
+"""Looking up a member of an enum is slow."""
 COUNTED_BYTES_MIN = 4096
 """Smaller amounts are not counted."""
 
@@ -41,8 +46,8 @@ class HttpConnection(asyncio.Protocol):
     """The server's side of one connection."""
 
     __slots__ = (
-        "_at", "_chunks", "_closing", "_counted", "_eof", "_incoming", "_last", "_outgoing",
-        "_paused_reading", "_phase", "_server", "_task", "_unread", "deadline",
+        "_at", "_chunks", "_closing", "_companions", "_counted", "_eof", "_gathered", "_incoming",
+        "_last", "_outgoing", "_paused_reading", "_phase", "_server", "_task", "_unread", "deadline",
     )  # fmt: skip
 
     def __init__(self, server: HttpServer) -> None:
@@ -58,6 +63,10 @@ class HttpConnection(asyncio.Protocol):
         """The memory of all chunks."""
         self._counted = False
         self._task: asyncio.Task[Response] | None = None
+        self._gathered = b""
+        """The request that waits in `Repeats`, or for the answer to an equal one."""
+        self._companions: Sequence[HttpConnection] = ()
+        """Connections that wait for the answer in progress, too."""
         self._paused_reading = False
         self._last = False
         """True if the answer in progress is the last."""
@@ -73,7 +82,7 @@ class HttpConnection(asyncio.Protocol):
     @property
     def _busy(self) -> bool:
         """True while an answer is being computed or sent."""
-        return self._task is not None or self._outgoing.busy
+        return self._task is not None or self._outgoing.busy or bool(self._gathered)
 
     # -- transport callbacks
 
@@ -127,7 +136,13 @@ class HttpConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._closing:
             return
-        if self._task is None and not self._chunks and not self._outgoing.busy:
+        if not (self._task or self._chunks or self._gathered or self._outgoing.busy):
+            repeats, incoming = self._server.repeats, self._incoming
+            is_read = data.startswith(b"GET ") and len(data) <= REQUEST_BYTES_MAX
+            if is_read and repeats and incoming.phase is _IDLE and not incoming.requests:
+                self._gathered, self.deadline = data, math.inf
+                repeats.add(self, data)
+                return
             if self._server.has_time():
                 self._receive(data, 0)
                 return
@@ -137,6 +152,38 @@ class HttpConnection(asyncio.Protocol):
         self._count()
         if self._unread >= self._server.limits.read_ahead_bytes_max:
             self._pause_reading()
+
+    # -- equal requests on several connections
+
+    def send_shared(self, response: Response, encoded: bytes) -> None:
+        """Answers the gathered request. `encoded` is the whole response, or empty if it is not small."""
+        self._gathered = b""
+        outgoing = self._outgoing
+        if not encoded or self._chunks or self._last or self._eof:
+            self._send(response, _RECALLED)
+        elif outgoing.transport is not None:
+            self.deadline = self._server.now() + self._server.limits.idle_timeout_s
+            outgoing.transport.write(encoded)
+
+    def parse_gathered(self, companions: Sequence[HttpConnection] = ()) -> None:
+        """Answers the gathered request in the ordinary way, and if possible that of `companions` with it."""
+        data, self._gathered, self._companions = self._gathered, b"", companions
+        if self._server.closing:
+            self._send(plain_error(503, _SHUTTING_DOWN), None)
+        elif not self._closing:
+            self._limit_time()
+            if self._server.has_time():
+                self._receive(data, 0)
+            else:
+                self._put_back(data, 0)
+                self._server.continue_later(self)
+        if self._task is None:
+            self._release_companions()
+
+    def _release_companions(self) -> None:
+        companions, self._companions = self._companions, ()
+        for connection in companions:
+            connection.parse_gathered()
 
     # -- one request after the other
 
@@ -156,25 +203,25 @@ class HttpConnection(asyncio.Protocol):
             self._proceed()
 
     def _receive(self, data: bytes, start: int) -> None:
-        """Parses up to one request, and begins to answer it if it is complete.
-
-        A whole request with a known answer is not even parsed.
-        """
-        incoming, recall = self._incoming, self._server.recall
-        is_alone = not start and not self._chunks and incoming.phase is Phase.IDLE
-        if is_alone and recall is not None and (answer := recall(data)) is not None:
-            self._send(answer, _RECALLED)
+        """Parses up to one request, and begins to answer it if it is complete."""
+        incoming = self._incoming
+        is_alone = not start and not self._chunks and incoming.phase is _IDLE
+        end = incoming.feed(data, start)
+        if end < len(data):
+            self._put_back(data, end)
+        is_whole = end == len(data) and len(incoming.requests) == 1 and incoming.phase is _IDLE
+        if is_alone and is_whole and (request := incoming.requests[0]).keep_alive:
+            request.received, request.copies = data, len(self._companions)
         else:
-            end = incoming.feed(data, start)
-            if end < len(data):
-                self._at = end
-                self._chunks.insert(0, data)
-                self._unread += len(data) + CHUNK_COST_BYTES
-            elif is_alone and incoming.requests and incoming.phase is Phase.IDLE:
-                incoming.requests[0].received = data
-            self._proceed()
+            self._release_companions()
+        self._proceed()
         if self._chunks or self._counted:
             self._count()
+
+    def _put_back(self, data: bytes, start: int) -> None:
+        self._at = start
+        self._chunks.insert(0, data)
+        self._unread += len(data) + CHUNK_COST_BYTES
 
     def _proceed(self) -> None:
         """Answers the next request if it is complete; otherwise waits for the rest."""
@@ -271,7 +318,7 @@ class HttpConnection(asyncio.Protocol):
             response = answer if isinstance(answer, Response) else await answer
         except asyncio.CancelledError:
             if self._server.closing:
-                self._send(plain_error(503, "agent is shutting down"), request)
+                self._send(plain_error(503, _SHUTTING_DOWN), request)
             raise
         except Exception:
             log.exception("handler of %s failed", request.method)
@@ -292,6 +339,7 @@ class HttpConnection(asyncio.Protocol):
             return  # it ended normally
         self._task = None
         self._server.answering(self, 0)
+        self._release_companions()
         if task.cancelled() or task.exception() is not None:
             self._close()
         elif not self._busy:
@@ -309,6 +357,9 @@ class HttpConnection(asyncio.Protocol):
             self._close()
 
     def _send(self, response: Response, request: Request | None) -> None:
+        if self._companions and self._server.repeats is not None:
+            self._server.repeats.answer(self._companions, response)
+            self._companions = ()
         if self._outgoing.transport is None:
             return
         close = response.close or request is None or not request.keep_alive or self._last

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from proconsul.drivers.http.limits import Held, HttpLimits, Unsent
 from proconsul.drivers.http.message import Request, Response
 from proconsul.drivers.http.protocol import Admit, Handler, HttpConnection
+from proconsul.drivers.http.repeats import Repeatable, Repeats
 from proconsul.drivers.http.spool import Spools
 from proconsul.drivers.http.tls_listener import BACKLOG, TlsListener
 from proconsul.drivers.scope import TaskScope
@@ -37,8 +38,8 @@ class HttpServer:
 
     Create and use it within a running loop. `handler` is called for each request, in order per connection
     (see `protocol`). `admit` may refuse a body before it is read. If `spools` returns True, a request's body
-    is kept in a temporary file (`Request.spool`). `recall` gets the bytes of a request that arrived at once.
-    If it returns the answer, the request is not parsed.
+    is kept in a temporary file (`Request.spool`). With `repeatable`, equal reads are answered
+    together.
     """
 
     def __init__(
@@ -48,13 +49,13 @@ class HttpServer:
         limits: HttpLimits | None = None,
         admit: Admit | None = None,
         spools: Callable[[Request], bool] | None = None,
-        recall: Callable[[bytes], Response | None] | None = None,
+        repeatable: Repeatable | None = None,
         metrics: Metrics | None = None,
     ) -> None:
         self.handler = handler
         self.admit = admit
         self.spools = spools
-        self.recall = recall
+        self.repeats = None if repeatable is None else Repeats(self, repeatable)
         self.limits = limits or HttpLimits()
         self.kept = Spools(self.limits.spools_max)
         self.scope = TaskScope("http")

@@ -71,7 +71,7 @@ class SharedEncodings:
             entry is None
             or not isinstance(entry.body, bytes)
             or entry.index != index
-            or entry.value != value
+            or (entry.value is not value and entry.value != value)
         ):
             return None
         self.hits += 1
@@ -99,7 +99,7 @@ class SharedEncodings:
             entry is not None
             and isinstance(entry.body, Joint)
             and entry.index == index
-            and await self._turns.run(same(entry.value, value))
+            and (entry.value is value or await self._turns.run(same(entry.value, value)))
         ):
             self.hits += 1
             return await self._made(key, entry, entry.body)

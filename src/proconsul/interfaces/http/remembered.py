@@ -14,15 +14,21 @@ client that sends ever new requests drives out no others.
 
 from __future__ import annotations
 
+import re
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Hashable, Mapping, Sized
 from typing import Any
+from weakref import WeakValueDictionary
+
+from msgspec import Struct
 
 from proconsul.agent.agent import Agent
 from proconsul.drivers.http import Handler, Request, Response
+from proconsul.drivers.http.repeats import REQUEST_BYTES_MAX
 from proconsul.interfaces.http.answers import contact_head, without_contact
 from proconsul.rpc.grounds import Grounds, collecting
+from proconsul.state.watch import Watch
 from proconsul.util.counted import Counted, noting
 
 BYTES_MAX = 32 << 20
@@ -31,27 +37,42 @@ ENTRY_FRACTION = 32
 """An entry may need this part of the memory. A larger one would drive out too many others."""
 ENTRY_COST_BYTES = 2048
 """The memory of an entry in addition to its request and its answer."""
-REQUEST_BYTES_MAX = 4096
-"""Longer requests are not looked up, as that takes time, too."""
-SLOTS = 1 << 18
+SLOTS = 1 << 20
 """How many recent requests are recognised when they come again. Two in one slot drive each other out."""
 _STORED = frozenset({200, 404})
 """Other answers are errors, and are logged each time."""
+_SHARED = re.compile(
+    rb"GET /v1/(?:kv|health|catalog)/[^ ?]*(?:\?(?![^ ]*(?:index|near|cached))[^ %]*)? "
+)
+"""Reads that neither wait nor depend on the client's address. Escapes could hide such a parameter."""
+_OF_REQUESTS = ("consul.http.", "consul.client.api.")
+"""The metrics that count requests. Others count work, which shared requests cause only once."""
 
 
-class _Entry:
+class _Family(Struct, eq=False, weakref=True):
+    """Answers that depend on the same leadership and rights, and count in the same metrics.
+
+    Reads of different keys with one token are an example. They are checked and counted together.
+    """
+
+    grounds: Grounds
+    """Those of the first member."""
+    counted: Counted
+    default_token: str
+
+
+class _Entry(Struct):
     """An answer with everything that it depends on."""
 
-    __slots__ = ("contact", "counted", "default_token", "grounds", "head", "response", "size")
-
-    def __init__(self, grounds: Grounds, counted: Counted, default_token: str) -> None:
-        self.grounds, self.counted, self.default_token = grounds, counted, default_token
-        self.response = Response()
-        self.head = (b"", b"")
-        """The headers before and after those about the contact to the leader."""
-        self.contact: tuple[bool, int] | None = None
-        """The contact that the headers of `response` tell; None if they do not have it yet."""
-        self.size = 0
+    family: _Family
+    watch: Watch
+    index: int | None
+    response: Response
+    head: tuple[bytes, bytes]
+    """The headers before and after those about the contact to the leader."""
+    size: int
+    contact: tuple[bool, int] | None = None
+    """The contact that the headers of `response` tell; None if they do not have it yet."""
 
 
 class RememberedAnswers:
@@ -67,8 +88,10 @@ class RememberedAnswers:
         """`default_token()` returns the token of requests that have none."""
         self._handler, self._default_token = handler, default_token
         self._contact_if_unchanged = agent.contact_if_unchanged
+        self._counts_calls = agent.counts_calls
         self._entries: OrderedDict[bytes, _Entry] = OrderedDict()
         """Answers by request. The one that was not used for the longest time is first."""
+        self._families: WeakValueDictionary[Hashable, _Family] = WeakValueDictionary()
         self._bytes, self._bytes_max = 0, bytes_max
         self._seen = bytearray(SLOTS)
         """A part of the hash of the last request in each slot."""
@@ -76,48 +99,74 @@ class RememberedAnswers:
     def __len__(self) -> int:
         return len(self._entries)
 
-    def recall(self, data: bytes) -> Response | None:
-        """Returns the answer to the request `data`, or None if it has to be parsed and evaluated."""
-        if len(data) > REQUEST_BYTES_MAX or (entry := self._entries.get(data)) is None:
+    def may_share(self, data: bytes) -> bool:
+        """Returns True if one evaluation may answer all such requests that have arrived before it."""
+        return not self._counts_calls() and _SHARED.match(data) is not None
+
+    def recall(self, requests: Mapping[bytes, Sized]) -> dict[bytes, Response]:
+        """Returns the answers that are known. Each request comes with the connections that have sent it."""
+        started, answers = time.perf_counter(), {}
+        contacts: dict[_Family, tuple[bool, int] | None] = {}
+        counts: dict[_Family, int] = {}
+        for data, connections in requests.items():
+            if (entry := self._entries.get(data)) is None:
+                continue
+            family = entry.family
+            contact = contacts[family] = contacts.get(family) or self._contact(family)
+            if contact is None or not entry.watch.is_current(entry.index):
+                self._forget(data)
+                continue
+            if contact != entry.contact:
+                if 0 < family.grounds.request.max_stale_duration_ns < contact[1]:
+                    continue
+                entry.contact = contact
+                entry.response.head = contact_head(*contact).join(entry.head)
+            self._entries.move_to_end(data)
+            answers[data] = entry.response
+            counts[family] = counts.get(family, 0) + len(connections)
+        for family, count in counts.items():
+            family.counted.repeat((time.perf_counter() - started) * 1000, count)
+        return answers
+
+    def _contact(self, family: _Family) -> tuple[bool, int] | None:
+        """Returns the contact to the leader, or None if the family's answers may not be given any more."""
+        if family.default_token != self._default_token():
             return None
-        started = time.perf_counter()
-        contact = self._contact_if_unchanged(entry.grounds)
-        if contact is None or entry.default_token != self._default_token():
-            self._forget(data)
-            return None
-        if contact != entry.contact:
-            if 0 < entry.grounds.request.max_stale_duration_ns < contact[1]:
-                return None
-            entry.contact = contact
-            entry.response.head = contact_head(*contact).join(entry.head)
-        self._entries.move_to_end(data)
-        entry.counted.repeat((time.perf_counter() - started) * 1000)
-        return entry.response
+        return self._contact_if_unchanged(family.grounds)
 
     def __call__(self, request: Request) -> Response | Coroutine[Any, Any, Response]:
         """Answers a request in the ordinary way, and stores the answer if it may be repeated."""
         data = request.received
-        if request.method != "GET" or not request.keep_alive or not self._came_before(data):
+        if request.method != "GET" or not request.keep_alive:
             return self._handler(request)
-        default_token = self._default_token()
+        if not self._came_before(data) and not request.copies:
+            return self._handler(request)
+        started, default_token = time.perf_counter(), self._default_token()
         with collecting() as grounds, noting() as counted:
             answer = self._handler(request)
-        if not grounds.are_complete:
+        if not grounds.are_complete and not request.copies:
             return answer
-        entry = _Entry(grounds, counted, default_token)
-        if isinstance(answer, Response):
-            self._store(data, entry, answer)
-            return answer
-        return self._store_later(data, entry, answer)
+        family = _Family(grounds, counted, default_token)
+        if not isinstance(answer, Response):
+            return self._store_later(request, family, answer, started)
+        _count_copies(request, counted, started)
+        self._store(data, family, answer)
+        return answer
 
     async def _store_later(
-        self, data: bytes, entry: _Entry, coming: Coroutine[Any, Any, Response]
+        self,
+        request: Request,
+        family: _Family,
+        coming: Coroutine[Any, Any, Response],
+        started: float,
     ) -> Response:
-        """Waits for a long answer, which is encoded in steps, and stores it."""
-        with noting(entry.counted):
+        """Waits for an answer that is encoded in steps or comes from another server."""
+        with noting(family.counted):
             answer = await coming
-        if not entry.grounds.request.max_stale_duration_ns:  # else the leader may have been asked
-            self._store(data, entry, answer)
+        _count_copies(request, family.counted, started)
+        # With `max_stale`, the leader may have been asked.
+        if family.grounds.are_complete and not family.grounds.request.max_stale_duration_ns:
+            self._store(request.received, family, answer)
         return answer
 
     def _came_before(self, data: bytes) -> bool:
@@ -130,24 +179,36 @@ class RememberedAnswers:
         self._seen[slot] = mark
         return came_before
 
-    def _store(self, data: bytes, entry: _Entry, answer: Response) -> None:
+    def _store(self, data: bytes, family: _Family, answer: Response) -> None:
         if answer.status not in _STORED or answer.close or answer.stream is not None:
             return
-        head = without_contact(answer.head)
-        if head is None or self._contact_if_unchanged(entry.grounds) is None:
+        grounds, counted, head = family.grounds, family.counted, without_contact(answer.head)
+        size = ENTRY_COST_BYTES + len(data) + len(answer.body) + sum(map(len, answer.portions))
+        if head is None or not grounds.are_complete or size * ENTRY_FRACTION > self._bytes_max:
             return
-        entry.head = head
-        entry.response = Response(answer.status, answer.body, portions=answer.portions)
-        length = len(answer.body) + sum(map(len, answer.portions))
-        entry.size = ENTRY_COST_BYTES + len(data) + length
-        if entry.size * ENTRY_FRACTION > self._bytes_max:
+        if self._contact(family) is None or not grounds.watch.is_current(grounds.index):
             return
+        age_max = grounds.request.max_stale_duration_ns
+        key = (
+            grounds.circumstances,
+            age_max,
+            family.default_token,
+            *counted.counters,
+            *counted.timers,
+        )
+        family = self._families.setdefault(key, family)
+        response = Response(answer.status, answer.body, portions=answer.portions)
         self._forget(data)
-        self._entries[data] = entry
-        self._bytes += entry.size
+        self._entries[data] = _Entry(family, grounds.watch, grounds.index, response, head, size)
+        self._bytes += size
         while self._bytes > self._bytes_max:
             self._forget(next(iter(self._entries)))
 
     def _forget(self, data: bytes) -> None:
         if (entry := self._entries.pop(data, None)) is not None:
             self._bytes -= entry.size
+
+
+def _count_copies(request: Request, counted: Counted, started: float) -> None:
+    if request.copies:
+        counted.only(_OF_REQUESTS).repeat((time.perf_counter() - started) * 1000, request.copies)

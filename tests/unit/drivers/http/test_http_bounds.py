@@ -287,7 +287,7 @@ def test_one_large_answer_for_many_clients_is_in_memory_once() -> None:
         assert server._unsent.total == 8 << 20
         for connection in server._connections:
             transport: Any = connection._outgoing.transport
-            assert transport.get_write_buffer_size() <= 80 * 1024
+            assert transport.get_write_buffer_size() <= (512 + 16) * 1024  # views, not copies
 
     serve(body)
 
@@ -355,8 +355,8 @@ def test_a_fast_client_too_gets_a_large_answer_over_several_turns_of_the_loop() 
         written: list[int] = []
         server = HttpServer(lambda _request: Response(200, bytes(8 << 20)))
         connection = HttpConnection(server)
-        transport = Mock(asyncio.Transport, get_extra_info=lambda _name: None)
-        transport.write = lambda data: written.append(len(data))
+        transport = Mock(asyncio.Transport, get_extra_info={"sslcontext": "TLS"}.get)
+        transport.writelines = lambda portions: written.append(sum(map(len, portions)))
         connection.connection_made(transport)
         connection.data_received(GET % 1)
         while connection._outgoing.unfinished:

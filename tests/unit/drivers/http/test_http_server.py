@@ -17,6 +17,7 @@ from http_world import World, response, serve
 
 from proconsul.drivers.http import HttpServer, Response
 from proconsul.drivers.http.protocol import HttpConnection
+from proconsul.drivers.http.repeats import Repeats
 from proconsul.testing.waiting import until
 
 _OK = b"HTTP/1.1 200 OK\r\n"
@@ -345,7 +346,7 @@ def test_a_client_that_is_gone_at_once_leaves_no_coroutine_behind() -> None:
 def test_only_a_request_that_arrives_at_once_and_alone_is_answered_without_parsing() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         known = b"GET /known HTTP/1.1\r\nHost: x\r\n\r\n"
-        server.recall = {known: Response(200, b"recalled")}.get
+        server.repeats = Repeats(server, Mock(recall=lambda _: {known: Response(200, b"recalled")}))
         reader, writer = await connect()
 
         async def answers(*parts: bytes) -> list[bytes]:

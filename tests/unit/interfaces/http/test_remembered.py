@@ -235,3 +235,25 @@ def test_work_that_a_request_leaves_behind_changes_nothing_about_its_answer() ->
         assert (grounds.watch, counted.counters) == (watch, counters)
 
     _run(test)
+
+
+@pytest.mark.parametrize(
+    ("path", "is_shared"),
+    [
+        ("/v1/kv/index%20of", True),
+        ("/v1/health/service/web?passing&consistent&dc=dc2", True),
+        ("/v1/kv/k?wait=1s&index=5", False),
+        ("/v1/kv/k?%69ndex=5", False),
+        ("/v1/catalog/nodes?near=_ip", False),
+        ("/v1/health/service/web?cached", False),
+        ("/v1/query/shuffled/execute", False),
+    ],
+)
+def test_equal_requests_share_an_answer_unless_it_waits_or_differs(
+    path: str, is_shared: bool
+) -> None:
+    async def run() -> None:
+        http = HttpInMemory()
+        assert http.remembered.may_share(http.received(path, "")) == is_shared
+
+    asyncio.run(run())
