@@ -10,6 +10,7 @@ from typing import Generic, TypeVar
 
 from proconsul.drivers.buffer import StreamError
 from proconsul.drivers.stream import PushStream
+from proconsul.drivers.time_limit import TimeLimit
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.yamux_session import YamuxSession
 from proconsul.rpc.yamux_stream import YamuxStream
@@ -29,6 +30,8 @@ class RpcClientStream(Generic[S]):
         self.stream = stream
         self._decoder = response_decoder(response_bytes_max)
         self._seq = 0
+        self.limit = TimeLimit()
+        """The pool uses it for all calls on this stream."""
 
     async def call(self, method: str, body: bytes) -> bytes:
         """Returns the body of the answer.
@@ -97,8 +100,8 @@ class PooledConnection:
         client: RpcClientStream[YamuxStream] | None = None
         healthy = False
         try:
-            async with asyncio.timeout_at(deadline):
-                client = await self._take()
+            client = self._take_idle() or await self._open(deadline)
+            with client.limit.until(deadline):
                 answer = await client.call(method, body)
                 healthy = True
                 return answer
@@ -109,16 +112,22 @@ class PooledConnection:
 
     async def aclose(self) -> None:
         """Ends the session."""
+        for client in self._idle:
+            client.limit.close()
         await self.session.aclose()
 
-    async def _take(self) -> RpcClientStream[YamuxStream]:
+    def _take_idle(self) -> RpcClientStream[YamuxStream] | None:
         while self._idle:
             client = self._idle.pop()
             if not client.stream.broken:
                 return client
-            client.stream.close_nowait()
+            self._give_back(client, healthy=False)
+        return None
+
+    async def _open(self, deadline: float) -> RpcClientStream[YamuxStream]:
         try:
-            return RpcClientStream(await self.session.open_stream())
+            async with asyncio.timeout_at(deadline):
+                return RpcClientStream(await self.session.open_stream())
         except StreamError as error:
             raise TransportError(
                 f"rpc error getting client: failed to start stream: {error}", safe_to_retry=True
@@ -129,6 +138,7 @@ class PooledConnection:
         if healthy and room and not client.stream.broken:
             self._idle.append(client)
         else:
+            client.limit.close()
             # Closed in the normal way even if nobody waits for the answer any more, because Consul's
             # servers log a reset stream as an error
             client.stream.close_nowait()

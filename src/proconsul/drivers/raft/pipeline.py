@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from proconsul.drivers.raft.connection import Connection
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PushStream, StreamError
+from proconsul.drivers.time_limit import TimeLimit
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.wire.raft import AppendEntriesRequest, Response, encode_request
 
@@ -92,17 +93,19 @@ class Pipeline:
             await connection.stream.write(self._encoder.encode(item[0]))
 
     async def _read(self, connection: Connection) -> None:
-        while True:
-            while not self._sent:
-                self._expect.clear()
-                await self._expect.wait()
-            async with asyncio.timeout(self._timeout_s):
+        clock = asyncio.get_running_loop().time
+        with contextlib.closing(TimeLimit()) as limit:
+            while True:
+                while not self._sent:
+                    self._expect.clear()
+                    await self._expect.wait()
                 try:
-                    response = await connection.answer(self._sent[0][0])
+                    with limit.until(clock() + self._timeout_s):
+                        response = await connection.answer(self._sent[0][0])
                 except RemoteError as error:
                     log.warning("append entries refused: %s", error)
                     response = None
-            self._sent.popleft()[1](response)
+                self._sent.popleft()[1](response)
 
     def fail(self) -> None:
         """Calls `done(None)` for all requests without an answer."""

@@ -1,0 +1,69 @@
+"""A time limit for many operations that follow each other, such as the calls on one stream.
+
+`asyncio.timeout_at` creates and cancels a timer each time, which is a large part of the cost of a short
+message. Use that function wherever this cost does not matter.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextvars import Context
+from typing import Self
+
+
+class TimeLimit:
+    """`with limit.until(deadline):` cancels its block at the deadline and raises `TimeoutError`.
+
+    Only one block may run at a time. The timer stays set between blocks, so call `close` after the last.
+    """
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._task: asyncio.Task[object] | None = None
+        """The task that is inside the block."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = self._deadline = 0.0
+        """Inside a block, `_timer_at <= _deadline`."""
+        self._earlier_cancellations = 0
+        self._expired = False
+
+    def until(self, deadline: float) -> Self:
+        """Sets the deadline of the next block, on the event loop's clock."""
+        self._deadline = deadline
+        return self
+
+    def close(self) -> None:
+        """Removes the timer."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def __enter__(self) -> None:
+        self._task = asyncio.current_task(self._loop)
+        assert self._task is not None
+        self._earlier_cancellations, self._expired = self._task.cancelling(), False
+        if self._timer is None or self._deadline < self._timer_at:
+            self._set_timer()
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        task, self._task = self._task, None
+        if self._expired and task is not None:
+            cancelled_by_others = task.uncancel() > self._earlier_cancellations
+            if kind is asyncio.CancelledError and not cancelled_by_others:
+                raise TimeoutError from error
+
+    def _set_timer(self) -> None:
+        self.close()
+        self._timer_at = self._deadline
+        # The timer outlives the request, and must not keep the request's context in memory.
+        self._timer = self._loop.call_at(self._timer_at, self._on_timer, context=Context())
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        if self._task is None:
+            return
+        if self._deadline > self._timer_at:
+            self._set_timer()
+        else:
+            self._expired = True
+            self._task.cancel()
