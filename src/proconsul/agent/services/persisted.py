@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from proconsul.agent.services.disk import Disk, DiskTurns
+from proconsul.agent.services.disk import DiskTurns
 from proconsul.agent.services.stored import (
     REMOTE,
     StoredCheck,
@@ -29,6 +29,7 @@ from proconsul.agent.services.stored import (
 )
 from proconsul.domain.catalog import HealthCheck, NodeService
 from proconsul.domain.definitions import CheckType
+from proconsul.drivers.worker import Worker
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.agent")
@@ -106,7 +107,7 @@ class Persisted:
         """Contents that `written_ahead` has already written, beside the files that count."""
         self._gone: list[Path] | None = None
         """Files that are to be removed at the end of `removing`; None outside of it."""
-        self._disk = Disk()
+        self._disk = Worker("registrations")
         self._turns = DiskTurns()
 
     @asynccontextmanager

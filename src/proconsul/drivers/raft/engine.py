@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any, cast
 
 from msgspec import Struct
@@ -34,6 +34,7 @@ from proconsul.drivers.raft.errors import Halted, WriteHeldUp
 from proconsul.drivers.raft.store import DiskFull, Store
 from proconsul.drivers.raft.transport import Transport
 from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.worker import Worker
 from proconsul.util.errors import ProconsulError
 from proconsul.util.metrics import Metrics
 from proconsul.wire.raft import (
@@ -83,7 +84,9 @@ class Engine:
         self._home = home
         self.scope, self.transport, self.applier = scope, transport, applier
         self._store, self._hooks, self._metrics = store, hooks, metrics
-        self.disk = ThreadPoolExecutor(1, thread_name_prefix="raft-disk")
+        self.disk = Worker("raft-disk")
+        self.now: Callable[[], float] = lambda: asyncio.get_running_loop().time()
+        """Returns the time on the machine's clock."""
         self.core: Raft | None = None
         self.send_snapshot: Callable[[Send], Coroutine[Any, Any, None]] | None = None
         self._unwritten: list[Output] = []
@@ -104,6 +107,7 @@ class Engine:
     def start(self, core: Raft) -> None:
         """Starts the machine."""
         self.core = core
+        self.now = asyncio.get_running_loop().time  # looking up the loop costs a system call
         core.start(self.now())
         self.pump()
 
@@ -115,7 +119,7 @@ class Engine:
                 timer.cancel()
         await self.scope.aclose()
         await self.transport.aclose()
-        await asyncio.to_thread(self.disk.shutdown)
+        await self.disk.drain()
         self.applier.fail_all(Halted("raft is shut down"))
         await asyncio.to_thread(self._store.close)
         self._leave_leadership()
@@ -154,11 +158,6 @@ class Engine:
             raise Halted("raft is not running")
         return self.core
 
-    @staticmethod
-    def now() -> float:
-        """Returns the time on the machine's clock."""
-        return asyncio.get_running_loop().time()
-
     def pump(self) -> None:
         """Executes all outputs of the machine. Callbacks may call it again."""
         if self._pumping or self.stopped or self.core is None:
@@ -194,18 +193,16 @@ class Engine:
             self._written(batch)
             return
         self._writing = True
-        self.disk.submit(self._write_there, batch, asyncio.get_running_loop(), self.now())
+        self.disk.post(partial(self._write_there, batch, EventLoop(), self.now()))
 
-    def _write_there(
-        self, batch: list[Output], loop: asyncio.AbstractEventLoop, started: float
-    ) -> None:
+    def _write_there(self, batch: list[Output], loop: EventLoop, started: float) -> None:
         """Writes on the disk thread. Posting the result directly is faster than a future."""
         error: Exception | None = None
         try:
             self._store.write(batch)
         except Exception as failure:  # noqa: BLE001 - handled on Raft's loop
             error = failure
-        loop.call_soon_threadsafe(self._after_write, error, batch, started)
+        loop.post(self._after_write, error, batch, started)
 
     def _after_write(self, error: Exception | None, batch: list[Output], started: float) -> None:
         self._writing = False

@@ -128,11 +128,8 @@ class RaftNode:
 
         Raises `StoreError`, `SnapshotError`, or `Compacted` if log and snapshot do not fit together.
         """
-        loop = asyncio.get_running_loop()
         engine = self._engine
-        snapshot, hard, raft_log = await loop.run_in_executor(
-            engine.disk, load, self._store, self._snapshots
-        )
+        snapshot, hard, raft_log = await engine.disk.run(lambda: load(self._store, self._snapshots))
         if snapshot is not None:
             reader = await asyncio.to_thread(self._snapshots.open, snapshot)
             with reader:

@@ -150,7 +150,7 @@ def test_a_second_leader_that_is_lost_is_asked_for_beside_the_first() -> None:
             await until(lambda: "b:1" in asked)
             await scope.aclose()
         assert asked == ["a:1", "b:1"]
-        await asyncio.to_thread(engine.disk.shutdown)
+        await engine.disk.drain()
 
     asyncio.run(run())
 
