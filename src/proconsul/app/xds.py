@@ -9,9 +9,11 @@ from typing import TYPE_CHECKING
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts, grpc_addresses
 from proconsul.config.model import AgentConfig, ListenAddress
+from proconsul.drivers.scope import TaskScope
 from proconsul.util.address import host_port
 
 if TYPE_CHECKING:
+    from proconsul.agent.proxies.source import ProxySource
     from proconsul.interfaces.xds.server import XdsConfig
 
 log = logging.getLogger("proconsul.agent")
@@ -25,26 +27,37 @@ async def serve_xds(
     gRPC takes tens of MB, so it is loaded only when the first proxy is registered.
     """
     await _first_proxy(agent)
-    from proconsul.agent.proxies.source import ProxySource
     from proconsul.interfaces.xds.server import XdsServer
 
-    source = ProxySource(
-        agent.settings.identity,
-        agent.core,
-        agent.local,
-        lambda: agent.tokens.default,
-        agent.access.authorizer,
-        agent.turns,
-    )
     settings = _settings(config, secure)
-    server = XdsServer(settings, source.watch, agent.turns)
-    await server.start()
-    addresses = ", ".join([*settings.binds, *settings.tls_binds])
-    log.info("Started gRPC server: addresses=%s tls=%s", addresses, bool(settings.tls_binds))
-    try:
-        await ended.wait()
-    finally:
-        await server.stop()
+    async with TaskScope("proxies") as scope:
+        server = XdsServer(settings, _source(agent, config, scope).watch, agent.turns)
+        await server.start()
+        addresses = ", ".join([*settings.binds, *settings.tls_binds])
+        log.info("Started gRPC server: addresses=%s tls=%s", addresses, bool(settings.tls_binds))
+        try:
+            await ended.wait()
+        finally:
+            await server.stop()
+
+
+def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
+    from proconsul.agent.proxies.queries import Queries
+    from proconsul.agent.proxies.source import ProxySource
+    from proconsul.agent.proxies.surroundings import Surroundings
+
+    identity = agent.settings.identity
+    surroundings = Surroundings(
+        datacenter=identity.datacenter,
+        domains=tuple(name.strip(".") for name in (identity.domain, config.dns.alt_domain) if name),
+        address=config.addresses.advertise,
+        default_allows=not identity.acls_enabled or config.acl.default_policy != "deny",
+        exposed_checks=lambda _sidecar: (),
+    )
+    queries = Queries(identity.datacenter, agent.core, agent.connect.leaves, agent.turns, scope)
+    return ProxySource(
+        surroundings, queries, agent.local, lambda: agent.tokens.default, agent.access.authorizer
+    )
 
 
 def _settings(config: AgentConfig, secure: SecurePorts | None) -> XdsConfig:

@@ -211,6 +211,13 @@ class NodeService(GoStruct, frozen=True, gc=False):
         return self.address, self.port
 
 
+def connect_target(service: NodeService) -> str:
+    """The service (lower case) that this instance answers for in the mesh, or ""."""
+    if service.kind == CONNECT_PROXY:
+        return service.proxy.destination_service_name.lower()
+    return service.service.lower() if service.connect.native else ""
+
+
 class ServiceNode(GoStruct, frozen=True, gc=False):
     """A service instance and its node in one struct, for `Catalog.ServiceNodes`."""
 
@@ -435,6 +442,13 @@ class IndexedHealthChecks(QueryMeta, frozen=True, gc=False):
 
 class IndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):
     nodes: list[CheckServiceNode] | None = None
+
+
+class ServiceDump(IndexedCheckServiceNodes, frozen=True, gc=False):
+    """The answer of `Internal.ServiceDump`."""
+
+    versions: dict[str, tuple[int, int]] | None = None
+    """With `mesh_since`: the index and the number of instances of each service, changed or not."""
 
 
 class DatacenterIndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):

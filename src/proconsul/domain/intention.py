@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable
 
-from msgspec import Raw, field
+from msgspec import UNSET, Raw, UnsetType, field
 from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import Authorizer
@@ -17,6 +17,7 @@ from proconsul.domain.base import NIL, GoStruct, Int64, Uint64, bytes_of, raw_by
 from proconsul.domain.config_entries.validation import META_VALUE_LENGTH_MAX, meta_problems
 from proconsul.domain.definitions import multierror
 from proconsul.domain.errors import DomainError
+from proconsul.domain.intention_permissions import IntentionPermission
 from proconsul.domain.mesh_requests import IntentionMatchEntry
 from proconsul.domain.options import QueryMeta, WriteRequest
 from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
@@ -55,6 +56,8 @@ class Intention(GoStruct, frozen=True, gc=False):
     raw_hash: Raw = NIL
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
+    permissions: list[IntentionPermission] | UnsetType = UNSET
+    """They take the place of `action`. Without any, the encoding is that of Consul 1.8."""
 
     @property
     def created_at_ns(self) -> int:

@@ -92,6 +92,8 @@ class ServiceDumpRequest(QueryOptions, frozen=True, gc=False):
     service_kind: str = ""
     use_service_kind: bool = False
     source: QuerySource = QuerySource()
+    mesh_since: Uint64 | None = None
+    """Asks only for instances in the mesh whose service has changed after this index. Consul ignores it."""
 
 
 class ChecksInStateRequest(QueryOptions, frozen=True, gc=False):

@@ -8,24 +8,24 @@ open connections across the WAN all the time.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass
+import math
 from typing import Any
 
 from envoy.config.cluster.v3 import circuit_breaker_pb2, cluster_pb2, outlier_detection_pb2
 from envoy.config.core.v3 import (
     address_pb2,
     config_source_pb2,
-    health_check_pb2,
     socket_option_pb2,
 )
-from envoy.config.endpoint.v3 import endpoint_components_pb2, endpoint_pb2
+from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.wrappers_pb2 import BoolValue, UInt32Value
 
-from proconsul.envoy.resources import Resource
-from proconsul.util.address import is_ip
+from proconsul.envoy.endpoints import Endpoint, Priority, assignment
+from proconsul.envoy.resources import FROM_AGENT, Resource, packed
 
+CONNECT_TIMEOUT_S = 5.0
+"""Consul's default."""
 SERVER_CONNECT_TIMEOUT_S = 1.0
 """Servers are on the gateway's LAN, and the next attempt goes to another one, so fail fast."""
 REMOTE_CONNECT_TIMEOUT_S = 2.0
@@ -33,7 +33,9 @@ REMOTE_CONNECT_TIMEOUT_S = 2.0
 EJECTION_S_BASE = 5.0
 EJECTION_S_MAX = 30.0
 """A gateway that has come back is used again after this time at the latest."""
-WEIGHT_MAX = 128
+ENDPOINTS_WAIT_S = 2.0
+"""A new cluster starts without endpoints after this time, for example if their datacenter is down."""
+HTTP2_PROTOCOLS = frozenset({"http2", "grpc"})
 CONNECTIONS_MAX = 16_384
 BUFFER_BYTES_MAX = 256 * 1024
 
@@ -48,19 +50,9 @@ KEEPALIVE_PROBES = 3
 USER_TIMEOUT_MS = 10_000
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class Endpoint:
-    """One address behind a cluster. `host` is an IP literal or a host name."""
-
-    host: str
-    port: int
-    healthy: bool = True
-    weight: int = 1
-
-
 def duration(seconds: float) -> Duration:
-    """Returns a protobuf duration, exact to the millisecond."""
-    ms = round(seconds * 1000)
+    """Returns a protobuf duration, rounded up to the millisecond."""
+    ms = math.ceil(round(seconds * 1000, 6))
     return Duration(seconds=ms // 1000, nanos=ms % 1000 * 1_000_000)
 
 
@@ -70,54 +62,94 @@ def socket_address(host: str, port: int) -> address_pb2.Address:
     )
 
 
-def dead_peer_options() -> list[socket_option_pb2.SocketOption]:
-    """Returns socket options by which a proxy notices a peer that has vanished silently."""
+def dead_peer_options(*, for_servers: bool = False) -> list[socket_option_pb2.SocketOption]:
+    """Returns socket options by which a proxy notices a peer that has vanished silently.
+
+    The limit for unacknowledged data also ends a connection whose reader pauses, which services may do.
+    """
     values = [
         (SOL_SOCKET, SO_KEEPALIVE, 1),
         (IPPROTO_TCP, TCP_KEEPIDLE, KEEPALIVE_IDLE_S),
         (IPPROTO_TCP, TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S),
         (IPPROTO_TCP, TCP_KEEPCNT, KEEPALIVE_PROBES),
-        (IPPROTO_TCP, TCP_USER_TIMEOUT, USER_TIMEOUT_MS),
     ]
+    if for_servers:
+        values.append((IPPROTO_TCP, TCP_USER_TIMEOUT, USER_TIMEOUT_MS))
     return [
         socket_option_pb2.SocketOption(level=level, name=name, int_value=value)
         for level, name, value in values
     ]
 
 
-def make_cluster(
-    name: str, endpoints: Iterable[Endpoint], connect_timeout_s: float
-) -> list[Resource]:
-    """Returns a cluster and its endpoints.
+def alpn_of(protocol: str) -> tuple[str, ...]:
+    """Returns the names that a TLS handshake offers for a service's protocol."""
+    return ("h2", "http/1.1") if protocol in HTTP2_PROTOCOLS else ("http/1.1",)
 
-    The endpoints are a resource of their own (EDS), which takes addresses only. If one of them has a host
-    name, all are part of the cluster instead, which is then of type STRICT_DNS.
-    """
-    members = _deduplicated(endpoints)
-    assignment = _assignment(name, members)
+
+def new_cluster(
+    name: str, connect_timeout_s: float, protocol: str = "tcp", *, for_servers: bool = False
+) -> Any:
+    """Returns a cluster that has no endpoints yet."""
     cluster = cluster_pb2.Cluster(
         name=name,
         connect_timeout=duration(connect_timeout_s),
         per_connection_buffer_limit_bytes=UInt32Value(value=BUFFER_BYTES_MAX),
-        circuit_breakers=_circuit_breakers(),
+        circuit_breakers=circuit_breakers(),
         outlier_detection=_outlier_detection(),
         ignore_health_on_host_removal=True,
-        upstream_bind_config=address_pb2.BindConfig(socket_options=dead_peer_options()),
+        upstream_bind_config={"socket_options": dead_peer_options(for_servers=for_servers)},
     )
     # Ejected and critical hosts are avoided only as long as another host is left. Without one, it is better
     # to try than to refuse. "Below 1 percent" means that none is left.
     cluster.common_lb_config.healthy_panic_threshold.value = 1.0
-    if not all(is_ip(member.host) for member in members):
-        _resolve_by_dns(cluster)
-        cluster.load_assignment.CopyFrom(assignment)
-        return [Resource.of(name, cluster)]
-    cluster.type = cluster_pb2.Cluster.EDS
-    cluster.eds_cluster_config.eds_config.CopyFrom(
-        config_source_pb2.ConfigSource(
-            ads=config_source_pb2.AggregatedConfigSource(), resource_api_version="V3"
-        )
+    cluster.common_lb_config.update_merge_window.SetInParent()  # else changes of health wait for 1 s
+    if protocol in HTTP2_PROTOCOLS:
+        use_http2(cluster)
+    return cluster
+
+
+def use_http2(cluster: Any, **settings: Any) -> None:
+    """Makes a cluster speak HTTP/2. `settings` are fields of Envoy's `Http2ProtocolOptions`."""
+    options = http_protocol_options_pb2.HttpProtocolOptions(
+        explicit_http_config={"http2_protocol_options": settings}
     )
-    return [Resource.of(name, cluster), Resource.of(name, assignment)]
+    cluster.typed_extension_protocol_options[options.DESCRIPTOR.full_name].CopyFrom(packed(options))
+
+
+def with_endpoints(
+    cluster: Any, priorities: tuple[Priority, ...], *, is_dns_logical: bool = False
+) -> list[Resource]:
+    """Returns the cluster, and then its endpoints.
+
+    The endpoints are a resource of their own (EDS), which takes addresses only. If one of them has a host
+    name, all are part of the cluster instead.
+    """
+    endpoints, has_names = assignment(cluster.name, priorities)
+    if has_names:
+        _resolve_by_dns(cluster)
+        if is_dns_logical and [len(priority.endpoints) for priority in priorities] == [1]:
+            cluster.type = cluster_pb2.Cluster.LOGICAL_DNS
+        cluster.load_assignment.MergeFromString(endpoints.body)
+        return [Resource.of(cluster.name, cluster)]
+    cluster.type = cluster_pb2.Cluster.EDS
+    source = config_source_pb2.ConfigSource(
+        **FROM_AGENT, initial_fetch_timeout=duration(ENDPOINTS_WAIT_S)
+    )
+    cluster.eds_cluster_config.eds_config.CopyFrom(source)
+    return [Resource.of(cluster.name, cluster), endpoints]
+
+
+def local_cluster(
+    name: str, endpoint: Endpoint, connect_timeout_s: float, protocol: str
+) -> Resource:
+    """Returns the cluster for a port of a sidecar's own application."""
+    cluster = new_cluster(name, connect_timeout_s, protocol)
+    cluster.ClearField("outlier_detection")
+    endpoints, has_name = assignment(name, (Priority((endpoint,)),))
+    cluster.load_assignment.MergeFromString(endpoints.body)
+    if has_name:
+        _resolve_by_dns(cluster)
+    return Resource.of(name, cluster)
 
 
 def _resolve_by_dns(cluster: cluster_pb2.Cluster) -> None:
@@ -131,47 +163,16 @@ def _resolve_by_dns(cluster: cluster_pb2.Cluster) -> None:
     cluster.wait_for_warm_on_init.CopyFrom(BoolValue(value=False))
 
 
-def _deduplicated(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
-    """Returns endpoints sorted by address. Of several with the same address, a healthy one counts.
-
-    Endpoints without a usable address are left out: one of them would make Envoy reject them all.
-    """
-    found: dict[tuple[str, int], Endpoint] = {}
-    for endpoint in sorted(endpoints):
-        if not endpoint.host or not 0 < endpoint.port < 65536:
-            continue
-        key = (endpoint.host, endpoint.port)
-        if key not in found or endpoint.healthy:
-            found[key] = endpoint
-    return [found[key] for key in sorted(found)]
-
-
-def _assignment(name: str, endpoints: list[Endpoint]) -> Any:
-    members = [
-        endpoint_components_pb2.LbEndpoint(
-            endpoint=endpoint_components_pb2.Endpoint(
-                address=socket_address(endpoint.host, endpoint.port)
-            ),
-            health_status=(
-                health_check_pb2.HEALTHY if endpoint.healthy else health_check_pb2.UNHEALTHY
-            ),
-            load_balancing_weight=UInt32Value(value=min(max(endpoint.weight, 1), WEIGHT_MAX)),
-        )
-        for endpoint in endpoints
-    ]
-    locality = endpoint_components_pb2.LocalityLbEndpoints(lb_endpoints=members)
-    return endpoint_pb2.ClusterLoadAssignment(
-        cluster_name=name, endpoints=[locality] if members else []
-    )
-
-
-def _circuit_breakers() -> circuit_breaker_pb2.CircuitBreakers:
-    # Envoy's default of 1024 would cap all RPC of a datacenter.
+def circuit_breakers() -> circuit_breaker_pb2.CircuitBreakers:
+    """Returns high limits. Envoy's 1,024 connections and 3 retries at a time are too few for a failover."""
     limit = UInt32Value(value=CONNECTIONS_MAX)
     return circuit_breaker_pb2.CircuitBreakers(
         thresholds=[
             circuit_breaker_pb2.CircuitBreakers.Thresholds(
-                max_connections=limit, max_pending_requests=limit
+                max_connections=limit,
+                max_pending_requests=limit,
+                max_requests=limit,
+                max_retries=limit,
             )
         ]
     )

@@ -1,27 +1,29 @@
-"""A gateway's listener. It passes TLS on without decrypting it, and routes by the server name (SNI).
+"""Listeners, and the filter that passes TCP on. Follows the reference's agent/xds/listeners.go.
 
-Follows `makeMeshGatewayListener` in the reference's agent/xds/listeners.go, with two differences. There is no
-chain that forwards to any cluster that a client names: connections with unknown names are closed. And only
-the named filter chains ever change. Envoy can therefore apply every change in place, and keeps the socket and
-all connections whose chains stay the same.
+Only the filter chains of a listener ever change. Envoy can therefore apply every change in place, and keeps
+the socket and all connections whose chains stay the same.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from typing import Any
 
-from envoy.config.core.v3 import backoff_pb2
 from envoy.config.listener.v3 import listener_components_pb2, listener_pb2
 from envoy.extensions.filters.listener.tls_inspector.v3 import tls_inspector_pb2
 from envoy.extensions.filters.network.direct_response.v3 import config_pb2 as direct_response_pb2
 from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
-from google.protobuf.wrappers_pb2 import UInt32Value
 
+from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
+from proconsul.envoy.assembly import Part
 from proconsul.envoy.clusters import BUFFER_BYTES_MAX, dead_peer_options, duration, socket_address
+from proconsul.envoy.names import entry_cluster, stat_prefix
 from proconsul.envoy.resources import Resource, packed
+from proconsul.util.address import is_ip
 
-CONNECT_ATTEMPTS_MAX = 6
+SERVICE_ATTEMPTS_MAX = 4
+SERVER_ATTEMPTS_MAX = 6
 """Enough if two of three gateways are dead, or if the only one needs a second to restart."""
 CONNECT_BACKOFF_S = (0.05, 1.0)
 CLIENT_HELLO_TIMEOUT_S = 5.0
@@ -30,69 +32,76 @@ ACCEPTS_PER_EVENT_MAX = 16
 
 @dataclass(frozen=True, slots=True, order=True)
 class Bind:
-    """An address to listen on. `name` tells several listeners of a gateway apart."""
+    """An address to listen on. `name` tells several listeners of a proxy apart."""
 
     name: str
     host: str
     port: int
 
+    @property
+    def listener(self) -> str:
+        """The name of the listener."""
+        return f"{self.name}:{self.host}:{self.port}"
 
-def make_listener(
-    bind: Bind, stat_prefix: str, chains: Sequence[listener_components_pb2.FilterChain]
-) -> Resource:
-    """Returns a listener for the given chains. Its name has its address."""
-    listener = listener_pb2.Listener(
-        name=f"{bind.name}:{bind.host}:{bind.port}",
-        stat_prefix=stat_prefix,
+
+def new_listener(bind: Bind, direction: str) -> Any:
+    """Returns a listener without filter chains, `INBOUND` or `OUTBOUND`. Raises ValueError."""
+    if not is_ip(bind.host) or not 0 <= bind.port < 65536:
+        raise ValueError("a listener needs an IP address and a port, so correct the registration")
+    return listener_pb2.Listener(
+        name=bind.listener,
         address=socket_address(bind.host, bind.port),
-        listener_filters=[
-            listener_components_pb2.ListenerFilter(
-                name="envoy.filters.listener.tls_inspector",
-                typed_config=packed(tls_inspector_pb2.TlsInspector()),
-            )
-        ],
-        listener_filters_timeout=duration(CLIENT_HELLO_TIMEOUT_S),
-        filter_chains=chains,
-        default_filter_chain=_refusal(),
-        per_connection_buffer_limit_bytes=UInt32Value(value=BUFFER_BYTES_MAX),
-        max_connections_to_accept_per_socket_event=UInt32Value(value=ACCEPTS_PER_EVENT_MAX),
-        socket_options=dead_peer_options(),
+        traffic_direction=direction,
     )
-    return Resource.of(listener.name, listener)
 
 
-def make_chain(cluster: str, names: Iterable[str]) -> listener_components_pb2.FilterChain:
-    """Returns the filter chain from server names (exact, or `*.suffix`) to a cluster."""
+def inspecting_listener(bind: Bind, chains: Sequence[Any]) -> Any:
+    """Returns a listener that selects one of `chains` by the names in a client's TLS handshake."""
+    listener = new_listener(bind, "INBOUND")
+    inspector = packed(tls_inspector_pb2.TlsInspector())
+    listener.listener_filters.add(
+        name="envoy.filters.listener.tls_inspector", typed_config=inspector
+    )
+    listener.listener_filters_timeout.CopyFrom(duration(CLIENT_HELLO_TIMEOUT_S))
+    listener.filter_chains.extend(chains)
+    listener.per_connection_buffer_limit_bytes.value = BUFFER_BYTES_MAX
+    listener.max_connections_to_accept_per_socket_event.value = ACCEPTS_PER_EVENT_MAX
+    listener.socket_options.extend(dead_peer_options())
+    return listener
+
+
+def gateway_listeners(binds: Iterable[Bind], kind: str, chains: Sequence[Any]) -> Part:
+    """Yields one listener for each address. They close connections for names that no chain has."""
+    by_address = {(bind.host, bind.port): bind for bind in sorted(binds, reverse=True)}
+    for bind in sorted(by_address.values()):
+        listener = inspecting_listener(bind, chains)
+        listener.stat_prefix = f"{kind}.{bind.name}"
+        refusal = listener.default_filter_chain  # it also makes a listener without chains valid
+        refusal.name = "refused"
+        refusal.filters.append(network_filter("direct_response", direct_response_pb2.Config()))
+        yield Resource.of(listener.name, listener)
+
+
+def network_filter(name: str, settings: Any) -> Any:
+    """Returns Envoy's network filter with this short name."""
+    return listener_components_pb2.Filter(
+        name=f"envoy.filters.network.{name}", typed_config=packed(settings)
+    )
+
+
+def tcp_filter(statistics: str, cluster: str, attempts: int) -> Any:
+    """Returns the filter that passes connections on to a cluster."""
+    first, longest = map(duration, CONNECT_BACKOFF_S)
     proxy = tcp_proxy_pb2.TcpProxy(
-        stat_prefix=f"mesh_gateway.{cluster}",
+        stat_prefix=statistics,
         cluster=cluster,
-        max_connect_attempts=UInt32Value(value=CONNECT_ATTEMPTS_MAX),
-        backoff_options=backoff_pb2.BackoffStrategy(
-            base_interval=duration(CONNECT_BACKOFF_S[0]),
-            max_interval=duration(CONNECT_BACKOFF_S[1]),
-        ),
+        max_connect_attempts={"value": attempts},
+        backoff_options={"base_interval": first, "max_interval": longest},
     )
-    return listener_components_pb2.FilterChain(
-        name=cluster,
-        filter_chain_match=listener_components_pb2.FilterChainMatch(
-            server_names=sorted(set(names))
-        ),
-        filters=[
-            listener_components_pb2.Filter(
-                name="envoy.filters.network.tcp_proxy", typed_config=packed(proxy)
-            )
-        ],
-    )
+    return network_filter("tcp_proxy", proxy)
 
 
-def _refusal() -> listener_components_pb2.FilterChain:
-    """Closes connections with an unknown name. It also makes a listener without any route valid."""
-    return listener_components_pb2.FilterChain(
-        name="refused",
-        filters=[
-            listener_components_pb2.Filter(
-                name="envoy.filters.network.direct_response",
-                typed_config=packed(direct_response_pb2.Config()),
-            )
-        ],
-    )
+def upstream_tcp_filter(name: str, chain: CompiledDiscoveryChain) -> Any:
+    """Returns the filter that passes connections on to an upstream. Raises ValueError if it needs HTTP."""
+    cluster = entry_cluster(chain, chain.start_node)
+    return tcp_filter(stat_prefix(f"upstream_{name}", "tcp"), cluster, SERVICE_ATTEMPTS_MAX)

@@ -8,20 +8,23 @@ equal configurations are equal values.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from proconsul.envoy.clusters import (
-    REMOTE_CONNECT_TIMEOUT_S,
-    SERVER_CONNECT_TIMEOUT_S,
-    Endpoint,
-    make_cluster,
-)
-from proconsul.envoy.listeners import Bind, make_chain, make_listener
-from proconsul.envoy.names import datacenter_sni, server_sni, service_sni
-from proconsul.envoy.registrations import DEFAULT_CONNECT_TIMEOUT_S
-from proconsul.envoy.resources import Resource, ResourceSet
+from envoy.config.listener.v3 import listener_components_pb2
+from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
+from msgspec import Struct
+
+from proconsul.envoy import clusters, listeners
+from proconsul.envoy.assembly import Assembly, Part
+from proconsul.envoy.endpoints import Endpoint, Priority
+from proconsul.envoy.listeners import Bind
+from proconsul.envoy.names import datacenter_sni, is_valid_sni, server_sni, service_sni
+from proconsul.envoy.resources import ResourceSet
 from proconsul.util.steps import Steps
+
+SERVICE_CONNECT_TIMEOUT_S = 0.5
+"""One round trip. After it, the next attempt can still succeed before the caller's sidecar gives up."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -45,14 +48,14 @@ class Server:
     endpoint: Endpoint
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class LocalService:
+class LocalService(Struct, frozen=True):
     """The connect-capable instances of a service of the gateway's own datacenter."""
 
     name: str
     endpoints: tuple[Endpoint, ...]
-    namespace: str = "default"
     subset: str = ""
+    connect_timeout_s: float = 0.0
+    """That of its resolver; 0 for the gateway's."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,85 +73,96 @@ class MeshGatewaySnapshot:
     services: tuple[LocalService, ...] = ()
     wan_federation: bool = False
     """Whether the servers are exposed: service meta `consul-wan-federation` = `1`."""
-    connect_timeout_s: float = DEFAULT_CONNECT_TIMEOUT_S
-    """For local services. Servers and remote gateways have shorter ones of their own."""
+    connect_timeout_s: float = SERVICE_CONNECT_TIMEOUT_S
+    """For the calls of services. Those of servers have their own."""
+    is_dns_logical: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class SniRoute:
+class _Route:
     """Server names, and the cluster that they lead to."""
 
     cluster: str
     server_names: tuple[str, ...]
     endpoints: tuple[Endpoint, ...]
     connect_timeout_s: float
+    for_servers: bool = True
 
 
-def mesh_gateway_resources(snapshot: MeshGatewaySnapshot) -> Steps[ResourceSet]:
+def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) -> Steps[ResourceSet]:
     """Returns all Envoy resources of a mesh gateway. Equal configurations give equal bytes."""
-    resources: list[Resource] = []
-    chains = []
-    for route in _distinct(_routes(snapshot)):
-        resources += make_cluster(route.cluster, route.endpoints, route.connect_timeout_s)
-        chains.append(make_chain(route.cluster, route.server_names))
-        yield
-    chains.sort(key=lambda chain: chain.name)
-    for bind in _distinct_binds(snapshot.binds):
-        resources.append(make_listener(bind, f"mesh_gateway.{bind.name}", chains))
-        yield
-    return ResourceSet.of(resources)
+    routes: dict[str, _Route] = {}
+    for route in _routes(snapshot):
+        # Names come from registrations, and an odd one would make Envoy reject the whole listener.
+        if route.cluster not in routes and is_valid_sni(route.cluster):
+            routes[route.cluster] = route
+            yield from assembly.add(route.cluster, _cluster, route, snapshot.is_dns_logical)
+    datacenter, trust_domain = snapshot.datacenter, snapshot.trust_domain
+    for service in snapshot.services:
+        name = service_sni(service.name, datacenter, trust_domain, subset=service.subset)
+        timeout_s = service.connect_timeout_s or snapshot.connect_timeout_s
+        yield from assembly.add(name, _service_cluster, name, service.endpoints, timeout_s)
+    local_names = service_sni("*", datacenter, trust_domain)
+    yield from assembly.add(
+        "the listener", _listeners, snapshot.binds, [*routes.values()], local_names
+    )
+    return assembly.finish()
 
 
-def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[SniRoute]:
+def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[_Route]:
     own = snapshot.datacenter.lower()
     for datacenter in sorted(snapshot.datacenters):
         if datacenter.name.lower() == own:
             continue
         suffix = datacenter_sni(datacenter.name, snapshot.trust_domain)
-        yield SniRoute(suffix, (f"*.{suffix}",), datacenter.gateways, REMOTE_CONNECT_TIMEOUT_S)
+        timeout_s = snapshot.connect_timeout_s
+        yield _Route(suffix, (f"*.{suffix}",), datacenter.gateways, timeout_s, for_servers=False)
         if snapshot.wan_federation:
             servers = server_sni(datacenter.name, snapshot.domain)
-            names = (servers, f"*.{servers}")
-            yield SniRoute(servers, names, datacenter.server_gateways, REMOTE_CONNECT_TIMEOUT_S)
+            names, timeout_s = (f"*.{servers}", servers), clusters.REMOTE_CONNECT_TIMEOUT_S
+            yield _Route(servers, names, datacenter.server_gateways, timeout_s)
     if snapshot.wan_federation:
         every = server_sni(own, snapshot.domain)
         endpoints = tuple(server.endpoint for server in snapshot.servers)
-        yield SniRoute(every, (every,), endpoints, SERVER_CONNECT_TIMEOUT_S)
+        yield _Route(every, (every,), endpoints, clusters.SERVER_CONNECT_TIMEOUT_S)
         for server in sorted(snapshot.servers):
             name = server_sni(own, snapshot.domain, server.node)
-            yield SniRoute(name, (name,), (server.endpoint,), SERVER_CONNECT_TIMEOUT_S)
-    for service in sorted(snapshot.services):
-        name = service_sni(
-            service.name, own, snapshot.trust_domain, service.namespace, service.subset
-        )
-        yield SniRoute(name, (name,), service.endpoints, snapshot.connect_timeout_s)
+            yield _Route(name, (name,), (server.endpoint,), clusters.SERVER_CONNECT_TIMEOUT_S)
 
 
-def _distinct(routes: Iterable[SniRoute]) -> Iterable[SniRoute]:
-    """Leaves out routes whose name is taken, or which Envoy would refuse.
+def _cluster(route: _Route, is_dns_logical: bool) -> Part:
+    cluster = clusters.new_cluster(
+        route.cluster, route.connect_timeout_s, for_servers=route.for_servers
+    )
+    priorities = (Priority(route.endpoints),)
+    yield from clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
 
-    One of these in a listener makes Envoy reject all of it. Names come from registrations, and one odd name
-    must not cut off a whole datacenter.
+
+def _service_cluster(name: str, endpoints: tuple[Endpoint, ...], connect_timeout_s: float) -> Part:
+    if is_valid_sni(name):
+        cluster = clusters.new_cluster(name, connect_timeout_s)
+        yield from clusters.with_endpoints(cluster, (Priority(endpoints),))
+
+
+def _listeners(binds: Sequence[Bind], routes: Sequence[_Route], local_names: str) -> Part:
+    """All local services share one chain, so that the listener stays as it is when they come and go.
+
+    It leads to the cluster that has the server name. Unlike in Consul, it takes only names of services, so
+    that a client cannot reach the gateway's other clusters, such as its agent.
     """
-    taken: set[str] = set()
+    by_name = listeners.network_filter("sni_cluster", sni_cluster_pb2.SniCluster())
+    proxy = listeners.tcp_filter("mesh_gateway.services", "unknown", listeners.SERVICE_ATTEMPTS_MAX)
+    chains = [_chain("services", [local_names], by_name, proxy)]
     for route in routes:
-        if route.cluster not in taken and _valid(route.cluster):
-            taken.add(route.cluster)
-            yield route
+        attempts = (
+            listeners.SERVER_ATTEMPTS_MAX if route.for_servers else listeners.SERVICE_ATTEMPTS_MAX
+        )
+        proxy = listeners.tcp_filter(f"mesh_gateway.{route.cluster}", route.cluster, attempts)
+        chains.append(_chain(route.cluster, route.server_names, proxy))
+        yield None
+    yield from listeners.gateway_listeners(binds, "mesh_gateway", chains)
 
 
-def _valid(name: str) -> bool:
-    labels = name.split(".")
-    return len(name) <= 253 and all(
-        label and len(label) <= 63 and label.isascii() and label.isprintable()
-        and not set(label) & set("* /")
-        for label in labels
-    )  # fmt: skip
-
-
-def _distinct_binds(binds: Iterable[Bind]) -> list[Bind]:
-    """Keeps one listener per address. If an address has several names, the first in order stays."""
-    found: dict[tuple[str, int], Bind] = {}
-    for bind in sorted(binds):
-        found.setdefault((bind.host, bind.port), bind)
-    return list(found.values())
+def _chain(name: str, server_names: Sequence[str], *filters: object) -> object:
+    match = {"server_names": server_names}
+    return listener_components_pb2.FilterChain(name=name, filter_chain_match=match, filters=filters)

@@ -1,13 +1,20 @@
-"""The server names (SNI) by which mesh gateways route, after the reference's agent/connect/sni.go.
+"""The names of things in Envoy: server names (SNI), clusters and statistics. They are Consul's.
 
-All names are in lower case, even if the node, service or datacenter is not. TLS ignores case, and Envoy
-converts a client's name to lower case before it compares it with the listener's. Clusters have the same
-names.
+Server names are in lower case, even if the node, service or datacenter is not. TLS ignores case, and Envoy
+converts a client's name to lower case before it compares it with the listener's. The clusters of gateways
+have the same names.
 """
 
 from __future__ import annotations
 
+import re
+import zlib
+
+from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.server_names import server_name
+
+_LABELS = re.compile(r"(?:[!-)+-\-0-~]{1,63}\.)+")
+"""Printable ASCII without space, `*` and `/`."""
 
 
 def server_sni(datacenter: str, domain: str, node: str = "") -> str:
@@ -26,3 +33,33 @@ def service_sni(
     """Returns the name of a service of a datacenter, or of one subset of it."""
     name = f"{service}.{namespace or 'default'}.{datacenter_sni(datacenter, trust_domain)}"
     return (f"{subset}.{name}" if subset else name).lower()
+
+
+def is_valid_sni(name: str) -> bool:
+    """Returns False for a name that no client can ask for, or for which Envoy would reject a listener."""
+    return len(name) <= 253 and _LABELS.fullmatch(f"{name}.") is not None
+
+
+def target_cluster(chain: CompiledDiscoveryChain, target: str) -> str:
+    """Returns the name of the cluster for a target of a chain."""
+    name = (chain.targets or {})[target].name
+    return f"{chain.customization_hash}~{name}" if chain.customization_hash else name
+
+
+def entry_cluster(chain: CompiledDiscoveryChain, node: str) -> str:
+    """Returns the cluster for a resolver of a chain. Raises ValueError for other nodes."""
+    resolver = (chain.nodes or {})[node].resolver
+    if resolver is None:
+        raise ValueError(f"{chain.service_name} has routes or splits, so set the protocol to http")
+    name = target_cluster(chain, resolver.target)
+    return f"failover~{name}" if resolver.failover else name
+
+
+def source_hint(service: str) -> str:
+    """Returns the ALPN name by which a caller selects its filter chain. There are 256 of them."""
+    return f"proconsul-{zlib.crc32(service.encode(errors='replace')) & 0xFF:02x}"
+
+
+def stat_prefix(name: str, protocol: str) -> str:
+    """Returns the name that Consul gives to the statistics of a listener."""
+    return f"{name.replace(':', '_')}_{protocol.removesuffix('2')}"

@@ -35,6 +35,9 @@ ROOTS = frozenset({CLUSTER, LISTENER})
 """Envoy asks for all resources of these types. It asks for endpoints, secrets and routes by name, when a
 cluster or a listener refers to them, and drops them together with the last reference."""
 
+FROM_AGENT: Mapping[str, Any] = {"ads": {}, "resource_api_version": "V3"}
+"""Tells Envoy to ask for a resource on the stream that it has already."""
+
 
 @dataclass(frozen=True, slots=True)
 class Resource:
@@ -59,6 +62,8 @@ class ResourceSet:
 
     by_type: Mapping[str, Mapping[str, Resource]] = field(default_factory=dict)
     """Type URL -> name -> resource."""
+    problems: tuple[str, ...] = ()
+    """What had to be left out, and why. For the log."""
 
     @classmethod
     def of(cls, resources: Iterable[Resource]) -> ResourceSet:

@@ -85,7 +85,7 @@ _METHODS = (
     _write("Session.Renew", ss.SessionSpecificRequest, ss.IndexedSessions),
     _read("Internal.NodeInfo", o.NodeSpecificRequest, c.IndexedNodeDump),
     _read("Internal.NodeDump", o.DCSpecificRequest, c.IndexedNodeDump),
-    _read("Internal.ServiceDump", o.ServiceDumpRequest, c.IndexedCheckServiceNodes),
+    _read("Internal.ServiceDump", o.ServiceDumpRequest, c.ServiceDump),
     _write("Coordinate.Update", co.CoordinateUpdateRequest, Empty),
     _read("Coordinate.ListNodes", o.DCSpecificRequest, co.IndexedCoordinates),
     _read("Coordinate.ListDatacenters", Empty | None, list[co.DatacenterMap] | None, _HERE),

@@ -14,7 +14,6 @@ from collections import defaultdict
 from msgspec.structs import replace
 
 from proconsul.domain.catalog import (
-    CONNECT_PROXY,
     CRITICAL,
     DEFAULT_WEIGHTS,
     SERF_CHECK_ID,
@@ -22,6 +21,7 @@ from proconsul.domain.catalog import (
     Node,
     NodeService,
     RegisterRequest,
+    connect_target,
 )
 from proconsul.domain.validate import check_service_meta
 from proconsul.state import gateways, sessions
@@ -215,13 +215,6 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> None:
     tx.raise_to(SERVICES, row.modify_index) if tx.preserve else tx.bump(SERVICES)
     tx.touch(SERVICES, ("node-services", key[0]))
     _raise_service(tx, row, row.modify_index)
-
-
-def connect_target(service: NodeService) -> str:
-    """The service (lower case) that this instance answers for in the mesh, or ""."""
-    if service.kind == CONNECT_PROXY:
-        return service.proxy.destination_service_name.lower()
-    return service.service.lower() if service.connect.native else ""
 
 
 def _tagged(service: NodeService) -> set[tuple[str, str]]:

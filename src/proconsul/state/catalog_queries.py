@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable
 from functools import partial
-from itertools import groupby, islice
+from itertools import chain, groupby, islice
 from operator import itemgetter
 from typing import TypeVar
 
@@ -346,6 +346,21 @@ class CatalogQueries:
             rows += _instances_of(of_node, sorted(of_node[1]))
             yield
         return Answer(index, rows, watch)
+
+    def mesh_dump(self, *, readable: bool) -> Steps[Answer[list[CheckServiceNode]]]:
+        """Returns the instances that accept calls from the mesh, if they are `readable`."""
+        t = self._tables()
+        index, watch = self._seen((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
+        groups = chain(t.connect_names.values(), [t.service_kinds.get(TERMINATING_GATEWAY, {})])
+        keys = list(chain.from_iterable(groups)) if readable else []
+        rows = yield from _by_node([keys], t.node_views.moment().get, _instances_of)
+        return Answer(index, rows, watch)
+
+    def last_change(self, service: str) -> int:
+        """Returns an index since which no instance with exactly this name has changed."""
+        return self._tables().index.get(service_index(service)) or self._index_of(
+            NODES, SERVICES, CHECKS
+        )
 
     # --- checks
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 
 Address = tuple[str, int]
 """Host and port. The host is an IP address unless stated otherwise."""
+_IPV4 = re.compile(r"\.".join(["(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"] * 4))
 
 
 def host_port(address: Address) -> str:
@@ -22,6 +24,8 @@ def parse_host_port(text: str) -> Address:
 
 def is_ip(host: str) -> bool:
     """Returns True if `host` is an IP address and not a name."""
+    if _IPV4.fullmatch(host):  # several times faster, and a cluster may have thousands
+        return True
     try:
         ipaddress.ip_address(host)
     except ValueError:

@@ -27,8 +27,13 @@ VECTORS = [
 MAP_HEADS = {bytes((head,)) for head in (*range(0x80, 0x90), 0xDE, 0xDF)}
 ELSEWHERE = {"AutoEncrypt.Sign", "ACL.Bootstrap", "Operator.TransferLeader", "Operator.Usage"}
 """Methods without vectors; README.md says why."""
-LATER = {"request.BootstrapSecret: only ours", "response.Deleted: only ours"}
-"""Fields that Consul got after the version of the vectors, which skips what it does not know."""
+LATER = {
+    "request.BootstrapSecret: only ours",
+    "response.Deleted: only ours",
+    "request.MeshSince: only ours",
+    "response.Versions: only ours",
+}
+"""Fields of later Consuls, and our own. The version of the vectors skips what it does not know."""
 
 
 def unkept(text: str) -> bytes:

@@ -6,81 +6,87 @@ gateways that expose their servers.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
+from proconsul.agent.proxies import questions
 from proconsul.agent.proxies.answers import Answers
-from proconsul.cluster.identity import Identity
-from proconsul.domain.catalog import (
-    CONSUL_SERVICE,
-    META_WAN_FEDERATION,
-    CheckServiceNode,
-    NodeService,
-)
-from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
+from proconsul.agent.proxies.mesh_instances import Group, mesh_instances
+from proconsul.agent.proxies.surroundings import Surroundings
+from proconsul.domain.catalog import TERMINATING_GATEWAY, CheckServiceNode, NodeService
+from proconsul.domain.config_entries.kinds import ServiceResolverSubset
+from proconsul.domain.discovery_chain.graph import NO_RESOLVER
+from proconsul.domain.filters.filter import FilterError, filter_in_steps
+from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.mesh_gateway import (
+    SERVICE_CONNECT_TIMEOUT_S,
     LocalService,
     MeshGatewaySnapshot,
-    RemoteDatacenter,
-    Server,
 )
-from proconsul.envoy.registrations import binds_of, connect_timeout_s_of, endpoint_of, endpoints_of
+from proconsul.envoy.registrations import binds_of, endpoints_of, exposes_servers, is_dns_logical
+from proconsul.envoy.settings import Settings
+from proconsul.util.steps import Steps, ordered
 
 
 def mesh_gateway_snapshot(
-    gateway: NodeService, identity: Identity, answers: Answers
-) -> MeshGatewaySnapshot | None:
+    gateway: NodeService, agent: Surroundings, answers: Answers
+) -> Steps[MeshGatewaySnapshot | None]:
     """Returns None while an answer is missing. Equal answers give equal snapshots, in any order."""
-    here = DCSpecificRequest(datacenter=identity.datacenter, allow_stale=True)
-    roots = answers.get("ConnectCA.Roots", here)
-    federation = answers.get("FederationState.ListMeshGateways", here)
-    names = answers.get("Catalog.ListServices", here)
-    servers = answers.get("Health.ServiceNodes", _instances(identity, CONSUL_SERVICE))
-    if names is None:
+    trust, servers = answers.get(questions.trust), answers.get(questions.servers)
+    datacenters = answers.get(questions.remote_datacenters)
+    services = yield from _local_services(answers)
+    if trust is None or servers is None or datacenters is None:
         return None
-    # The catalog takes a service without a name, as the reference's does, but no query finds it.
-    services = {
-        name: answers.get("Health.ServiceNodes", _instances(identity, name, connect=True))
-        for name in sorted(set(names.services or ()) - {CONSUL_SERVICE, ""})
-    }
-    if None in (roots, federation, servers) or not answers.complete or not roots.trust_domain:
-        return None
+    timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms")
     return MeshGatewaySnapshot(
-        datacenter=identity.datacenter,
-        domain=identity.domain.rstrip("."),
-        trust_domain=roots.trust_domain,
+        datacenter=agent.datacenter,
+        domain=agent.domains[0],
+        trust_domain=trust.domain,
         binds=binds_of(gateway),
-        datacenters=tuple(
-            _remote(name, nodes or ())
-            for name, nodes in sorted((federation.datacenter_nodes or {}).items())
-            if name != identity.datacenter
-        ),
-        servers=tuple(
-            sorted(Server(n.node.node, endpoint_of(n, wan=False)) for n in servers.nodes or ())
-        ),
-        services=tuple(
-            LocalService(name, endpoints_of(answer.nodes, wan=False))
-            for name, answer in services.items()
-            if answer is not None and answer.nodes
-        ),
-        wan_federation=_exposes_servers(gateway),
-        connect_timeout_s=connect_timeout_s_of(gateway),
+        datacenters=tuple(datacenters.values()),
+        servers=servers,
+        services=tuple(services),
+        wan_federation=exposes_servers(gateway),
+        connect_timeout_s=timeout_s or SERVICE_CONNECT_TIMEOUT_S,
+        is_dns_logical=is_dns_logical(gateway),
     )
 
 
-def _instances(
-    identity: Identity, service: str, *, connect: bool = False
-) -> ServiceSpecificRequest:
-    return ServiceSpecificRequest(
-        datacenter=identity.datacenter, service_name=service, connect=connect, allow_stale=True
-    )
+def _local_services(answers: Answers) -> Steps[list[LocalService]]:
+    resolvers, services = answers.get(questions.resolvers) or {}, []
+    by_service = yield from _groups_by_service(answers)
+    for name in (yield from ordered(list(by_service))):
+        groups, resolver = by_service[name], resolvers.get(name, NO_RESOLVER)
+        timeout_s = resolver.connect_timeout_ns / 1e9
+        endpoints = groups[0].endpoints
+        if len(groups) > 1:
+            endpoints = yield from _subset(groups, ServiceResolverSubset())
+        services.append(LocalService(name, endpoints, "", timeout_s))
+        for label, subset in sorted((resolver.subsets or {}).items()):
+            services.append(
+                LocalService(name, (yield from _subset(groups, subset)), label, timeout_s)
+            )
+        yield
+    return services
 
 
-def _remote(name: str, gateways: Iterable[CheckServiceNode]) -> RemoteDatacenter:
-    exposing = [gateway for gateway in gateways if _exposes_servers(gateway.service)]
-    return RemoteDatacenter(
-        name, endpoints_of(gateways, wan=True), endpoints_of(exposing, wan=True)
-    )
+def _groups_by_service(answers: Answers) -> Steps[dict[str, list[Group]]]:
+    """Returns the instances that answer for each service, by its name in lower case."""
+    found: dict[str, list[Group]] = {}
+    for name, registered in (answers.get(mesh_instances) or {}).items():
+        for group in registered.groups:
+            if group.target:
+                found.setdefault(group.target, []).append(group)
+            elif name and group.rows[0].service.kind == TERMINATING_GATEWAY:
+                for link in answers.get(questions.linked_services, name, TERMINATING_GATEWAY) or ():
+                    found.setdefault(link.service.name.lower(), []).append(group)
+        yield
+    return found
 
 
-def _exposes_servers(gateway: NodeService) -> bool:
-    return (gateway.meta or {}).get(META_WAN_FEDERATION) == "1"
+def _subset(groups: Sequence[Group], subset: ServiceResolverSubset) -> Steps[tuple[Endpoint, ...]]:
+    try:
+        wanted = yield from filter_in_steps(subset.filter, CheckServiceNode)
+        rows = yield from wanted.rows_in_steps([row for group in groups for row in group.rows])
+    except FilterError:  # the agents of its callers log the error
+        return ()
+    return (yield from endpoints_of(rows, wan=False, only_passing=subset.only_passing))

@@ -7,27 +7,41 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from proconsul.agent.proxies.answers import Answers
+from proconsul.agent.proxies.ingress_gateway import ingress_gateway_snapshot
 from proconsul.agent.proxies.mesh_gateway import mesh_gateway_snapshot
+from proconsul.agent.proxies.queries import Queries
+from proconsul.agent.proxies.sidecar import sidecar_snapshot
+from proconsul.agent.proxies.surroundings import Surroundings
+from proconsul.agent.proxies.terminating_gateway import terminating_gateway_snapshot
 from proconsul.agent.services.local import LocalState
-from proconsul.cluster.identity import Identity
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.catalog import MESH_GATEWAY, NodeService
+from proconsul.domain.catalog import (
+    CONNECT_PROXY,
+    INGRESS_GATEWAY,
+    MESH_GATEWAY,
+    TERMINATING_GATEWAY,
+    NodeService,
+)
 from proconsul.domain.errors import DomainError
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.turns import Turns
+from proconsul.envoy.assembly import Assembly
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
+from proconsul.envoy.ingress_gateway import ingress_gateway_resources
 from proconsul.envoy.mesh_gateway import mesh_gateway_resources
 from proconsul.envoy.resources import ResourceSet
-from proconsul.rpc.caller import RpcCaller
+from proconsul.envoy.sidecar import sidecar_resources
+from proconsul.envoy.terminating_gateway import terminating_gateway_resources
 from proconsul.util.steps import Steps
 
-SETTLE_S = 0.005
-"""Answers that come together make one snapshot."""
+log = logging.getLogger("proconsul.proxycfg")
+
+PAUSE_S = 0.005
+"""The least time between two snapshots of a proxy. Answers that come meanwhile make one snapshot."""
 RIGHTS_S = 300.0
 """A token is checked again after this time even if nothing changes: it may have been revoked."""
 
@@ -36,13 +50,16 @@ RIGHTS_S = 300.0
 class Kind:
     """How proxies of one kind are configured."""
 
-    snapshot: Callable[[NodeService, Identity, Answers], Any]
+    snapshot: Callable[[NodeService, Surroundings, Answers], Steps[Any]]
     """Collects all that the configuration depends on into one value, or None if something is missing."""
-    resources: Callable[[Any], Steps[ResourceSet]]
+    resources: Callable[[Any, Assembly], Steps[ResourceSet]]
     """Makes Envoy's resources of such a value, in steps and without looking at anything else."""
 
 
 KINDS: Mapping[str, Kind] = {
+    CONNECT_PROXY: Kind(sidecar_snapshot, sidecar_resources),
+    INGRESS_GATEWAY: Kind(ingress_gateway_snapshot, ingress_gateway_resources),
+    TERMINATING_GATEWAY: Kind(terminating_gateway_snapshot, terminating_gateway_resources),
     MESH_GATEWAY: Kind(mesh_gateway_snapshot, mesh_gateway_resources),
 }
 
@@ -52,57 +69,52 @@ class ProxySource:
 
     def __init__(
         self,
-        identity: Identity,
-        caller: RpcCaller,
+        surroundings: Surroundings,
+        queries: Queries,
         state: LocalState,
-        default_token: Callable[[], str] = lambda: "",
-        authorizer: Callable[[str], Awaitable[Authorizer]] | None = None,
-        turns: Turns | None = None,
+        default_token: Callable[[], str],
+        authorizer: Callable[[str], Awaitable[Authorizer]],
     ) -> None:
         """`default_token` reads for proxies that were registered without a token. `authorizer` says what
         the token that an Envoy shows may do."""
-        self._identity, self._caller, self._state = identity, caller, state
+        self._surroundings, self._queries, self._state = surroundings, queries, state
         self._default_token, self._authorizer = default_token, authorizer
-        self._turns = turns or Turns()
 
     async def watch(self, proxy_id: str, token: str) -> AsyncGenerator[ResourceSet, None]:
         """Gives the proxy's resources as soon as all of them are known, and whenever they change.
 
         Raises `UnknownProxyError` or `ProxyDeniedError`, at once or whenever it becomes true.
         """
-        async with TaskScope(f"proxy {proxy_id}") as scope:
-            answers = Answers(
-                self._caller,
-                scope,
-                lambda: self._state.service_token(proxy_id) or self._default_token(),
-            )
-            unsubscribe = self._state.subscribe(answers.changed.set)
-            last = None
-            try:
-                while True:
-                    answers.changed.clear()
-                    service = await self._permitted(proxy_id, token)
-                    kind = KINDS[service.kind]
-                    snapshot = answers.compute(kind.snapshot, service, self._identity)
-                    if snapshot is not None and snapshot != last:
-                        last = snapshot
-                        resources = await self._turns.run(kind.resources(snapshot))
-                        # The caller closes this generator (aclosing), which ends the scope.
-                        yield resources  # noqa: ASYNC119
-                    with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(RIGHTS_S):
-                            await answers.changed.wait()
-                    await asyncio.sleep(SETTLE_S)
-            finally:
-                unsubscribe()
+        answers, assembly = Answers(self._queries), Assembly()
+        unsubscribe = self._state.subscribe(answers.changed.set)
+        run, last, problems = self._queries.turns.run, None, set[str]()
+        try:
+            while True:
+                answers.changed.clear()
+                proxy = await self._permitted(proxy_id, token)
+                kind = KINDS[proxy.kind]
+                own_token = self._state.service_token(proxy_id) or self._default_token()
+                collecting = kind.snapshot(proxy, self._surroundings, answers)
+                snapshot = await run(answers.compute(own_token, collecting))
+                if snapshot is not None and snapshot != last:
+                    resources = await run(kind.resources(snapshot, assembly))
+                    for problem in set(resources.problems) - problems:
+                        log.error("proxy %s: %s", proxy_id, problem)
+                    last, problems = snapshot, set(resources.problems)
+                    yield resources
+                await asyncio.sleep(PAUSE_S)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(RIGHTS_S):
+                        await answers.changed.wait()
+        finally:
+            unsubscribe()
+            answers.close()
 
     async def _permitted(self, proxy_id: str, token: str) -> NodeService:
-        """Returns the proxy if the token may register it.
+        """Returns the proxy if the token may act for its service.
 
         A token that may register no service at all does not learn which proxies exist.
         """
-        if self._authorizer is None:
-            return self._registered(proxy_id)
         try:
             authorizer = await self._authorizer(token)
         except DomainError as error:
@@ -110,7 +122,9 @@ class ProxySource:
         if not authorizer.service_write_any():
             raise ProxyDeniedError("permission denied")
         service = self._registered(proxy_id)
-        if not authorizer.service_write(service.service):
+        is_sidecar = service.kind == CONNECT_PROXY
+        name = service.proxy.destination_service_name if is_sidecar else service.service
+        if not authorizer.service_write(name):
             raise ProxyDeniedError("permission denied")
         return service
 
@@ -123,7 +137,6 @@ class ProxySource:
             )
         if service.kind not in KINDS:
             raise UnknownProxyError(
-                f'proxy "{proxy_id}" is of kind {service.kind or "typical"!r}: '
-                f"this version configures only proxies of kind {', '.join(map(repr, KINDS))}"
+                f'"{proxy_id}" is a service and not a proxy: use connect envoy -sidecar-for {proxy_id}'
             )
         return service

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -248,6 +249,7 @@ class _Stream:
 
     async def _follow(self) -> None:
         """Keeps the target up to date. An error ends the stream, and Envoy comes back later."""
+        budget_s.set(math.inf)  # the size of a configuration follows the catalog, not the request
         try:
             watching = self._watch(self._proxy_id, self._token())
             async with contextlib.aclosing(watching):

@@ -87,12 +87,19 @@ class _Type:
     in_flight: Response | None = None
     answered: bool = False
     """Whether Envoy has had an answer. It waits 15 s for the first one, which may be empty."""
+    complete: Mapping[str, Resource] | None = None
+    """A target of which nothing is owed. It saves comparing thousands of versions at every request."""
 
     def owed(self, target: Mapping[str, Resource]) -> list[Resource]:
         """Returns new and changed resources, sorted by name."""
-        names: Iterable[str] = target if self.wildcard else self.names & target.keys()
-        sent = self.sent
-        return [target[n] for n in sorted(n for n in names if sent.get(n) != target[n].version)]
+        if target is self.complete:
+            return []
+        sent, names = self.sent, target if self.wildcard else self.names
+        owed = [
+            name for name, new in target.items() if sent.get(name) != new.version and name in names
+        ]
+        self.complete = None if owed else target
+        return [target[name] for name in sorted(owed)]
 
     def gone(self, target: Mapping[str, Resource]) -> list[str]:
         """Returns names that Envoy has or has asked for, and that do not exist.
@@ -111,6 +118,7 @@ class _Type:
         Envoy does so for the endpoints of a cluster that it builds anew.
         """
         for name in names:
+            self.complete = None
             if name == WILDCARD:
                 self.wildcard = True
                 continue
@@ -237,6 +245,7 @@ class Subscriptions:
         for cluster in clusters:
             if cluster.name in state.sent:
                 endpoints.sent.pop(cluster.name, None)
+                endpoints.complete = None
 
     def _settled(self, type_url: str, target: ResourceSet) -> bool:
         """True if Envoy has accepted all that it should have of a type, or does not use the type."""

@@ -48,23 +48,38 @@ class Internal:
         sharing = Sharing(self._reads, "NodeDump" if node is None else "NodeInfo", authorizer)
         return await scan(self._context, options, sharing, query, c.IndexedNodeDump)
 
-    async def service_dump(
-        self, request: o.ServiceDumpRequest, call: Call
-    ) -> c.IndexedCheckServiceNodes:
+    async def service_dump(self, request: o.ServiceDumpRequest, call: Call) -> c.ServiceDump:
         kind = request.service_kind if request.use_service_kind else None
         authorizer = call.authorizer
 
         def query() -> Steps[Answer[dict[str, Any]]]:
             wanted = yield from filter_in_steps(request.filter, c.CheckServiceNode)
-            index, rows, watch = yield from self._context.store.catalog.service_dump(
-                kind, readable=authorizer.node_read_any() and authorizer.service_read_any()
-            )
+            catalog, since = self._context.store.catalog, request.mesh_since
+            readable = authorizer.node_read_any() and authorizer.service_read_any()
+            if since is None:
+                index, rows, watch = yield from catalog.service_dump(kind, readable=readable)
+            else:
+                index, rows, watch = yield from catalog.mesh_dump(readable=readable)
             rows = yield from allowed_instances(rows, authorizer)
             rows = yield from wanted.rows_in_steps(rows)
-            return Answer(index, {"nodes": rows}, watch)
+            fields = {"nodes": rows} if since is None else (yield from self._changes(rows, since))
+            return Answer(index, fields, watch)
 
         sharing = Sharing(self._reads, "ServiceDump", authorizer)
-        return await scan(self._context, request, sharing, query, c.IndexedCheckServiceNodes)
+        return await scan(self._context, request, sharing, query, c.ServiceDump)
+
+    def _changes(self, rows: list[c.CheckServiceNode], since: int) -> Steps[dict[str, Any]]:
+        """Returns the rows whose service has changed after the index `since`, and the versions of all."""
+        versions: dict[str, tuple[int, int]] = {}
+        changed = []
+        for row in rows:
+            name = row.service.service
+            index, count = versions.get(name) or (self._context.store.catalog.last_change(name), 0)
+            versions[name] = (index, count + 1)
+            if index > since:
+                changed.append(row)
+            yield
+        return {"nodes": changed, "versions": versions}
 
     def endpoints(self) -> list[Endpoint]:
         """The part of `Internal` that is about the catalog."""

@@ -1,0 +1,79 @@
+"""Follows all instances of the mesh in this datacenter with a single query, for mesh gateways.
+
+The reference has a blocking query for each service, which does not scale to thousands. Our servers send only
+the services that have changed, and a version of each of the others. Consul's servers ignore that part of the
+request, and send all instances each time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+
+from msgspec import Struct
+
+from proconsul.agent.proxies.queries import Query
+from proconsul.domain import catalog
+from proconsul.domain.options import ServiceDumpRequest
+from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.registrations import endpoints_of
+from proconsul.util.steps import Steps
+
+PAUSE_PER_SERVICE_S = 20e-6
+"""An answer costs the server time for every service. The pause limits its share while the catalog is busy."""
+_IN_MESH = (
+    f'Service.Kind == "{catalog.CONNECT_PROXY}" or Service.Connect.Native == true'
+    f' or Service.Kind == "{catalog.TERMINATING_GATEWAY}"'
+)
+
+
+class Group(Struct, frozen=True):
+    """Instances that answer for the same service. `target` is "" for terminating gateways."""
+
+    target: str
+    rows: list[catalog.CheckServiceNode]
+    endpoints: tuple[Endpoint, ...]
+
+
+class Registered(Struct, frozen=True):
+    """The instances that are registered under one name."""
+
+    version: tuple[int, int] | None
+    groups: list[Group]
+
+
+async def mesh_instances(query: Query) -> Mapping[str, Registered]:
+    """Waits for a change. Returns all proxies, native services and terminating gateways by their names."""
+    known: Mapping[str, Registered] = query.value or {}
+    await asyncio.sleep(len(known) * PAUSE_PER_SERVICE_S)
+    while True:
+        request = ServiceDumpRequest(filter=_IN_MESH, mesh_since=query.index)
+        answer = await query.next("Internal.ServiceDump", request)
+        if (merged := await query.compute(_merged(known, answer))) is not None:
+            return merged
+        query.index = 0  # a snapshot was restored, or the token's rights have changed
+
+
+def _merged(
+    known: Mapping[str, Registered], answer: catalog.ServiceDump
+) -> Steps[dict[str, Registered] | None]:
+    """Returns None if the answer leaves out a service whose version we do not have."""
+    versions, merged = answer.versions or {}, {}
+    changed: dict[str, dict[str, list[catalog.CheckServiceNode]]] = {}
+    for row in answer.nodes or ():
+        by_target = changed.setdefault(row.service.service, {})
+        by_target.setdefault(catalog.connect_target(row.service), []).append(row)
+        yield
+    for name, by_target in changed.items():
+        merged[name] = Registered(versions.get(name), [])
+        for target, rows in by_target.items():
+            merged[name].groups.append(
+                Group(target, rows, (yield from endpoints_of(rows, wan=False)))
+            )
+    for name, version in versions.items():
+        if name not in merged:
+            if name not in known or known[name].version != version:
+                return None
+            merged[name] = known[name]
+        yield
+    return merged

@@ -1,0 +1,180 @@
+"""What proxies ask the servers. Each function waits for a change, and returns the new answer.
+
+Answers are reduced to what Envoy needs, so that a new output of a health check wakes no proxy. The watches
+are those of the reference's agent/proxycfg/state.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from proconsul.agent.mesh.leaf_request import LeafRequest
+from proconsul.agent.proxies.queries import Query
+from proconsul.domain import catalog, mesh_requests
+from proconsul.domain.config_entries import kinds
+from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
+from proconsul.domain.errors import QUERY_NOT_FOUND
+from proconsul.domain.gateways import GatewayService
+from proconsul.domain.intention import MATCH_DESTINATION
+from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
+from proconsul.domain.prepared_query import PreparedQueryExecuteRequest
+from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.mesh_gateway import RemoteDatacenter, Server
+from proconsul.envoy.rbac import Access, access_of
+from proconsul.envoy.registrations import endpoint_of, endpoints_of, exposes_servers
+from proconsul.envoy.settings import Settings
+from proconsul.envoy.tls import Leaf, Trust
+from proconsul.util.errors import ProconsulError
+
+POLL_S = 2.0
+"""Prepared queries cannot block."""
+
+
+class Instances(Struct, frozen=True):
+    """The instances of a service in one datacenter."""
+
+    service: str
+    datacenter: str
+    endpoints: tuple[Endpoint, ...] = ()
+    has_terminating_gateway: bool = False
+
+
+async def trust(query: Query) -> Trust | None:
+    """Returns the roots of the mesh, or None while this datacenter has none."""
+    answer = await query.next("ConnectCA.Roots", DCSpecificRequest())
+    roots = sorted(f"{root.root_cert.strip()}\n" for root in answer.roots or ())
+    return Trust(answer.trust_domain, "".join(roots)) if answer.trust_domain else None
+
+
+async def leaf(query: Query, service: str, dns_names: tuple[str, ...]) -> Leaf:
+    """Returns the certificate of a service."""
+    request = LeafRequest(query.datacenter, service, dns_names=dns_names, token=query.token)
+    issued = (await query.leaves.get(request, query.index)).cert
+    query.index = max(issued.modify_index, 1)
+    return Leaf(service, issued.cert_pem, issued.private_key_pem)
+
+
+async def access(query: Query, service: str, default_allows: bool) -> Access:
+    """Returns who may call a service.
+
+    Changes come from the leader: a follower hears of them later, and never while it is cut off.
+    """
+    entry = mesh_requests.IntentionMatchEntry(kinds.DEFAULT_NAMESPACE, service)
+    match = mesh_requests.IntentionQueryMatch(MATCH_DESTINATION, [entry])
+    request = mesh_requests.IntentionQueryRequest(match=match)
+    answer = await query.next("Intention.Match", request, allow_stale=query.value is None)
+    return access_of(answer.matches[0] or (), default_allows=default_allows)
+
+
+async def protocol(query: Query, service: str) -> str:
+    """Returns the protocol that config entries give a service."""
+    request = mesh_requests.ServiceConfigRequest(name=service)
+    answer = await query.next("ConfigEntry.ResolveServiceConfig", request)
+    return Settings(answer.proxy_config).text("protocol").lower() or "tcp"
+
+
+async def chain(
+    query: Query, service: str, overrides: mesh_requests.DiscoveryChainRequest
+) -> CompiledDiscoveryChain:
+    """Returns the discovery chain of a service."""
+    answer = await query.next("DiscoveryChain.Get", replace(overrides, name=service))
+    compiled: CompiledDiscoveryChain = answer.chain
+    return compiled
+
+
+async def resolvers(query: Query) -> dict[str, kinds.ServiceResolverConfigEntry]:
+    """Returns all resolvers, by the name of their service in lower case."""
+    request = mesh_requests.ConfigEntryQuery(kind=kinds.SERVICE_RESOLVER)
+    answer = await query.next("ConfigEntry.List", request)
+    return {entry.name.lower(): entry for entry in answer.entries}
+
+
+async def ingress_has_tls(query: Query, gateway: str) -> bool:
+    """Returns True if the listeners of an ingress gateway speak TLS."""
+    request = mesh_requests.ConfigEntryQuery(kind=kinds.INGRESS_GATEWAY, name=gateway)
+    entry = (await query.next("ConfigEntry.Get", request)).entry
+    return entry is not None and entry.tls.enabled
+
+
+async def linked_services(query: Query, gateway: str, kind: str) -> list[GatewayService]:
+    """Returns the services behind an ingress or terminating gateway."""
+    answer = await query.next(
+        "Catalog.GatewayServices", ServiceSpecificRequest(service_name=gateway)
+    )
+    links = (link for link in answer.services or () if link.gateway_kind == kind)
+    return [link for link in links if link.service.name != kinds.WILDCARD]
+
+
+async def instances(
+    query: Query, service: str, datacenter: str, subset: kinds.ServiceResolverSubset, connect: bool
+) -> Instances:
+    """Returns the instances of a subset. With `connect`, they are the proxies that answer for it."""
+    if subset.filter:
+        query.make_optional()  # the servers may refuse it for ever
+    request = ServiceSpecificRequest(
+        datacenter=datacenter, service_name=service, connect=connect, filter=subset.filter
+    )
+    nodes = (await query.next("Health.ServiceNodes", request)).nodes or ()
+    return await _instances(query, service, datacenter, nodes, only_passing=subset.only_passing)
+
+
+async def prepared_query(query: Query, name: str, datacenter: str) -> Instances:
+    """Returns the result of a prepared query. One that does not exist has no instances."""
+    query.make_optional()
+    await asyncio.sleep(0 if query.value is None else POLL_S)
+    request = PreparedQueryExecuteRequest(
+        datacenter=datacenter, query_id_or_name=name, connect=True, allow_stale=True
+    )
+    try:
+        answer = await query.call("PreparedQuery.Execute", request)
+    except ProconsulError as error:
+        if QUERY_NOT_FOUND in str(error):
+            return Instances(name, datacenter)
+        raise
+    return await _instances(query, answer.service, answer.datacenter, answer.nodes or ())
+
+
+async def _instances(
+    query: Query,
+    service: str,
+    datacenter: str,
+    nodes: Sequence[catalog.CheckServiceNode],
+    *,
+    only_passing: bool = False,
+) -> Instances:
+    endpoints = endpoints_of(nodes, wan=datacenter != query.datacenter, only_passing=only_passing)
+    is_terminated = any(node.service.kind == catalog.TERMINATING_GATEWAY for node in nodes)
+    return Instances(service, datacenter, await query.compute(endpoints), is_terminated)
+
+
+async def mesh_gateways(query: Query, datacenter: str) -> tuple[Endpoint, ...]:
+    """Returns the mesh gateways of a datacenter, from its own catalog."""
+    request = ServiceDumpRequest(
+        datacenter=datacenter, service_kind=catalog.MESH_GATEWAY, use_service_kind=True
+    )
+    nodes = (await query.next("Internal.ServiceDump", request)).nodes or ()
+    return await query.compute(endpoints_of(nodes, wan=datacenter != query.datacenter))
+
+
+async def remote_datacenters(query: Query) -> dict[str, RemoteDatacenter]:
+    """Returns the mesh gateways of other datacenters from our own servers, which also know dead ones."""
+    answer = await query.next("FederationState.ListMeshGateways", DCSpecificRequest())
+    found = {}
+    for name, nodes in sorted((answer.datacenter_nodes or {}).items()):
+        if name != query.datacenter:
+            exposing = [node for node in nodes or () if exposes_servers(node.service)]
+            gateways = await query.compute(endpoints_of(nodes or (), wan=True))
+            for_servers = await query.compute(endpoints_of(exposing, wan=True))
+            found[name] = RemoteDatacenter(name, gateways, for_servers)
+    return found
+
+
+async def servers(query: Query) -> tuple[Server, ...]:
+    """Returns the servers of our datacenter."""
+    request = ServiceSpecificRequest(service_name=catalog.CONSUL_SERVICE)
+    nodes = (await query.next("Health.ServiceNodes", request)).nodes or ()
+    return tuple(sorted(Server(node.node.node, endpoint_of(node, wan=False)) for node in nodes))

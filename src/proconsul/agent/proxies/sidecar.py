@@ -1,0 +1,63 @@
+"""What a sidecar has to know, collected from its registration and from the servers."""
+
+from __future__ import annotations
+
+from proconsul.agent.proxies import questions
+from proconsul.agent.proxies.answers import Answers
+from proconsul.agent.proxies.surroundings import Surroundings
+from proconsul.agent.proxies.upstreams import PREPARED_QUERY, Upstreams
+from proconsul.domain.catalog import NodeService, Upstream
+from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.listeners import Bind
+from proconsul.envoy.registrations import ANY_ADDRESS
+from proconsul.envoy.settings import Settings
+from proconsul.envoy.sidecar import PUBLIC_LISTENER, SidecarSnapshot
+from proconsul.util.address import is_ip
+from proconsul.util.steps import Steps
+
+LOOPBACK = "127.0.0.1"
+
+
+def sidecar_snapshot(
+    sidecar: NodeService, agent: Surroundings, answers: Answers
+) -> Steps[SidecarSnapshot | None]:
+    """Returns None while the certificates or the intentions are missing."""
+    proxy, settings = sidecar.proxy, Settings(sidecar.proxy.config)
+    service = proxy.destination_service_name
+    if (trust := answers.get(questions.trust)) is None:
+        return None
+    leaf = answers.get(questions.leaf, service, ())
+    access = answers.get(questions.access, service, agent.default_allows)
+    protocol = settings.text("protocol").lower() or answers.get(questions.protocol, service)
+    collector, upstreams = Upstreams(answers, agent.datacenter, trust.domain), []
+    for wanted in proxy.upstreams or ():
+        if (
+            upstream := (yield from collector.collect(wanted, proxy.mesh_gateway.mode))
+        ) is not None:
+            upstreams.append((_bind_of(wanted), upstream))
+        yield
+    if leaf is None or access is None or protocol is None:
+        return None
+    host = settings.text("bind_address") or (
+        sidecar.address if is_ip(sidecar.address) else ANY_ADDRESS
+    )
+    return SidecarSnapshot(
+        trust=trust,
+        leaf=leaf,
+        public=Bind(PUBLIC_LISTENER, host, settings.number("bind_port") or sidecar.port),
+        application=Endpoint(proxy.local_service_address or LOOPBACK, proxy.local_service_port),
+        protocol=protocol,
+        access=access,
+        config=proxy.config,
+        upstreams=tuple(upstreams),
+        exposed=(*(proxy.expose.paths or ()), *agent.exposed_checks(sidecar)),
+        agent_address=agent.address,
+    )
+
+
+def _bind_of(upstream: Upstream) -> Bind:
+    """The name is Consul's identifier of the upstream."""
+    kind = f"{PREPARED_QUERY}:" if upstream.destination_type == PREPARED_QUERY else ""
+    datacenter = f"?dc={upstream.datacenter}" if upstream.datacenter else ""
+    name = f"{kind}{upstream.destination_name}{datacenter}"
+    return Bind(name, upstream.local_bind_address or LOOPBACK, upstream.local_bind_port)

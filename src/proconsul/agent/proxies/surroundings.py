@@ -1,0 +1,23 @@
+"""What the configuration of a proxy takes from its agent, besides the servers' answers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from proconsul.domain.catalog import ExposePath, NodeService
+
+
+@dataclass(frozen=True, slots=True)
+class Surroundings:
+    """The agent of a proxy."""
+
+    datacenter: str
+    domains: tuple[str, ...]
+    """The DNS domain and perhaps an alternative one, without dots at their ends."""
+    address: str
+    """The address that the agent advertises in its datacenter."""
+    default_allows: bool
+    """True if calls are allowed for which there is no intention."""
+    exposed_checks: Callable[[NodeService], Sequence[ExposePath]]
+    """Returns the paths by which the agent checks the service behind a sidecar."""

@@ -1,0 +1,104 @@
+"""Collects where the calls for an upstream go: to its instances, or to the mesh gateways before them."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from proconsul.agent.proxies import questions
+from proconsul.agent.proxies.answers import Answers
+from proconsul.domain import catalog
+from proconsul.domain.discovery_chain import types as chains
+from proconsul.domain.discovery_chain.compile import CONNECT_TIMEOUT_NS
+from proconsul.domain.mesh_requests import DiscoveryChainRequest
+from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
+from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.names import service_sni
+from proconsul.envoy.settings import Settings
+from proconsul.envoy.upstreams import Target, Upstream
+from proconsul.util.steps import Steps
+
+PREPARED_QUERY = "prepared_query"
+
+
+class Upstreams:
+    """The upstreams of one proxy in `datacenter`."""
+
+    def __init__(self, answers: Answers, datacenter: str, trust_domain: str) -> None:
+        self._answers, self._datacenter, self._trust_domain = answers, datacenter, trust_domain
+
+    def collect(self, wanted: catalog.Upstream, default_mode: str = "") -> Steps[Upstream | None]:
+        """Returns None while its chain is not known. `default_mode` is the proxy's gateway mode."""
+        settings = Settings(wanted.config)
+        overrides = DiscoveryChainRequest(
+            evaluate_in_datacenter=wanted.datacenter or self._datacenter,
+            evaluate_in_namespace=DEFAULT_NAMESPACE,
+            override_mesh_gateway=catalog.MeshGatewayConfig(
+                wanted.mesh_gateway.mode or default_mode
+            ),
+            override_protocol=settings.text("protocol").lower(),
+            override_connect_timeout_ns=round(settings.seconds("connect_timeout_ms") * 1e9),
+        )
+        if wanted.destination_type == PREPARED_QUERY:
+            return self._of_query(wanted, overrides)
+        chain = self._answers.get(questions.chain, wanted.destination_name, overrides)
+        if chain is None:
+            return None
+        targets = {}
+        for key, target in (chain.targets or {}).items():
+            found = self._answers.get(
+                questions.instances, target.service, target.datacenter, target.subset, True
+            )
+            targets[key] = self._target(target, found)
+            yield
+        return Upstream(chain, targets, wanted.config)
+
+    def _of_query(self, wanted: catalog.Upstream, overrides: DiscoveryChainRequest) -> Upstream:
+        """A prepared query becomes a chain with one target, in the datacenter that has answered."""
+        name, datacenter = wanted.destination_name, overrides.evaluate_in_datacenter
+        cluster = f"{name}.{DEFAULT_NAMESPACE}.{datacenter}.query.{self._trust_domain}"
+        timeout_ns = overrides.override_connect_timeout_ns or CONNECT_TIMEOUT_NS
+        resolver = chains.DiscoveryResolver(
+            default=True, connect_timeout_ns=timeout_ns, target=name
+        )
+        target = chains.DiscoveryTarget(service=name, datacenter=datacenter, name=cluster)
+        chain = chains.CompiledDiscoveryChain(
+            service_name=name,
+            protocol=overrides.override_protocol or "tcp",
+            start_node=name,
+            nodes={name: chains.DiscoveryGraphNode(chains.RESOLVER, name, resolver=resolver)},
+            targets={name: target},
+        )
+        if (found := self._answers.get(questions.prepared_query, name, datacenter)) is not None:
+            target = chains.DiscoveryTarget(
+                service=found.service,
+                datacenter=found.datacenter,
+                mesh_gateway=overrides.override_mesh_gateway,
+                sni=service_sni(found.service, found.datacenter, self._trust_domain),
+            )
+        return Upstream(chain, {name: self._target(target, found)}, wanted.config)
+
+    def _target(self, target: chains.DiscoveryTarget, found: questions.Instances | None) -> Target:
+        datacenter, mode = target.datacenter, target.mesh_gateway.mode
+        service = ServiceId(self._trust_domain, DEFAULT_NAMESPACE, datacenter, target.service)
+        identity = "" if target.external else service.uri
+        if datacenter == self._datacenter or mode not in {"local", "remote"}:
+            is_routed = target.external or (found is not None and found.has_terminating_gateway)
+            return Target(
+                datacenter, target.sni, identity, found.endpoints if found else None, is_routed
+            )
+        gateways = self._gateways(self._datacenter if mode == "local" else datacenter)
+        # If only the servers of a datacenter are silent, its services may still work, so they are tried.
+        if (
+            gateways
+            and found is not None
+            and not any(instance.healthy for instance in found.endpoints)
+        ):
+            gateways = tuple(replace(gateway, healthy=False) for gateway in gateways)
+        return Target(datacenter, target.sni, identity, gateways, is_routed_by_sni=True)
+
+    def _gateways(self, datacenter: str) -> tuple[Endpoint, ...] | None:
+        if datacenter != self._datacenter:
+            remote = (self._answers.get(questions.remote_datacenters) or {}).get(datacenter)
+            if remote is not None:
+                return remote.gateways
+        return self._answers.get(questions.mesh_gateways, datacenter)

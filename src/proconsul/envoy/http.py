@@ -1,0 +1,65 @@
+"""The filter by which a listener speaks HTTP or gRPC. Follows `makeHTTPFilter` in agent/xds/listeners.go.
+
+Routes are always resources of their own (RDS), so that a change of them closes no connection.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from envoy.config.route.v3 import route_components_pb2, route_pb2
+from envoy.extensions.filters.http.grpc_http1_bridge.v3 import config_pb2 as grpc_bridge_pb2
+from envoy.extensions.filters.http.grpc_stats.v3 import config_pb2 as grpc_stats_pb2
+from envoy.extensions.filters.http.rbac.v3 import rbac_pb2
+from envoy.extensions.filters.http.router.v3 import router_pb2
+from envoy.extensions.filters.network.http_connection_manager.v3 import (
+    http_connection_manager_pb2 as manager_pb2,
+)
+
+from proconsul.envoy.clusters import duration
+from proconsul.envoy.listeners import network_filter
+from proconsul.envoy.names import stat_prefix
+from proconsul.envoy.resources import FROM_AGENT, Resource, packed
+
+RBAC_FILTER = "envoy.filters.http.rbac"
+
+
+def http_filter(name: str, protocol: str, routes: str, *, is_guarded: bool = False) -> Any:
+    """Returns a filter that follows the resource `routes`. Its statistics are called after `name`.
+
+    A guarded filter denies every request that the RBAC rules in its routes do not allow.
+    """
+    manager = manager_pb2.HttpConnectionManager(
+        stat_prefix=stat_prefix(name, protocol),
+        rds={"route_config_name": routes, "config_source": FROM_AGENT},
+        tracing={"random_sampling": {"value": 0}},  # only callers start traces
+        upgrade_configs=[{"upgrade_type": "websocket"}],
+    )
+    add = manager.http_filters.add
+    if is_guarded:
+        add(name=RBAC_FILTER, typed_config=packed(rbac_pb2.RBAC(rules={})))
+        manager.normalize_path.value = True  # else `/a/../admin` passes a rule (CVE-2024-10005)
+    if protocol == "grpc":
+        statistics = grpc_stats_pb2.FilterConfig(stats_for_all_methods={"value": True})
+        add(name="envoy.filters.http.grpc_stats", typed_config=packed(statistics))
+        add(
+            name="envoy.filters.http.grpc_http1_bridge",
+            typed_config=packed(grpc_bridge_pb2.Config()),
+        )
+    add(name="envoy.filters.http.router", typed_config=packed(router_pb2.Router()))
+    return network_filter("http_connection_manager", manager)
+
+
+def single_route(cluster: str, timeout_s: float, path: str = "") -> Any:
+    """Returns a virtual host that leads all requests, or those for `path`, to a cluster. 0 s is no limit."""
+    host = route_components_pb2.VirtualHost(name=cluster, domains=["*"])
+    host.routes.add(
+        match={"path": path} if path else {"prefix": "/"},
+        route={"cluster": cluster, "timeout": duration(timeout_s)},
+    )
+    return host
+
+
+def routes_resource(name: str, *hosts: Any) -> Resource:
+    """Returns the routes of a listener, which consist of virtual hosts."""
+    return Resource.of(name, route_pb2.RouteConfiguration(name=name, virtual_hosts=hosts))

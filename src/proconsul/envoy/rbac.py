@@ -1,0 +1,116 @@
+"""Turns the intentions for one service into rules for Envoy's RBAC filters.
+
+For each source, the intention with the highest precedence decides. If it has permissions, the first one that
+matches a request decides, and otherwise the default policy. This is the meaning that intentions have in
+Consul since 1.9. `inbound` decides where the rules stand.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, TypeAlias
+
+from envoy.config.rbac.v3 import rbac_pb2
+
+from proconsul.domain.intention import ALLOW, WILDCARD, Intention
+from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
+from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
+from proconsul.envoy.routes import method_matcher, named_matcher, text_matcher
+from proconsul.util.steps import Steps
+
+Grant: TypeAlias = bool | tuple[IntentionPermission, ...]
+"""A source may do everything, nothing, or what the first matching permission allows."""
+
+_ANY_SERVICE = "spiffe://[^/]+/ns/default/dc/[^/]+/svc/[^/?#]+"
+"""Agents have certificates from the same authority, and must not pass for services."""
+
+
+@dataclass(frozen=True, slots=True)
+class Access:
+    """Who may call a service."""
+
+    sources: Mapping[str, Grant]
+    """The services whose grant differs from `others`."""
+    others: Grant
+
+    def without_permissions(self) -> Access:
+        """Returns the access for connections whose requests are not seen. Permissions then deny."""
+        others = self.others is True
+        exceptions = (name for name, grant in self.sources.items() if (grant is True) != others)
+        return Access(dict.fromkeys(exceptions, not others), others)
+
+
+def access_of(intentions: Iterable[Intention], *, default_allows: bool) -> Access:
+    """Returns what the intentions for a service amount to. They must be in the order of precedence."""
+    rest = (IntentionPermission(action=ALLOW),) if default_allows else ()
+    grants: dict[str, Grant] = {}
+    for intention in intentions:
+        if intention.source_namespace not in {DEFAULT_NAMESPACE, WILDCARD}:
+            continue
+        permissions = intention.permissions
+        grant = (*permissions, *rest) if permissions else intention.action == ALLOW
+        grants.setdefault(intention.source_name, grant)
+        if intention.source_name == WILDCARD:
+            break
+    others = grants.pop(WILDCARD, default_allows)
+    return Access({name: grant for name, grant in grants.items() if grant != others}, others)
+
+
+def rules(access: Access) -> Steps[Any]:
+    """Returns RBAC rules that allow exactly this access."""
+    allowed = rbac_pb2.RBAC(action=rbac_pb2.RBAC.ALLOW)
+    is_service = _principal(regex=_ANY_SERVICE)
+    others = rbac_pb2.Principal(and_ids={"ids": [is_service]})
+    for name, grant in sorted(access.sources.items()):
+        uri = ServiceId("", DEFAULT_NAMESPACE, "", name).uri
+        suffix = uri[uri.index("/svc/") :]
+        is_named = _principal(suffix=suffix)
+        others.and_ids.ids.add(not_id=is_named)
+        source = rbac_pb2.Principal(and_ids={"ids": [is_named, is_service]})
+        yield from _allow(allowed, suffix, source, grant)
+    yield from _allow(allowed, "others", others, access.others)
+    return allowed
+
+
+def _principal(**pattern: str) -> Any:
+    return rbac_pb2.Principal(authenticated={"principal_name": text_matcher(**pattern)})
+
+
+def _allow(allowed: Any, name: str, principal: Any, grant: Grant) -> Steps[None]:
+    policy = rbac_pb2.Policy(principals=[principal])
+    if grant is True:
+        policy.permissions.add(any=True)
+    elif grant:
+        not_denied: list[Any] = []
+        for permission in grant:
+            matches = _matches(permission.http or IntentionHTTPPermission())
+            if permission.action == ALLOW:
+                policy.permissions.add(and_rules={"rules": [matches, *not_denied]})
+            else:
+                not_denied.append(rbac_pb2.Permission(not_rule=matches))
+            yield
+    if policy.permissions:
+        allowed.policies[name].CopyFrom(policy)
+    yield
+
+
+def _matches(http: IntentionHTTPPermission) -> Any:
+    conditions: list[dict[str, Any]] = []
+    if path := text_matcher(exact=http.path_exact, prefix=http.path_prefix, regex=http.path_regex):
+        conditions.append({"url_path": {"path": path}})
+    for header in http.header or ():
+        text = text_matcher(
+            exact=header.exact,
+            prefix=header.prefix,
+            suffix=header.suffix,
+            contains=header.contains,
+            regex=header.regex,
+        )
+        text = text and text | {"ignore_case": header.ignore_case}
+        condition = {"header": named_matcher(header.name, text)}
+        # Envoy's own inversion would let a caller pass a denial by leaving the header out.
+        conditions.append({"not_rule": condition} if header.invert else condition)
+    if http.methods:
+        conditions.append({"header": method_matcher(http.methods)})
+    return rbac_pb2.Permission(and_rules={"rules": conditions or [{"any": True}]})

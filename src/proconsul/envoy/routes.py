@@ -1,0 +1,95 @@
+"""Turns the routers and splitters of a discovery chain into Envoy's routes. Follows agent/xds/routes.go."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from envoy.config.route.v3 import route_components_pb2
+
+from proconsul.domain.config_entries.kinds import (
+    ServiceRoute,
+    ServiceRouteDestination,
+    ServiceRouteHTTPMatch,
+)
+from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, DiscoveryRoute
+from proconsul.envoy.clusters import duration
+from proconsul.envoy.listeners import CONNECT_BACKOFF_S, SERVICE_ATTEMPTS_MAX
+from proconsul.envoy.names import entry_cluster
+from proconsul.util.steps import Steps
+
+
+def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Steps[Any]:
+    """Returns the routes of requests for a service."""
+    nodes = chain.nodes or {}
+    host = route_components_pb2.VirtualHost(name=chain.service_name, domains=domains)
+    for route in nodes[chain.start_node].routes or [DiscoveryRoute(next_node=chain.start_node)]:
+        definition = route.definition or ServiceRoute()
+        match = (definition.match and definition.match.http) or ServiceRouteHTTPMatch()
+        action = host.routes.add(match=_match(match)).route
+        _set_options(action, definition.destination or ServiceRouteDestination())
+        splits = nodes[route.next_node].splits
+        if not splits:
+            action.cluster = entry_cluster(chain, route.next_node)
+        for split in splits or ():
+            weight = {"value": round(split.weight * 100)}
+            action.weighted_clusters.clusters.add(
+                name=entry_cluster(chain, split.next_node), weight=weight
+            )
+            yield
+        yield
+    return host
+
+
+def text_matcher(**patterns: str) -> dict[str, Any] | None:
+    """Returns Envoy's matcher for the one of `exact`, `prefix`, `suffix`, `contains`, `regex` that is set."""
+    for kind, pattern in patterns.items():
+        if pattern:
+            return {"safe_regex": {"regex": pattern}} if kind == "regex" else {kind: pattern}
+    return None
+
+
+def named_matcher(name: str, text: dict[str, Any] | None) -> dict[str, Any]:
+    """Returns the matcher of a header or parameter. Without `text`, it only has to be present."""
+    return {"name": name, "string_match": text} if text else {"name": name, "present_match": True}
+
+
+def method_matcher(methods: Sequence[str]) -> dict[str, Any]:
+    """Returns the matcher of requests with one of these methods."""
+    return named_matcher(":method", text_matcher(regex="|".join(methods)))
+
+
+def _match(wanted: ServiceRouteHTTPMatch) -> Any:
+    match = route_components_pb2.RouteMatch()
+    if wanted.path_exact:
+        match.path = wanted.path_exact
+    elif wanted.path_regex:
+        match.safe_regex.regex = wanted.path_regex
+    else:
+        match.prefix = wanted.path_prefix or "/"
+    for header in wanted.header or ():
+        text = text_matcher(
+            exact=header.exact, prefix=header.prefix, suffix=header.suffix, regex=header.regex
+        )
+        match.headers.add(**named_matcher(header.name, text), invert_match=header.invert)
+    if wanted.methods:
+        match.headers.add(**method_matcher(wanted.methods))
+    for parameter in wanted.query_param or ():
+        text = text_matcher(exact=parameter.exact, regex=parameter.regex)
+        match.query_parameters.add(**named_matcher(parameter.name, text))
+    return match
+
+
+def _set_options(action: Any, destination: ServiceRouteDestination) -> None:
+    action.prefix_rewrite = destination.prefix_rewrite
+    if destination.request_timeout_ns:  # a negative one means no limit
+        action.timeout.CopyFrom(duration(max(destination.request_timeout_ns, 0) / 1e9))
+    # A request that has reached no instance can always be sent again, and failover depends on that.
+    retries = action.retry_policy
+    retries.retry_on = "connect-failure,refused-stream"
+    retries.num_retries.value = destination.num_retries or SERVICE_ATTEMPTS_MAX - 1
+    retries.retry_back_off.base_interval.CopyFrom(duration(CONNECT_BACKOFF_S[0]))
+    if destination.retry_on_status_codes:
+        retries.retry_on += ",retriable-status-codes"
+        retries.retriable_status_codes.extend(destination.retry_on_status_codes)
+        retries.num_retries.value = destination.num_retries or 1  # as in Consul

@@ -1,0 +1,129 @@
+"""The snapshot of a sidecar proxy, and the Envoy resources that follow from it.
+
+A sidecar has a public listener for calls to its service, a local listener for each upstream, and one for
+each exposed path. Names and settings are those of the reference's agent/xds/listeners.go.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from envoy.config.cluster.v3 import cluster_pb2
+from envoy.config.listener.v3 import listener_pb2
+
+from proconsul.domain.catalog import ExposePath
+from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
+from proconsul.envoy import clusters, tls
+from proconsul.envoy.assembly import Assembly, Part
+from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.escape_hatches import parse_resource
+from proconsul.envoy.http import http_filter, routes_resource, single_route
+from proconsul.envoy.inbound import Inbound, connection_guard, inbound_chains
+from proconsul.envoy.listeners import Bind, inspecting_listener, new_listener, upstream_tcp_filter
+from proconsul.envoy.rbac import Access
+from proconsul.envoy.resources import Resource, ResourceSet
+from proconsul.envoy.routes import virtual_host
+from proconsul.envoy.settings import Settings
+from proconsul.envoy.upstreams import Upstream, add_clusters
+from proconsul.util.steps import Steps
+
+PUBLIC_LISTENER = "public_listener"
+LOCAL_APP = "local_app"
+
+
+@dataclass(frozen=True, slots=True)
+class SidecarSnapshot:
+    """Everything that one sidecar serves."""
+
+    trust: tls.Trust
+    leaf: tls.Leaf
+    public: Bind
+    application: Endpoint
+    protocol: str
+    access: Access
+    config: Mapping[str, Any] | None = None
+    upstreams: tuple[tuple[Bind, Upstream], ...] = ()
+    exposed: tuple[ExposePath, ...] = ()
+    agent_address: str = "127.0.0.1"
+    """Exposed checks may be called only from there, and from the loopback."""
+
+
+def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Steps[ResourceSet]:
+    """Returns all Envoy resources of a sidecar. Equal snapshots give equal bytes."""
+    service, config, protocol = snapshot.leaf.service, snapshot.config, snapshot.protocol
+    timeout_s = Settings(config).seconds("local_request_timeout_ms")
+    inbound = Inbound(PUBLIC_LISTENER, service, protocol, snapshot.access, LOCAL_APP, (), timeout_s)
+    yield from assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)
+    yield from assembly.add(LOCAL_APP, _application, snapshot.application, protocol, config)
+    yield from assembly.add(PUBLIC_LISTENER, _public_listener, snapshot.public, inbound, config)
+    for bind, upstream in snapshot.upstreams:
+        yield from add_clusters(assembly, service, upstream)
+        hatches = upstream.config if upstream.is_plain else None
+        yield from assembly.add(bind.listener, _upstream_listener, bind, upstream.chain, hatches)
+    for path in snapshot.exposed:
+        hosts = (snapshot.public.host, snapshot.application.host, snapshot.agent_address)
+        yield from assembly.add(f"exposed port {path.listener_port}", _exposed, path, *hosts)
+    return assembly.finish()
+
+
+def _application(endpoint: Endpoint, protocol: str, config: Mapping[str, Any] | None) -> Part:
+    settings = Settings(config)
+    if settings.text("envoy_local_cluster_json"):
+        cluster = parse_resource(settings, "envoy_local_cluster_json", cluster_pb2.Cluster())
+        yield Resource.of(cluster.name, cluster)
+    else:
+        timeout_s = settings.seconds("local_connect_timeout_ms") or clusters.CONNECT_TIMEOUT_S
+        yield clusters.local_cluster(LOCAL_APP, endpoint, timeout_s, protocol)
+
+
+def _public_listener(bind: Bind, inbound: Inbound, config: Mapping[str, Any] | None) -> Part:
+    settings = Settings(config)
+    if not settings.text("envoy_public_listener_json"):
+        listener = inspecting_listener(bind, (yield from inbound_chains(inbound)))
+    else:  # the operator's own listener gets mutual TLS and intentions, too
+        listener = parse_resource(settings, "envoy_public_listener_json", listener_pb2.Listener())
+        guard = yield from connection_guard(inbound.access)
+        has_default = listener.HasField("default_filter_chain")
+        for chain in (*listener.filter_chains, *[listener.default_filter_chain] * has_default):
+            chain.filters.insert(0, guard)
+            chain.transport_socket.CopyFrom(tls.accepting(inbound.service, is_mutual=True))
+            yield None
+    yield Resource.of(listener.name, listener)
+
+
+def _upstream_listener(
+    bind: Bind, chain: CompiledDiscoveryChain, config: Mapping[str, Any] | None
+) -> Part:
+    settings, listener = Settings(config), new_listener(bind, "OUTBOUND")
+    if settings.text("envoy_listener_json"):
+        listener = parse_resource(settings, "envoy_listener_json", listener_pb2.Listener())
+    elif chain.protocol in HTTP_PROTOCOLS:
+        yield routes_resource(listener.name, (yield from virtual_host(chain, ["*"])))
+        proxy = http_filter(f"upstream_{bind.name}", chain.protocol, listener.name)
+        listener.filter_chains.add(filters=[proxy])
+    else:
+        listener.filter_chains.add(filters=[upstream_tcp_filter(bind.name, chain)])
+    yield Resource.of(listener.name, listener)
+
+
+def _exposed(path: ExposePath, host: str, application: str, agent: str) -> Part:
+    """Yields a listener without TLS that leads to one path of the application."""
+    protocol, name = path.protocol.lower() or "http", re.sub("[^a-zA-Z0-9]", "", path.path)
+    cluster = f"exposed_cluster_{path.local_path_port}" + ("" if protocol == "http" else "_http2")
+    endpoint = Endpoint(application, path.local_path_port)
+    yield clusters.local_cluster(cluster, endpoint, clusters.CONNECT_TIMEOUT_S, protocol)
+    listener = new_listener(Bind(f"exposed_path_{name}", host, path.listener_port), "INBOUND")
+    yield routes_resource(listener.name, single_route(cluster, 0, path.path or "/"))
+    proxy = http_filter(f"exposed_path_filter_{name}_{path.listener_port}", protocol, listener.name)
+    match = listener.filter_chains.add(filters=[proxy]).filter_chain_match
+    for caller in sorted({"127.0.0.0/8", "::1", agent}) if path.parsed_from_check else ():
+        network = ipaddress.ip_network(caller)
+        match.source_prefix_ranges.add(
+            address_prefix=str(network.network_address), prefix_len={"value": network.prefixlen}
+        )
+    yield Resource.of(listener.name, listener)

@@ -1,0 +1,89 @@
+"""The snapshot of a terminating gateway, and the Envoy resources that follow from it.
+
+The gateway accepts calls from the mesh for services that have no proxy, with their certificates and their
+intentions. Follows `makeTerminatingGatewayListener` in the reference's agent/xds/listeners.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from proconsul.domain.gateways import GatewayService
+from proconsul.envoy import clusters, tls
+from proconsul.envoy.assembly import Assembly, Part
+from proconsul.envoy.endpoints import Endpoint, Priority
+from proconsul.envoy.inbound import Inbound, inbound_chains
+from proconsul.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
+from proconsul.envoy.names import is_valid_sni, service_sni
+from proconsul.envoy.rbac import Access
+from proconsul.envoy.resources import ResourceSet
+from proconsul.util.steps import Steps
+
+
+@dataclass(frozen=True, slots=True)
+class ExternalService:
+    """A service behind the gateway."""
+
+    link: GatewayService
+    leaf: tls.Leaf
+    protocol: str
+    access: Access
+    subsets: Mapping[str, tuple[Endpoint, ...]]
+    """The instances of each subset. The subset "" has all of them."""
+    connect_timeout_s: float = clusters.CONNECT_TIMEOUT_S
+
+
+@dataclass(frozen=True, slots=True)
+class TerminatingGatewaySnapshot:
+    """Everything that one terminating gateway serves."""
+
+    datacenter: str
+    trust: tls.Trust
+    binds: tuple[Bind, ...]
+    services: tuple[ExternalService, ...]
+    is_dns_logical: bool = False
+    """True if a host name stands for one endpoint, and not for one at each of its addresses."""
+
+
+def terminating_gateway_resources(
+    snapshot: TerminatingGatewaySnapshot, assembly: Assembly
+) -> Steps[ResourceSet]:
+    """Returns all Envoy resources of a terminating gateway. Equal snapshots give equal bytes."""
+    inbounds: dict[str, Inbound] = {}
+    for service in snapshot.services:
+        name = service.leaf.service
+        yield from assembly.add(name, tls.secrets, snapshot.trust, service.leaf)
+        for subset in sorted(service.subsets):
+            sni = service_sni(name, snapshot.datacenter, snapshot.trust.domain, subset=subset)
+            if sni in inbounds or not is_valid_sni(sni):
+                continue
+            yield from assembly.add(sni, _cluster, sni, service, subset, snapshot.is_dns_logical)
+            inbounds[sni] = Inbound(
+                name=f"terminating_gateway_default_{name}_default",
+                service=name,
+                protocol=service.protocol,
+                access=service.access,
+                cluster=sni,
+                server_names=(sni,),
+                connect_attempts=SERVICE_ATTEMPTS_MAX,
+            )
+    yield from assembly.add("the listener", _listeners, snapshot.binds, list(inbounds.values()))
+    return assembly.finish()
+
+
+def _cluster(name: str, service: ExternalService, subset: str, is_dns_logical: bool) -> Part:
+    cluster = clusters.new_cluster(name, service.connect_timeout_s, service.protocol)
+    if service.link.ca_file:
+        alpn = () if service.protocol == "tcp" else clusters.alpn_of(service.protocol)
+        cluster.transport_socket.CopyFrom(tls.calling_external(service.link, alpn))
+    priorities = (Priority(service.subsets[subset]),)
+    yield from clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
+
+
+def _listeners(binds: Sequence[Bind], inbounds: Sequence[Inbound]) -> Part:
+    chains: list[Any] = []
+    for inbound in inbounds:
+        chains += yield from inbound_chains(inbound)
+    yield from gateway_listeners(binds, "terminating_gateway", chains)

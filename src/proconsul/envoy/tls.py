@@ -1,0 +1,111 @@
+"""Mutual TLS between proxies, and TLS towards the outside of the mesh.
+
+Certificates are resources of their own (SDS). Listeners and clusters only name them, so a renewal changes
+neither, and closes no connection. Unlike Consul 1.8, a caller checks which service has answered
+(CVE-2021-32574).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from envoy.config.core.v3 import base_pb2
+from envoy.extensions.transport_sockets.tls.v3 import secret_pb2, tls_pb2
+
+from proconsul.domain.gateways import GatewayService
+from proconsul.envoy.assembly import Part
+from proconsul.envoy.resources import FROM_AGENT, Resource, packed
+
+ROOTS_SECRET = "roots"
+
+
+@dataclass(frozen=True, slots=True)
+class Trust:
+    """The trust domain of the mesh (`<cluster id>.consul`), and all its root certificates."""
+
+    domain: str
+    roots_pem: str
+
+
+@dataclass(frozen=True, slots=True)
+class Leaf:
+    """The certificate of a service, with its intermediates and its key."""
+
+    service: str
+    chain_pem: str
+    key_pem: str = field(repr=False)
+
+
+def secrets(trust: Trust, leaf: Leaf) -> Part:
+    """Yields the secrets with which a proxy acts for a service."""
+    roots = secret_pb2.Secret(name=ROOTS_SECRET)
+    roots.validation_context.trusted_ca.inline_string = trust.roots_pem
+    yield Resource.of(roots.name, roots)
+    own = secret_pb2.Secret(name=_leaf_secret(leaf.service))
+    own.tls_certificate.certificate_chain.inline_string = leaf.chain_pem
+    own.tls_certificate.private_key.inline_string = leaf.key_pem
+    yield Resource.of(own.name, own)
+
+
+def accepting(service: str, *, is_mutual: bool, alpn: Sequence[str] = ()) -> Any:
+    """Returns the transport socket of a listener that shows the certificate of `service`."""
+    context = tls_pb2.DownstreamTlsContext(common_tls_context=_common(service, alpn))
+    if is_mutual:
+        context.require_client_certificate.value = True
+        context.common_tls_context.validation_context_sds_secret_config.CopyFrom(_sds(ROOTS_SECRET))
+    return _socket(context)
+
+
+def calling(service: str, sni: str, identities: Iterable[str], alpn: Sequence[str]) -> Any:
+    """Returns the transport socket by which `service` calls one of the SPIFFE `identities`, or anybody."""
+    context = tls_pb2.UpstreamTlsContext(common_tls_context=_common(service, alpn), sni=sni)
+    validation = context.common_tls_context.combined_validation_context
+    validation.validation_context_sds_secret_config.CopyFrom(_sds(ROOTS_SECRET))
+    validation.default_validation_context.SetInParent()
+    for uri in identities:
+        # The catalog finds a service regardless of case.
+        validation.default_validation_context.match_typed_subject_alt_names.add(
+            san_type="URI", matcher={"exact": uri, "ignore_case": True}
+        )
+    return _socket(context)
+
+
+def calling_external(link: GatewayService, alpn: Sequence[str]) -> Any:
+    """Returns the transport socket towards a service outside of the mesh. Envoy reads the files."""
+    context = tls_pb2.UpstreamTlsContext(sni=link.sni)
+    common = context.common_tls_context
+    common.tls_params.tls_maximum_protocol_version = "TLSv1_3"
+    common.alpn_protocols.extend(alpn)
+    common.validation_context.trusted_ca.filename = link.ca_file
+    if link.sni:
+        names = common.validation_context.match_typed_subject_alt_names
+        names.add(san_type="DNS", matcher={"exact": link.sni})
+    if link.cert_file:
+        common.tls_certificates.add(
+            certificate_chain={"filename": link.cert_file}, private_key={"filename": link.key_file}
+        )
+    return _socket(context)
+
+
+def _common(service: str, alpn: Sequence[str]) -> Any:
+    return tls_pb2.CommonTlsContext(
+        tls_params={"tls_maximum_protocol_version": "TLSv1_3"},  # Envoy's clients stop at 1.2
+        tls_certificate_sds_secret_configs=[_sds(_leaf_secret(service))],
+        alpn_protocols=alpn,
+    )
+
+
+def _leaf_secret(service: str) -> str:
+    return f"leaf:{service}"
+
+
+def _sds(name: str) -> Any:
+    return secret_pb2.SdsSecretConfig(name=name, sds_config=FROM_AGENT)
+
+
+def _socket(context: Any) -> Any:
+    return base_pb2.TransportSocket(
+        name="envoy.transport_sockets.tls", typed_config=packed(context)
+    )

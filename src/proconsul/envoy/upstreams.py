@@ -1,0 +1,201 @@
+"""The clusters by which a sidecar or an ingress gateway calls a service, and how they fail over.
+
+Clusters have the names that Consul gives them (agent/xds/clusters.go), since dashboards use these. Consul
+fails over only when the catalog reports that no instance is healthy, which a dead datacenter never does.
+Here, Envoy knows all targets in advance, and moves on as soon as a connection fails.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from envoy.config.cluster.v3 import cluster_pb2
+from envoy.extensions.clusters.aggregate.v3 import cluster_pb2 as aggregate_pb2
+
+from proconsul.domain.discovery_chain.compile import CONNECT_TIMEOUT_NS
+from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, DiscoveryResolver
+from proconsul.envoy import clusters, tls
+from proconsul.envoy.assembly import Assembly, Part
+from proconsul.envoy.endpoints import Endpoint, Priority, assignment
+from proconsul.envoy.escape_hatches import parse_resource
+from proconsul.envoy.names import entry_cluster, source_hint, target_cluster
+from proconsul.envoy.resources import Resource, packed
+from proconsul.envoy.settings import Settings
+from proconsul.util.steps import Steps
+
+FAILOVER_TIMEOUT_S = 0.75
+"""The default time for TCP and TLS, two round trips, if there is somewhere else to go."""
+_LIMITS = {
+    "max_connections": "max_connections",
+    "max_pending_requests": "max_pending_requests",
+    "max_concurrent_requests": "max_requests",
+}
+"""Consul's names of an upstream's limits, and Envoy's."""
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """The instances of a service in one datacenter, or the gateways that lead to them."""
+
+    datacenter: str
+    sni: str
+    identity: str
+    """The SPIFFE ID that has to answer; "" for an external service."""
+    endpoints: tuple[Endpoint, ...] | None
+    """None while the datacenter has not answered. Envoy then keeps the endpoints that it has."""
+    is_routed_by_sni: bool = False
+
+    @property
+    def is_healthy(self) -> bool:
+        """True unless it is known that no endpoint is healthy."""
+        return self.endpoints is None or any(endpoint.healthy for endpoint in self.endpoints)
+
+
+@dataclass(frozen=True, slots=True)
+class Upstream:
+    """A service that a proxy calls. `targets` has all targets of the chain, by their IDs."""
+
+    chain: CompiledDiscoveryChain
+    targets: Mapping[str, Target]
+    config: Mapping[str, Any] | None = None
+
+    @property
+    def is_plain(self) -> bool:
+        """True if no config entry routes the calls. As in Consul, escape hatches apply only then."""
+        resolver = (self.chain.nodes or {})[self.chain.start_node].resolver
+        if resolver is None or not resolver.default:
+            return False
+        return (self.chain.targets or {})[resolver.target].service == self.chain.service_name
+
+
+@dataclass(frozen=True, slots=True)
+class _Cluster:
+    """The settings of one cluster."""
+
+    name: str
+    source: str
+    sni: str
+    identities: tuple[str, ...]
+    protocol: str
+    connect_timeout_s: float
+    has_fallback: bool
+    config: Mapping[str, Any] | None
+    is_plain: bool
+
+
+def add_clusters(assembly: Assembly, source: str, upstream: Upstream) -> Steps[None]:
+    """Adds the clusters by which the service `source` calls an upstream, with their endpoints."""
+    chain = upstream.chain
+    for key, node in sorted((chain.nodes or {}).items()):
+        if node.resolver is None:
+            continue
+        stages = _stages(upstream, node.resolver)
+        first = target_cluster(chain, node.resolver.target)
+        names = [first, *(f"failover-target~{number}~{first}" for number in range(1, len(stages)))]
+        for number, name in enumerate(names):
+            yield from _add_stage(assembly, name, source, upstream, node.resolver, stages[number:])
+        if (entry := entry_cluster(chain, key)) != first:
+            yield from assembly.add(entry, _aggregate, entry, names)
+
+
+def _stages(upstream: Upstream, resolver: DiscoveryResolver) -> list[list[Target]]:
+    """Returns the targets of each cluster, in the order in which they are tried.
+
+    Targets are priorities of one cluster, unless each needs its own server name. Then the first healthy
+    one gets the cluster that has the usual name. Both is as in Consul.
+    """
+    others = (resolver.failover and resolver.failover.targets) or ()
+    targets = [upstream.targets[key] for key in (resolver.target, *others)]
+    if not any(target.is_routed_by_sni for target in targets):
+        return [targets]
+    return [[target] for target in sorted(targets, key=lambda target: not target.is_healthy)]
+
+
+def _add_stage(
+    assembly: Assembly,
+    name: str,
+    source: str,
+    upstream: Upstream,
+    resolver: DiscoveryResolver,
+    stages: Sequence[Sequence[Target]],
+) -> Steps[None]:
+    """Adds the cluster for the first of `stages`."""
+    targets = stages[0]
+    has_fallback = len(stages) > 1 and stages[1][0].is_healthy
+    has_choice = has_fallback or sum(len(target.endpoints or ()) for target in targets) > 1
+    is_hurried = has_choice and resolver.connect_timeout_ns == CONNECT_TIMEOUT_NS
+    cluster = _Cluster(
+        name=name,
+        source=source,
+        sni=targets[0].sni,
+        identities=tuple(target.identity for target in targets if target.identity),
+        protocol=upstream.chain.protocol,
+        connect_timeout_s=FAILOVER_TIMEOUT_S if is_hurried else resolver.connect_timeout_ns / 1e9,
+        has_fallback=has_fallback,
+        config=upstream.config,
+        is_plain=upstream.is_plain,
+    )
+    yield from assembly.add(name, _cluster, cluster, targets)
+
+
+def _cluster(wanted: _Cluster, targets: Sequence[Target]) -> Part:
+    settings = Settings(wanted.config)
+    priorities = tuple(Priority(target.endpoints or (), target.datacenter) for target in targets)
+    # Servers in Go refuse a handshake that offers no protocol that they know.
+    alpn = (source_hint(wanted.source), *clusters.alpn_of(wanted.protocol))
+    if wanted.is_plain and settings.text("envoy_cluster_json"):
+        cluster = parse_resource(settings, "envoy_cluster_json", cluster_pb2.Cluster())
+        # The operator's own addresses may lead to any service.
+        cluster.transport_socket.CopyFrom(tls.calling(wanted.source, wanted.sni, (), alpn))
+        yield Resource.of(cluster.name, cluster)
+        if cluster.type == cluster_pb2.Cluster.EDS:
+            yield assignment(cluster.eds_cluster_config.service_name or cluster.name, priorities)[0]
+        return
+    cluster = clusters.new_cluster(wanted.name, wanted.connect_timeout_s, wanted.protocol)
+    cluster.transport_socket.CopyFrom(
+        tls.calling(wanted.source, wanted.sni, wanted.identities, alpn)
+    )
+    cluster.common_lb_config.healthy_panic_threshold.value = 0  # critical instances get no calls
+    if wanted.protocol in clusters.HTTP2_PROTOCOLS and wanted.has_fallback:
+        # All calls share one connection, so that only a ping shows that the route is dead.
+        pings = {"connection_idle_interval": {"seconds": 1}, "timeout": {"seconds": 2}}
+        clusters.use_http2(cluster, connection_keepalive=pings)
+    _set_ejection(cluster.outlier_detection, settings.block("passive_health_check"), wanted)
+    for ours, theirs in _LIMITS.items():
+        if (limit := settings.block("limits").number(ours)) is not None:
+            getattr(cluster.circuit_breakers.thresholds[0], theirs).value = limit
+    resources = clusters.with_endpoints(cluster, priorities)
+    is_known = any(target.endpoints is not None for target in targets)
+    yield from resources if is_known else resources[:1]
+
+
+def _set_ejection(detection: Any, check: Settings, wanted: _Cluster) -> None:
+    """An endpoint is left out for 1 to 10 s after a failure, but never the last one that calls could use."""
+    detection.max_ejection_percent.value = 100 if wanted.has_fallback else 99
+    detection.enforcing_consecutive_5xx.value = 100
+    detection.base_ejection_time.seconds, detection.max_ejection_time.seconds = 1, 10
+    if failures := check.number("max_failures"):
+        detection.consecutive_5xx.value = detection.consecutive_local_origin_failure.value = (
+            failures
+        )
+        detection.ClearField("base_ejection_time")  # Envoy's 30 s, as with Consul
+        detection.ClearField("max_ejection_time")
+    if interval_s := check.seconds("interval"):
+        detection.interval.CopyFrom(clusters.duration(interval_s))
+
+
+def _aggregate(name: str, members: Sequence[str]) -> Part:
+    """Yields the cluster that leads to the first member that has a usable endpoint."""
+    cluster = cluster_pb2.Cluster(
+        name=name,
+        lb_policy=cluster_pb2.Cluster.CLUSTER_PROVIDED,
+        circuit_breakers=clusters.circuit_breakers(),
+        common_lb_config={"healthy_panic_threshold": {"value": 0}},
+    )
+    cluster.cluster_type.name = "envoy.clusters.aggregate"
+    cluster.cluster_type.typed_config.CopyFrom(
+        packed(aggregate_pb2.ClusterConfig(clusters=members))
+    )
+    yield Resource.of(name, cluster)
