@@ -116,12 +116,14 @@ def estates(worlds: Worlds) -> Iterator[Estates]:
         for world in found.values():
             # Gateways that were registered before they answered have passed their checks
             until(partial(_gateways_pass, world), "gateways pass", WHOLE_S)
+            proof.wan_alive(world, WHOLE_S)
         marks = {name: LogMark.now(world) for name, world in found.items()}
         yield Estates(found, marks, time.monotonic(), pure)
 
 
 def _gateways_pass(world: World) -> None:
-    for server in first_servers(world):
+    # Each server of Consul finds its local gateways on its own, some of them seconds after the leader
+    for server in world.servers():
         for one in world.spec.datacenters:
             found = world.api(server).get("/v1/health/service/mesh-gateway", dc=one.name, passing=1)
             if len(found) != one.gateways:

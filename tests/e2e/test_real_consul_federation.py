@@ -297,14 +297,15 @@ def test_leaves_and_comes_back(world: World, datacenter: str) -> None:
         if member["Status"] != LEFT:
             raise Missing(f"{leaver.name} has status {member['Status']}")
 
-    until(gone, f"{leaver.name} has left", 10.0)
-    world.start_agent(leaver)
-
     def again() -> None:
         # To the client of its own datacenter it has left, so nobody there looks for it
         real.command(world, leaver, THEIRS, "join", world.gateways(datacenter)[0].lan)
 
-    until(again, f"{leaver.name} is up", WHOLE_S)
+    try:
+        until(gone, f"{leaver.name} has left", 10.0)
+    finally:  # the following tests need this server
+        world.start_agent(leaver)
+        until(again, f"{leaver.name} is up", WHOLE_S)
     proof.whole(world, WHOLE_S)
 
 
