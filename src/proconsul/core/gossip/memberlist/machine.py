@@ -80,6 +80,7 @@ class Memberlist:
         self._prober = Prober(
             config, delegate, self._membership, self._packets, timers, self._streams.ping, self.log
         )
+        self._prober.on_suspect_answered = self._fetch_refutation
 
         self._handlers = self._handlers_by_kind()
 
@@ -312,6 +313,25 @@ class Memberlist:
         by_name = self.config.addressed_by_name
         if by_name is None or not by_name(node.name):
             self._packets.send_alone(node.name, node.address, rumour)
+
+    def _fetch_refutation(self, node: Node, now: float) -> None:
+        """Exchanges states with a suspect behind gateways that answers probes, unless it refutes soon.
+
+        A node refutes each incarnation only once. If a gateway was unavailable then, all copies are lost,
+        and the node ignores our further accusations as old. Each probe causes at most one exchange.
+        """
+
+        def done(error: str | None) -> None:
+            if error is not None:
+                self.log.debug("push/pull with suspect %s failed: %s", node.name, error)
+
+        def fetch(at: float) -> None:
+            if node.state is NodeState.SUSPECT:
+                self._streams.push_pull(node.name, node.address, False, at, done)
+
+        by_name = self.config.addressed_by_name
+        if by_name is not None and by_name(node.name):
+            self._timers.add(now + self.config.gossip_interval_s, fetch)
 
     def _tick_push_pull(self, now: float) -> None:
         scale = push_pull_scale(len(self._membership.nodes))

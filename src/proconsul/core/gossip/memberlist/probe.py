@@ -123,6 +123,8 @@ class _Probe:
     def on_ack(self, payload: bytes, now: float) -> None:
         if self._direct:
             self._prober.delegate.notify_ping_complete(self._node, now - self._sent, payload)
+        if self._node.state is NodeState.SUSPECT:
+            self._prober.on_suspect_answered(self._node, now)
         self._end(-1, now)
 
     def on_nack(self) -> None:
@@ -198,6 +200,8 @@ class Prober:
         self.timers = timers
         self.stream_ping = stream_ping
         self.log = log
+        self.on_suspect_answered: Callable[[Node, float], None] = lambda node, now: None
+        """Called when a suspected node answers a probe. The answer does not end the suspicion."""
         self._waiting: dict[int, _Waiting] = {}
         self._seq_no = 0
         self._probing = False

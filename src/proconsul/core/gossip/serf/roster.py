@@ -113,8 +113,18 @@ class Roster:
         return len(self._left)
 
     def status_ltimes(self) -> dict[str, int]:
-        """Returns the Lamport time of each member's last status change."""
-        return {name: state.status_ltime for name, state in self._states.items()}
+        """Returns the Lamport time of each member's last status change, for a push/pull.
+
+        The peer reads these times as join intents. A leaving member is reported with the time before its
+        leave intent. Otherwise, the peer would ignore that intent as old and see the member fail.
+        """
+        leaving = MemberStatus.LEAVING
+        return {
+            name: max(0, state.status_ltime - 1)
+            if state.member.status is leaving
+            else state.status_ltime
+            for name, state in self._states.items()
+        }
 
     def others_alive(self) -> bool:
         """Returns True if any node except this one is alive."""

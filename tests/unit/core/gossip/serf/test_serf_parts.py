@@ -100,7 +100,8 @@ def test_intents_wait_for_the_member_and_expire():
     assert book.roster.join_intent("a", 6, 0.0) is Verdict.OLD
     book.join("a")
     assert book.status("a") is LEAVING
-    assert book.roster.status_ltimes() == {"a": 7}
+    assert book.roster.status_ltimes() == {"a": 6}, "peers get the time before the leave"
+    assert book.roster.join_intent("a", 7, 0.0) is Verdict.OLD
     book.roster.join_intent("b", 3, 0.0)
     book.roster.reap(301.0)
     book.join("b")
