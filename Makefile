@@ -16,7 +16,8 @@ help:
 	@echo "make fuzz SECONDS=n every decoder of bytes from outside, with random seeds"
 	@echo "make sim RUNS=n     Raft in n simulated worlds of faults; SEED=n is the first one's"
 	@echo "make hold           hostile requests, and how long other clients wait meanwhile"
-	@echo "make lint bench lock peers format clean"
+	@echo "make bench          speed and memory beside real Consul, 12 minutes"
+	@echo "make lint lock peers format clean"
 
 setup:
 	@scripts/setup
