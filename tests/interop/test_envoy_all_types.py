@@ -20,7 +20,7 @@ from envoy_support import (
 )
 from made_up_proxy import https_proxy
 
-from proconsul.envoy.clusters import Endpoint
+from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.resources import ResourceSet
 from proconsul.interfaces.xds import subscriptions
 from proconsul.testing.certs import TestAuthority

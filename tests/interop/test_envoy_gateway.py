@@ -31,7 +31,8 @@ from envoy_support import (
     tls_echo,
 )
 
-from proconsul.envoy.clusters import Endpoint
+from proconsul.envoy.assembly import Assembly
+from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.mesh_gateway import (
     LocalService,
@@ -86,7 +87,9 @@ class World:
         )
 
     def set(self, snapshot: MeshGatewaySnapshot) -> None:
-        self.source.set(f"gw-{snapshot.datacenter}", finished(mesh_gateway_resources(snapshot)))
+        self.source.set(
+            f"gw-{snapshot.datacenter}", finished(mesh_gateway_resources(snapshot, Assembly()))
+        )
 
     async def dial(self, name: str) -> Client:
         return await connect_when_ready(self.gateways["dc1"], self.server.client_context, name)
@@ -218,7 +221,7 @@ def test_refused_configuration_is_logged_once_and_changes_nothing(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     def broken(snapshot: MeshGatewaySnapshot) -> ResourceSet:
-        good = finished(mesh_gateway_resources(snapshot))
+        good = finished(mesh_gateway_resources(snapshot, Assembly()))
         listeners = {
             name: dataclasses.replace(resource, version="broken", body=resource.body[:-4])
             for name, resource in good.of_type(LISTENER).items()

@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import pytest
 from envoy_validation import validation_errors
 from made_up_proxy import https_proxy
+from proxy_support import chain_of
 
-from proconsul.envoy.clusters import Endpoint
+from proconsul.domain.catalog import ExposePath, ServiceName
+from proconsul.domain.config_entries import kinds
+from proconsul.domain.gateways import GatewayService
+from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
+from proconsul.envoy.assembly import Assembly
+from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.ingress_gateway import IngressGatewaySnapshot, ingress_gateway_resources
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.mesh_gateway import (
     LocalService,
@@ -17,6 +25,15 @@ from proconsul.envoy.mesh_gateway import (
     Server,
     mesh_gateway_resources,
 )
+from proconsul.envoy.rbac import Access
+from proconsul.envoy.sidecar import SidecarSnapshot, sidecar_resources
+from proconsul.envoy.terminating_gateway import (
+    ExternalService,
+    TerminatingGatewaySnapshot,
+    terminating_gateway_resources,
+)
+from proconsul.envoy.tls import Leaf, Trust
+from proconsul.envoy.upstreams import Target, Upstream
 from proconsul.testing.certs import TestAuthority
 from proconsul.util.steps import finished
 
@@ -35,7 +52,72 @@ def test_a_mesh_gateways_resources_are_valid(tmp_path: Path) -> None:
         services=(LocalService("web", (address,), subset="v1"), LocalService("empty", ())),
         wan_federation=True,
     )
-    assert validation_errors(finished(mesh_gateway_resources(snapshot)), tmp_path) == ""
+    assert validation_errors(finished(mesh_gateway_resources(snapshot, Assembly())), tmp_path) == ""
+
+
+def upstream_of(protocol: str, *, through_gateways: bool) -> Upstream:
+    """Returns the upstream `db`, with every kind of config entry that its protocol allows."""
+    failover = {"*": kinds.ServiceResolverFailover(datacenters=["dc2", "dc3"])}
+    entries: list[Any] = [
+        kinds.ProxyConfigEntry(kinds.PROXY_DEFAULTS, "global", {"protocol": protocol}),
+        kinds.ServiceResolverConfigEntry(kinds.SERVICE_RESOLVER, "db", failover=failover),
+    ]
+    if protocol != "tcp":
+        match = kinds.ServiceRouteHTTPMatch(
+            path_prefix="/a",
+            header=[kinds.ServiceRouteHTTPMatchHeader("h", regex="a+", invert=True)],
+            query_param=[kinds.ServiceRouteHTTPMatchQueryParam("q", present=True)],
+            methods=["GET", "PUT"],
+        )
+        destination = kinds.ServiceRouteDestination(
+            "new", prefix_rewrite="/b", request_timeout_ns=1, retry_on_status_codes=[503]
+        )
+        route = kinds.ServiceRoute(kinds.ServiceRouteMatch(match), destination)
+        splits = [kinds.ServiceSplit(100), kinds.ServiceSplit(0, "new")]
+        entries.append(kinds.ServiceRouterConfigEntry(kinds.SERVICE_ROUTER, "db", [route]))
+        entries.append(kinds.ServiceSplitterConfigEntry(kinds.SERVICE_SPLITTER, "db", splits))
+    chain, endpoints = chain_of("db", *entries), (Endpoint("192.0.2.1", 1), Endpoint("::1", 1))
+    targets = {
+        key: Target(target.datacenter, target.sni, "spiffe://t/db", endpoints, through_gateways)
+        for key, target in (chain.targets or {}).items()
+    }
+    config = {"limits": [{"max_connections": "3"}], "passive_health_check": {"max_failures": 2}}
+    return Upstream(chain, targets, config)
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "http", "http2", "grpc"])
+def test_sidecars_and_the_other_gateways_get_valid_resources(tmp_path: Path, protocol: str) -> None:
+    files = TestAuthority(tmp_path).issue("web", ["web.example"])
+    leaf = Leaf("web", Path(files.certificate).read_text(), Path(files.key).read_text())
+    trust, bind = Trust("t.consul", leaf.chain_pem), Bind("public", "127.0.0.1", 1)
+    reads = IntentionPermission("allow", IntentionHTTPPermission(path_prefix="/", methods=["GET"]))
+    access = Access({"a" * 200: True, "reader": (reads,)}, others=False)
+    link = GatewayService(
+        service=ServiceName("db"), port=2, protocol=protocol, hosts=["db.example"], sni="db.example",
+        ca_file=files.certificate, cert_file=files.certificate, key_file=files.key,
+    )  # fmt: skip
+    upstreams = ((Bind("db", "::1", 2), upstream_of(protocol, through_gateways=True)),)
+    exposed = (ExposePath(3, "/health", 81, "http2", parsed_from_check=True),)
+    sidecar = SidecarSnapshot(
+        trust, leaf, bind, Endpoint("localhost", 80), protocol, access, None, upstreams, exposed
+    )
+    direct = {"db": upstream_of(protocol, through_gateways=False)}
+    ingress = IngressGatewaySnapshot(trust, leaf, ("127.0.0.1",), True, (link,), direct)
+    external = ExternalService(
+        link, leaf, protocol, access, {"": (Endpoint("db.example", 1),), "v1": ()}
+    )
+    terminating = TerminatingGatewaySnapshot(
+        "dc1", trust, (bind,), (external,), is_dns_logical=True
+    )
+    for make, snapshot in (
+        (sidecar_resources, sidecar),
+        (ingress_gateway_resources, ingress),
+        (terminating_gateway_resources, terminating),
+    ):
+        resources = finished(make(snapshot, Assembly()))
+        assert resources == finished(make(snapshot, Assembly()))
+        assert resources.problems == ()
+        assert validation_errors(resources, tmp_path) == ""
 
 
 def test_every_type_of_resource_is_checked(tmp_path: Path) -> None:

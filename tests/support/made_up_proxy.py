@@ -16,7 +16,8 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import (
 )
 from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tls_pb2
 
-from proconsul.envoy.clusters import Endpoint, make_cluster, socket_address
+from proconsul.envoy.clusters import new_cluster, socket_address, with_endpoints
+from proconsul.envoy.endpoints import Endpoint, Priority
 from proconsul.envoy.resources import Resource, ResourceSet, packed
 from proconsul.testing.certs import CertificateFiles
 
@@ -36,7 +37,7 @@ def https_proxy(
             Resource.of(NAME, _listener(address)),
             Resource.of(NAME, _routes(backend)),
             Resource.of(NAME, _secret(files)),
-            *make_cluster(backend, [endpoint], 1.0),
+            *with_endpoints(new_cluster(backend, 1.0), (Priority((endpoint,)),)),
         ]
     )
 

@@ -351,8 +351,8 @@ class CatalogQueries:
         """Returns the instances that accept calls from the mesh, if they are `readable`."""
         t = self._tables()
         index, watch = self._seen((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
-        groups = chain(t.connect_names.values(), [t.service_kinds.get(TERMINATING_GATEWAY, {})])
-        keys = list(chain.from_iterable(groups)) if readable else []
+        gateways = t.service_kinds.get(TERMINATING_GATEWAY, ())
+        keys = [*chain.from_iterable(t.connect_names.values()), *gateways] if readable else []
         rows = yield from _by_node([keys], t.node_views.moment().get, _instances_of)
         return Answer(index, rows, watch)
 

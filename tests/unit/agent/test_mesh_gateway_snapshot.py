@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from server_support import identity
+from msgspec.structs import replace
+from proxy_support import SURROUNDINGS, running_agent
 
+from proconsul.agent.proxies.answers import Answers
 from proconsul.agent.proxies.mesh_gateway import mesh_gateway_snapshot
+from proconsul.domain import catalog
 from proconsul.domain.catalog import (
     CheckServiceNode,
     ConnectProxyConfig,
@@ -19,9 +22,12 @@ from proconsul.domain.catalog import (
     ServiceAddress,
     Weights,
 )
-from proconsul.envoy.clusters import Endpoint
+from proconsul.domain.config_entries import kinds
+from proconsul.domain.config_entries.messages import IndexedConfigEntries
+from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.mesh_gateway import MeshGatewaySnapshot, RemoteDatacenter
+from proconsul.util.steps import finished
 
 
 def instance(
@@ -60,22 +66,48 @@ def build(
     federation: Mapping[str, Sequence[CheckServiceNode]] | None = None,
     servers: Sequence[CheckServiceNode] = (),
     services: Mapping[str, Sequence[CheckServiceNode]] | None = None,
+    resolvers: tuple[kinds.ConfigEntry, ...] = (),
 ) -> MeshGatewaySnapshot:
     """The snapshot when the servers have given these answers."""
-    instances = {"consul": servers, **(services or {})}
-    answers = {
-        "ConnectCA.Roots": SimpleNamespace(trust_domain="t.consul"),
-        "FederationState.ListMeshGateways": SimpleNamespace(datacenter_nodes=federation),
-        "Catalog.ListServices": SimpleNamespace(services=dict.fromkeys(instances)),
+    native = catalog.ServiceConnect(native=True)
+    rows = [
+        replace(row, service=replace(row.service, service=name, connect=native))
+        for name, instances in (services or {}).items()
+        for row in instances
+    ]
+    remote = catalog.DatacenterIndexedCheckServiceNodes(datacenter_nodes=federation)
+
+    async def run() -> MeshGatewaySnapshot:
+        async with running_agent() as agent:
+            agent.servers.set("FederationState.ListMeshGateways", remote)
+            agent.servers.set("consul.dc1", catalog.IndexedCheckServiceNodes(nodes=list(servers)))
+            agent.servers.set("Internal.ServiceDump", catalog.ServiceDump(nodes=rows))
+            agent.servers.set("ConfigEntry.List", IndexedConfigEntries(entries=resolvers))
+            answers = Answers(agent.queries)
+            while True:
+                answers.changed.clear()
+                collecting = mesh_gateway_snapshot(service or gateway(), SURROUNDINGS, answers)
+                if snapshot := finished(answers.compute("", collecting)):
+                    return snapshot
+                await answers.changed.wait()
+
+    return asyncio.run(run())
+
+
+def test_each_subset_of_a_resolver_has_its_own_instances() -> None:
+    subsets = {
+        "v1": kinds.ServiceResolverSubset("Service.Port == 81", only_passing=True),
+        "wrong": kinds.ServiceResolverSubset("no filter"),
     }
-
-    def get(method: str, request: Any) -> Any:
-        return answers.get(method) or SimpleNamespace(nodes=instances[request.service_name])
-
-    known: Any = SimpleNamespace(get=get, complete=True)
-    snapshot = mesh_gateway_snapshot(service or gateway(), identity("n", domain="consul."), known)
-    assert snapshot is not None
-    return snapshot
+    snapshot = build(
+        services={"web": [instance("10.1.0.5", 80), instance("10.1.0.6", 81, "warning")]},
+        resolvers=(kinds.ServiceResolverConfigEntry(name="Web", subsets=subsets),),
+    )
+    assert {service.subset: service.endpoints for service in snapshot.services} == {
+        "": (Endpoint("10.1.0.5", 80), Endpoint("10.1.0.6", 81)),
+        "v1": (Endpoint("10.1.0.6", 81, healthy=False),),
+        "wrong": (),
+    }
 
 
 def test_a_gateway_with_nothing_behind_it_has_a_listener() -> None:

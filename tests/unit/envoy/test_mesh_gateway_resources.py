@@ -16,7 +16,8 @@ from google.protobuf.json_format import MessageToDict
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proconsul.envoy.clusters import Endpoint
+from proconsul.envoy.assembly import Assembly
+from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.mesh_gateway import (
     LocalService,
@@ -29,6 +30,7 @@ from proconsul.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
 from proconsul.util.steps import finished
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "envoy" / "mesh_gateway.json"
+BY_NAME = "the cluster with the server name"
 ADDRESSES = tuple(Endpoint(f"192.0.2.{n}", 8443) for n in (3, 1, 2))
 SNAPSHOT = MeshGatewaySnapshot(
     datacenter="dc1",
@@ -37,7 +39,9 @@ SNAPSHOT = MeshGatewaySnapshot(
     binds=(Bind("wan", "192.0.2.9", 443), Bind("lan", "10.0.0.9", 8443)),
     datacenters=(
         RemoteDatacenter("dc3", (Endpoint("gw.dc3.example.com", 443),) * 2, ()),
-        RemoteDatacenter("dc2", ADDRESSES, (replace(ADDRESSES[0], healthy=False), *ADDRESSES[1:])),
+        RemoteDatacenter(
+            "dc2", ADDRESSES, (Endpoint("192.0.2.3", 8443, healthy=False), *ADDRESSES[1:])
+        ),
         RemoteDatacenter("dc1", ADDRESSES, ADDRESSES),
     ),
     servers=(
@@ -50,7 +54,7 @@ SNAPSHOT = MeshGatewaySnapshot(
 
 
 def resources_of(snapshot: MeshGatewaySnapshot) -> ResourceSet:
-    return finished(mesh_gateway_resources(snapshot))
+    return finished(mesh_gateway_resources(snapshot, Assembly()))
 
 
 def decoded(resources: ResourceSet) -> dict[str, Any]:
@@ -71,7 +75,7 @@ def server_names(resources: ResourceSet) -> dict[str, str]:
     """Server name -> cluster, of the first listener."""
     listener = next(iter(decoded(resources)["listeners"].values()))
     return {
-        name: chain["filters"][0]["typed_config"]["cluster"]
+        name: chain["filters"][0]["typed_config"].get("cluster", BY_NAME)
         for chain in listener.get("filter_chains", ())
         for name in chain["filter_chain_match"]["server_names"]
     }
@@ -96,10 +100,10 @@ def test_every_name_leads_where_it_should() -> None:
         "server.dc1.consul": "server.dc1.consul",
         "s1.server.dc1.consul": "s1.server.dc1.consul",
         "s2.server.dc1.consul": "s2.server.dc1.consul",
-        "web.default.dc1.internal.1234.consul": "web.default.dc1.internal.1234.consul",
+        "*.default.dc1.internal.1234.consul": BY_NAME,
     }
-    assert set(server_names(resources).values()) == set(resources.of_type(CLUSTER))
-    assert b"sni_cluster" not in b"".join(r.body for r in resources.of_type(LISTENER).values())
+    unnamed = set(resources.of_type(CLUSTER)) ^ set(server_names(resources).values())
+    assert unnamed == {BY_NAME, "web.default.dc1.internal.1234.consul"}
 
 
 def test_servers_are_hidden_unless_exposed() -> None:
@@ -112,12 +116,12 @@ def test_listener_without_anything_behind_it() -> None:
     bare = replace(SNAPSHOT, datacenters=(), servers=(), services=(), wan_federation=False)
     resources = resources_of(bare)
     assert not resources.of_type(CLUSTER)
-    assert server_names(resources) == {}
+    assert server_names(resources) == {"*.default.dc1.internal.1234.consul": BY_NAME}
     assert len(resources.of_type(LISTENER)) == 2
     # The first route changes filter chains alone, which Envoy does in place.
     empty, full = (decoded(resources_of(s))["listeners"] for s in (bare, SNAPSHOT))
     for name, listener in full.items():
-        del listener["filter_chains"]
+        del listener["filter_chains"], empty[name]["filter_chains"]
         assert listener == empty[name]
 
 

@@ -11,7 +11,7 @@ import pytest
 from made_up_proxy import NAME, https_proxy
 from test_xds_server import request, serving
 
-from proconsul.envoy.clusters import Endpoint
+from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ROUTE, SECRET, ResourceSet
 from proconsul.interfaces.xds import subscriptions
 from proconsul.testing.certs import TestAuthority

@@ -1,0 +1,247 @@
+"""Real sidecars at a real agent: intentions, certificates, escape hatches and prepared queries."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+import pytest
+from envoy_support import envoy_binary
+
+from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.testing.ports import free_port
+
+pytestmark = pytest.mark.peer
+PATIENCE_S = 90.0
+Connection = http.client.HTTPConnection
+
+
+class Application(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def do_GET(self) -> None:
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+
+
+class Mesh:
+    """A dev agent whose services all have the same application behind them."""
+
+    def __init__(self, stack: ExitStack, folder: Path) -> None:
+        self._stack, self._folder = stack, folder
+        self._ports = {
+            name: free_port() for name in ("http", "grpc", "server", "serf_lan", "serf_wan")
+        }
+        self._admin_ports: dict[str, int] = {}
+        application = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Application))
+        threading.Thread(target=application.serve_forever, daemon=True).start()
+        stack.callback(application.shutdown)
+        self.application_port = application.server_port
+        self._run(
+            "agent", "agent", "-dev", "-hcl", json.dumps({"ports": {**self._ports, "dns": -1}})
+        )
+        wait(lambda: status(self._ports["http"], "/v1/agent/connect/ca/leaf/x") == 200)
+
+    def _run(self, name: str, *words: str) -> None:
+        with (self._folder / f"{name}.log").open("wb") as log:
+            process = subprocess.Popen(
+                [sys.executable, "-m", "proconsul", *words], stdout=log, stderr=log
+            )
+        self._stack.callback(process.wait)
+        self._stack.callback(process.kill)
+
+    def log(self) -> str:
+        return (self._folder / "agent.log").read_text()
+
+    def api(self, method: str, path: str, body: Any = None, *, envoy: str = "") -> Any:
+        port = self._admin_ports[envoy] if envoy else self._ports["http"]
+        with closing(Connection("127.0.0.1", port, timeout=PATIENCE_S)) as connection:
+            connection.request(method, path, body and json.dumps(body))
+            answer = connection.getresponse()
+            assert answer.status == 200, answer.read()
+            return json.loads(answer.read() or "null")
+
+    def start(self, name: str, port: int = 0, **proxy: Any) -> None:
+        proxy |= {"DestinationServiceName": name, "LocalServicePort": self.application_port}
+        sidecar = {"Kind": "connect-proxy", "Name": f"{name}-proxy", "Port": port or free_port()}
+        self.api("PUT", "/v1/agent/service/register", sidecar | {"Proxy": proxy})
+        self._admin_ports[name] = free_port()
+        self._run(
+            name, "connect", "envoy", f"-proxy-id={name}-proxy", f"-envoy-binary={envoy_binary()}",
+            f"-http-addr=127.0.0.1:{self._ports['http']}", f"-grpc-addr=127.0.0.1:{self._ports['grpc']}",
+            f"-admin-bind=127.0.0.1:{self._admin_ports[name]}", "--", "--concurrency", "1", "-l", "warn",
+        )  # fmt: skip
+
+    def caller(self, name: str, destination: str, port: int = 0, **upstream: Any) -> int:
+        """Starts a sidecar with one upstream, and returns the port of that."""
+        port = port or free_port()
+        self.start(
+            name, Upstreams=[{"DestinationName": destination, "LocalBindPort": port, **upstream}]
+        )
+        return port
+
+    def intend(self, source: str, destination: str, action: str) -> str:
+        intention = {"SourceName": source, "DestinationName": destination, "Action": action}
+        return str(self.api("POST", "/v1/connect/intentions", intention)["ID"])
+
+    def established(self, port: int) -> Connection:
+        """Returns a connection that has worked, and that is never opened again."""
+        wait(lambda: status(port) == 200)
+        connection = self._stack.enter_context(
+            closing(Connection("127.0.0.1", port, timeout=PATIENCE_S))
+        )
+        assert status_on(connection) == 200
+        connection.auto_open = 0
+        return connection
+
+
+def status_on(connection: Connection, path: str = "/", **headers: str) -> int:
+    """Returns the status of a GET, or 0 if there is no answer."""
+    try:
+        connection.request("GET", path, headers=headers)
+        answer = connection.getresponse()
+        answer.read()
+    except (OSError, http.client.HTTPException):
+        return 0
+    return answer.status
+
+
+def status(port: int, path: str = "/", **headers: str) -> int:
+    with closing(Connection("127.0.0.1", port, timeout=20)) as connection:
+        return status_on(connection, path, **headers)
+
+
+def wait(holds: Callable[[], bool]) -> None:
+    def check() -> None:
+        if not holds():
+            raise Missing("the expected answer")
+
+    until(check, f"the condition in line {holds.__code__.co_firstlineno}", PATIENCE_S)
+
+
+@pytest.fixture
+def mesh(tmp_path: Path) -> Iterator[Mesh]:
+    with ExitStack() as stack:
+        running = Mesh(stack, tmp_path)
+        yield running
+        assert "refused its configuration" not in running.log()
+
+
+def test_a_revoked_intention_cuts_the_connections_of_its_source_and_no_others(mesh: Mesh) -> None:
+    mesh.intend("*", "*", "deny")
+    mesh.intend("api", "db", "allow")
+    revoked = mesh.intend("web", "db", "allow")
+    mesh.start("db")
+    ports = [mesh.caller(name, "db") for name in ("web", "api")]
+    of_web, of_api = map(mesh.established, ports)
+    mesh.api("DELETE", f"/v1/connect/intentions/{revoked}")
+    assert of_web.sock.recv(1) == b""  # although it is idle
+    assert status(ports[0]) == 0
+    assert status_on(of_api) == 200
+
+
+def test_the_first_permission_that_matches_decides(mesh: Mesh) -> None:
+    not_admin = {"Name": "role", "Exact": "admin", "Invert": True}
+    permissions = [
+        {"Action": "deny", "HTTP": {"PathPrefix": "/a/admin", "Header": [not_admin]}},
+        {"Action": "allow", "HTTP": {"PathRegex": "/a/.*", "Methods": ["GET", "HEAD"]}},
+        {"Action": "deny", "HTTP": {"PathPrefix": "/a"}},
+    ]
+    sources = [{"Name": "web", "Permissions": permissions}, {"Name": "*", "Action": "deny"}]
+    mesh.api("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
+    mesh.api("PUT", "/v1/config", {"Kind": "service-intentions", "Name": "api", "Sources": sources})
+    mesh.start("api")
+    web, other = mesh.caller("web", "api"), mesh.caller("myweb", "api")
+    wait(lambda: status(web, "/a/b") == 200 and status(other, "/a/b") == 403)
+    assert status(web, "/a/admin", role="admin") == 200
+    assert status(web, "/a/admin", role="guest") == 403
+    for path in ("/a/admin", "/a/b/../admin", "/ab"):
+        assert status(web, path) == 403
+    assert status(web, "/none-matches") == 200  # the default policy
+
+
+def test_new_certificates_close_no_connection(mesh: Mesh) -> None:
+    def serial_numbers() -> set[str]:
+        found = [mesh.api("GET", "/certs", envoy=name)["certificates"] for name in ("web", "db")]
+        return {entry["cert_chain"][0]["serial_number"] for entries in found for entry in entries}
+
+    mesh.start("db")
+    port = mesh.caller("web", "db")
+    connection, before = mesh.established(port), serial_numbers()
+    other_key = {"Provider": "consul", "Config": {"PrivateKeyType": "ec", "PrivateKeyBits": 384}}
+    mesh.api("PUT", "/v1/connect/ca/configuration", other_key)
+    wait(lambda: status_on(connection) != 200 or serial_numbers().isdisjoint(before))
+    assert status_on(connection) == status(port) == 200
+
+
+def test_a_caller_refuses_another_service_at_the_address_of_its_upstream(mesh: Mesh) -> None:
+    port = free_port()
+    mesh.start("impostor", port)
+    stale = {"Name": "db", "Port": port, "Connect": {"Native": True}}
+    mesh.api("PUT", "/v1/agent/service/register", stale)
+    web = mesh.caller("web", "db")
+
+    def has_refused() -> bool:
+        assert status(web) == 0
+        found = mesh.api("GET", "/stats?format=json&filter=fail_verify_san", envoy="web")
+        return any(counter.get("value") for counter in found["stats"])
+
+    wait(has_refused)
+
+
+def test_an_upstream_follows_a_prepared_query_that_is_created_later(mesh: Mesh) -> None:
+    mesh.start("db")
+    port = mesh.caller("web", "nearest", DestinationType="prepared_query")
+    wait(lambda: "proxy web-proxy connected" in mesh.log())
+    mesh.api("POST", "/v1/query", {"Name": "nearest", "Service": {"Service": "db"}})
+    wait(lambda: status(port) == 200)
+
+
+def test_an_exposed_path_needs_no_certificate_and_a_wrong_setting_spoils_nothing_else(
+    mesh: Mesh,
+) -> None:
+    port = free_port()
+    path = {"Path": "/health", "ListenerPort": port, "LocalPathPort": mesh.application_port}
+    mesh.start("db", Expose={"Paths": [path]}, Config={"envoy_public_listener_json": "{"})
+    wait(lambda: status(port, "/health") == 200)
+    assert status(port, "/other") == 404
+    assert "public_listener is left out: correct envoy_public_listener_json" in mesh.log()
+
+
+def test_escape_hatches_of_consul_1_8_work_and_keep_the_intentions(mesh: Mesh) -> None:
+    def address(port: int) -> Any:
+        return {"socket_address": {"address": "127.0.0.1", "port_value": port}}
+
+    def listener(port: int) -> str:
+        proxy = {"name": "envoy.tcp_proxy", "config": {"cluster": "own", "stat_prefix": "own"}}
+        kind = {"@type": "type.googleapis.com/envoy.api.v2.Listener", "name": "own"}
+        return json.dumps(kind | {"address": address(port), "filterChains": [{"filters": [proxy]}]})
+
+    def cluster(port: int) -> str:
+        return json.dumps({"name": "own", "connectTimeout": "15s", "hosts": [address(port)]})
+
+    public, local = free_port(), free_port()
+    application = cluster(mesh.application_port)
+    mesh.start(
+        "db",
+        Config={
+            "envoy_public_listener_json": listener(public),
+            "envoy_local_cluster_json": application,
+        },
+    )
+    mesh.caller(
+        "web",
+        "db",
+        Config={"envoy_listener_json": listener(local), "envoy_cluster_json": cluster(public)},
+    )
+    wait(lambda: status(local) == 200)
+    assert status(public) == 0
+    mesh.intend("web", "db", "deny")
+    wait(lambda: status(local) == 0)

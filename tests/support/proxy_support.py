@@ -1,0 +1,120 @@
+"""Servers that answer the queries of proxies with what a test has set, and an agent in front of them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from typing import Any
+
+from msgspec.structs import replace
+
+from proconsul.agent.proxies.queries import Queries
+from proconsul.agent.proxies.source import ProxySource
+from proconsul.agent.proxies.surroundings import Surroundings
+from proconsul.agent.services.local import LocalState
+from proconsul.domain import catalog as c
+from proconsul.domain.acl.authorizers import EVERYTHING
+from proconsul.domain.config_entries.messages import IndexedConfigEntries, ServiceConfigResponse
+from proconsul.domain.connect import IndexedCARoots, IssuedCert
+from proconsul.domain.discovery_chain import types as chains
+from proconsul.domain.discovery_chain.compile import compile_chain
+from proconsul.domain.intention import IndexedIntentionMatches
+from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.turns import Turns
+from proconsul.envoy.resources import ResourceSet
+from proconsul.util.steps import finished
+
+SURROUNDINGS = Surroundings("dc1", ("consul",), "10.0.0.1", False, lambda _sidecar: ())
+
+
+def chain_of(service: str, *entries: Any, mode: str = "") -> chains.CompiledDiscoveryChain:
+    """Returns the chain that the servers of dc1 compile from these config entries."""
+    by_name = {(entry.kind, entry.name): entry for entry in entries}
+    request = chains.CompileRequest(service, "dc1", "t.consul", "dc1", mode)
+    return finished(compile_chain(request, chains.ChainEntries.of(lambda *key: by_name.get(key))))
+
+
+def sidecar_row(service: str, host: str, **fields: Any) -> c.CheckServiceNode:
+    """Returns a healthy sidecar as the catalog has it."""
+    proxy = c.ConnectProxyConfig(destination_service_name=service)
+    sidecar = c.NodeService(
+        c.CONNECT_PROXY, service=f"{service}-proxy", port=21000, proxy=proxy, **fields
+    )
+    return c.CheckServiceNode(c.Node(node=host, address=host), sidecar)
+
+
+class Servers:
+    """`answers` has an answer or an error for each method, or for `service.datacenter`. Others never come."""
+
+    def __init__(self) -> None:
+        self.answers: dict[str, Any] = {}
+        self.calls: list[tuple[str, Any]] = []
+        self._changed, self.index = asyncio.Event(), 10
+        self.set("ConnectCA.Roots", IndexedCARoots(trust_domain="t.consul"))
+        self.set("FederationState.ListMeshGateways", c.DatacenterIndexedCheckServiceNodes())
+        self.set("Internal.ServiceDump", c.ServiceDump())
+        self.set("ConfigEntry.List", IndexedConfigEntries())
+        self.set("ConfigEntry.ResolveServiceConfig", ServiceConfigResponse())
+        self.set("Intention.Match", IndexedIntentionMatches(matches=[[]]))
+        self.set("consul.dc1", c.IndexedCheckServiceNodes())
+
+    def set(self, name: str, answer: Any) -> None:
+        self.index += 1
+        is_error = isinstance(answer, Exception)
+        self.answers[name] = answer if is_error else replace(answer, index=self.index)
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    async def call(self, method: str, request: Any) -> Any:
+        is_health = method == "Health.ServiceNodes"
+        name = f"{request.service_name}.{request.datacenter}" if is_health else method
+        self.calls.append((name, request))
+        await asyncio.sleep(0.001)
+        while True:
+            if isinstance(answer := self.answers.get(name), Exception):
+                raise answer
+            if answer is not None and answer.index != request.min_query_index:
+                return answer
+            await self._changed.wait()
+
+    async def get(self, _request: Any, min_index: int) -> Any:
+        """Stands for the agent's leaves, which never change."""
+        if min_index:
+            await asyncio.Event().wait()
+        return SimpleNamespace(cert=IssuedCert(modify_index=1))
+
+
+class Agent:
+    """The part of an agent that serves proxies."""
+
+    def __init__(self, scope: TaskScope) -> None:
+        self.servers: Any = Servers()
+        self.state, self._scope = LocalState("n", 0.0), scope
+        self.authorizer: Callable[[], Any] = lambda: EVERYTHING
+        self.queries = Queries("dc1", self.servers, self.servers, Turns(), scope)
+        self.source = ProxySource(
+            SURROUNDINGS, self.queries, self.state, lambda: "default", self._resolve
+        )
+
+    async def _resolve(self, _token: str) -> Any:
+        return self.authorizer()
+
+    def serve(self, proxy: c.NodeService, token: str = "") -> list[ResourceSet]:
+        """Registers a proxy. Returns a list that gets each of its configurations."""
+        seen: list[ResourceSet] = []
+
+        async def watch() -> None:
+            async for resources in self.source.watch(proxy.id, "Envoy's"):
+                seen.append(resources)  # noqa: PERF401 - one by one
+
+        self.state.add_service(proxy, token)
+        self._scope.spawn("watch", watch())
+        return seen
+
+
+@asynccontextmanager
+async def running_agent() -> AsyncIterator[Agent]:
+    async with TaskScope("proxies") as scope:
+        yield Agent(scope)
