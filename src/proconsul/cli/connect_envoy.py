@@ -1,43 +1,68 @@
 """`proconsul connect envoy`: registers a gateway, writes Envoy's bootstrap, and runs Envoy.
 
-It follows Consul's command/connect/envoy. To find out which addresses a gateway can bind, it tries to
-bind them instead of reading the list of interfaces, so that all of 127.0.0.0/8 counts.
+It follows Consul's command/connect/envoy.
 """
 
 from __future__ import annotations
 
-import ipaddress
+import json
 import os
-import socket
 import sys
 from collections.abc import Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from proconsul.cli.client import ApiError, Client
-from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAGS, Command, CommandError, connect
+from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAGS, Command, CommandError, connect, out
 from proconsul.cli.envoy_bootstrap import (
     ADMIN_ACCESS_LOG,
     AgentAddress,
     Bootstrap,
     exec_envoy,
     find_envoy,
+    resolved,
+    with_quick_drain,
+)
+from proconsul.cli.envoy_settings import configured
+from proconsul.cli.envoy_template import TEMPLATE_SETTING, from_template
+from proconsul.cli.gateway_addresses import (
+    ServiceAddress,
+    bind_config,
+    parse_address,
+    parse_named_address,
 )
 from proconsul.cli.patience import WAIT_FLAG, Patience
-from proconsul.config import sockaddr_functions
-from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
+from proconsul.cli.proxy_lookup import (
+    SIDECAR_KIND,
+    only_gateway,
+    proxy_flags,
+    registration,
+    sidecar_id,
+)
+from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag
+from proconsul.envoy.settings import Settings
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
-GATEWAY_PORT = 443
 GRPC_PORT = 8502
-GATEWAY_KINDS = {"mesh": "mesh-gateway"}
+GATEWAY_KINDS = {
+    "terminating": "terminating-gateway",
+    "mesh": "mesh-gateway",
+    "ingress": "ingress-gateway",
+}
+_ENFORCING_KINDS = (SIDECAR_KIND, GATEWAY_KINDS["terminating"])
+"""The proxies that enforce intentions."""
 HELP = """Usage: proconsul connect envoy [options] [-- envoy options]
 
-  Writes the bootstrap configuration of an Envoy that is a gateway of this
-  agent's datacenter, and then runs Envoy in place of this command, with the
-  options after "--" (such as --concurrency 1) passed on to it.
+  Writes the bootstrap configuration of an Envoy that is a sidecar or a gateway,
+  and then runs Envoy in place of this command, with the options after "--"
+  (such as --concurrency 1) passed on to it. The token needs service:write for
+  the service that the proxy represents.
+
+  Runs the sidecar of the service "web". Every Envoy on a machine needs an
+  admin port of its own:
+
+    $ proconsul connect envoy -sidecar-for web -admin-bind localhost:19001
 
   Registers a mesh gateway that carries the traffic between the servers of
   federated datacenters, and runs it:
@@ -51,50 +76,14 @@ HELP = """Usage: proconsul connect envoy [options] [-- envoy options]
 """
 
 
-@dataclass(frozen=True, slots=True)
-class ServiceAddress:
-    host: str = ""
-    port: int = GATEWAY_PORT
-
-    def as_json(self) -> Mapping[str, Any]:
-        return {"Address": self.host, "Port": self.port}
-
-
-def parse_address(text: str) -> ServiceAddress:
-    """Parses `ip:port`, `[v6]:port`, an IP address (port 443), `:port` or a go-sockaddr template.
-
-    Raises ValueError with Consul's text.
-    """
-    expanded = sockaddr_functions.expand(text)
-    try:
-        return ServiceAddress(str(ipaddress.ip_address(expanded.strip("[]"))))
-    except ValueError:
-        host, colon, port = expanded.rpartition(":")
-    if not colon:
-        raise ValueError(f'Error parsing address "{expanded}": not an IP address')
-    if ":" in host and not (host.startswith("[") and host.endswith("]")):
-        raise ValueError(f'Error parsing address "{expanded}": too many colons in address')
-    if port and not (port.isdecimal() and 0 < int(port) < 65536):
-        raise ValueError(f'Error parsing port "{port}"')
-    return ServiceAddress(host.strip("[]"), int(port) if port else GATEWAY_PORT)
-
-
-def parse_named_address(text: str) -> tuple[str, ServiceAddress]:
-    """Parses `<name>=<ip>:<port>`. Raises ValueError."""
-    name, equals, address = text.partition("=")
-    if not equals:
-        raise ValueError(f'Missing "=" in argument: {text}')
-    return name, parse_address(address)
-
-
 def command() -> Command:
     """Returns the command. Some defaults of its flags are in the environment."""
     address = ServiceAddress()
     env = os.environ.get
     flags = (
-        string_flag("gateway", "The type of gateway to register: mesh"),
+        string_flag("gateway", "The type of gateway to run: mesh, ingress or terminating."),
         bool_flag("mesh-gateway", "Deprecated name of -gateway=mesh."),
-        string_flag("proxy-id", "The proxy's ID on the local agent.", env("CONNECT_PROXY_ID", "")),
+        *proxy_flags(),
         bool_flag("register", "Register a new gateway service before starting Envoy."),
         bool_flag("expose-servers", "Expose the servers for WAN federation via this mesh gateway."),
         Flag("address", "LAN address to advertise.", parse_address, address),
@@ -114,7 +103,17 @@ def command() -> Command:
         ),
         string_flag("admin-bind", "The address:port of Envoy's admin server.", "localhost:19000"),
         string_flag("admin-access-log-path", "Access log of the admin server.", ADMIN_ACCESS_LOG),
-        bool_flag("bootstrap", "Print the bootstrap configuration and do not run Envoy."),
+        bool_flag(
+            "bootstrap",
+            "Print the bootstrap configuration and do not run Envoy. Start a sidecar or a terminating"
+            " gateway with --drain-time-s 1 --drain-strategy immediate, as this command does. Otherwise"
+            " connections that an intention no longer allows stay open for ten minutes.",
+        ),
+        string_flag("envoy-ready-bind-address", "Address of the ready listener.", "127.0.0.1"),
+        int_flag(
+            "envoy-ready-bind-port",
+            "Port of a listener that answers GET /ready. Ingress gateways have one at -address.",
+        ),
         string_flag("envoy-binary", "The envoy binary to run. Default: the one on $PATH."),
         string_flag(
             "grpc-addr",
@@ -160,18 +159,19 @@ class _Envoy:
         self._validate()
         kind = GATEWAY_KINDS.get(self._gateway, "")
         self._service = self._service or kind
-        if not self._proxy_id and kind:
-            self._proxy_id = self._service if self._flags["register"] else self._registered(kind)
-        if not self._proxy_id:
-            raise CommandError("No proxy ID specified. One of -proxy-id or -gateway is required")
+        self._proxy_id = self._proxy_id or self._find_proxy(kind)
         if self._flags["register"]:
             self._register(kind)
-        bootstrap = self._bootstrap().as_json()
-        if not self._flags["bootstrap"]:
-            exec_envoy(find_envoy(str(self._flags["envoy-binary"])), bootstrap, self._flags.args)
-        sys.stdout.write(bootstrap.decode())
-        sys.stdout.flush()
-        return 0
+        service: dict[str, Any] = {"Kind": kind or SIDECAR_KIND}
+        if not self._flags["no-central-config"]:
+            service = registration(self._agent, self._patience, self._proxy_id)
+        text = json.dumps(self._document(service.get("Proxy") or {}), indent=2)
+        if self._flags["bootstrap"]:
+            out(text)
+            return 0
+        given = self._flags.args
+        options = with_quick_drain(given) if service["Kind"] in _ENFORCING_KINDS else given
+        exec_envoy(find_envoy(str(self._flags["envoy-binary"])), text.encode(), options)
 
     def _validate(self) -> None:
         if self._flags["mesh-gateway"]:
@@ -187,25 +187,23 @@ class _Envoy:
             if not self._flags["register"]:
                 raise CommandError("'-expose-servers' requires '-register'")
         if self._gateway and self._gateway not in GATEWAY_KINDS:
-            raise CommandError(f"Gateway must be one of: {', '.join(GATEWAY_KINDS)}")
+            raise CommandError("Gateway must be one of: terminating, mesh, or ingress")
         if self._flags["register"] and not self._gateway:
             raise CommandError("Auto-Registration can only be used for gateways")
 
-    def _registered(self, kind: str) -> str:
-        """Returns the id of the only gateway of this kind on the agent."""
-
-        def gateways() -> list[dict[str, Any]]:
-            services = self._agent.get("/v1/agent/services") or {}
-            return [service for service in services.values() if service.get("Kind") == kind]
-
-        found = self._patience.until(gateways, f"a {kind} service on this agent")
-        if len(found) != 1:
+    def _find_proxy(self, kind: str) -> str:
+        """Returns the ID of the proxy if -proxy-id does not give it."""
+        if self._flags["sidecar-for"]:
+            return sidecar_id(self._agent, self._patience, self._flags["sidecar-for"])
+        if not kind:
             raise CommandError(
-                f"{len(found)} {kind} services are registered with this agent: name one by"
-                " -proxy-id, or register one by -register"
+                "No proxy ID specified. One of -proxy-id, -sidecar-for, or -gateway is required"
             )
-        self._service = str(found[0]["Service"])
-        return str(found[0]["ID"])
+        if self._flags["register"]:
+            return self._service
+        gateway = only_gateway(self._agent, self._patience, kind)
+        self._service = str(gateway["Service"])
+        return str(gateway["ID"])
 
     def _register(self, kind: str) -> None:
         lan, wan = self._flags["address"], self._flags["wan-address"]
@@ -221,7 +219,7 @@ class _Envoy:
                 for name, address in (("lan", lan), ("wan", wan))
                 if address.host
             },
-            "Proxy": {"Config": self._bind_config(lan, wan)},
+            "Proxy": {"Config": bind_config(lan, wan, self._flags["bind-address"])},
             "Check": {
                 "Name": f"{kind} listening",
                 "TCP": host_port((lan.host or "127.0.0.1", lan.port)),
@@ -236,36 +234,23 @@ class _Envoy:
         # With -bootstrap, standard output must contain nothing else.
         sys.stderr.write(f"==> Registered service: {self._service}\n")
 
-    def _bind_config(self, lan: ServiceAddress, wan: ServiceAddress) -> Mapping[str, Any] | None:
-        named = self._flags["bind-address"]
-        if named:
-            return {
-                "envoy_gateway_no_default_bind": True,
-                "envoy_gateway_bind_addresses": {
-                    name: address.as_json() for name, address in named
-                },
-            }
-        if can_bind(lan.host) and can_bind(wan.host):
-            return {
-                "envoy_gateway_no_default_bind": True,
-                "envoy_gateway_bind_tagged_addresses": True,
-            }
-        if lan.host and not can_bind(lan.host):
-            raise CommandError(
-                f'The LAN address "{lan.host}" will not be bindable. Either set a bindable address'
-                " or override the bind addresses with -bind-address"
-            )
-        return None
+    def _document(self, proxy: Mapping[str, Any]) -> dict[str, Any]:
+        """Returns the whole bootstrap for the `Proxy` of a registration."""
+        cluster = proxy.get("DestinationServiceName") or self._flags["sidecar-for"] or self._service
+        bootstrap = self._bootstrap(cluster or self._proxy_id)
+        settings = Settings(proxy.get("Config"))
+        usual = configured(bootstrap, settings, self._ready_address())
+        template = settings.text(TEMPLATE_SETTING)
+        return from_template(template, bootstrap, usual) if template else usual
 
-    def _bootstrap(self) -> Bootstrap:
-        cluster = self._service or self._proxy_id
-        if not self._flags["no-central-config"]:
-            service = self._proxy()
-            proxy = service.get("Proxy") or {}
-            if not proxy and not service.get("Kind"):
-                raise CommandError("service is not a Connect proxy or gateway")
-            cluster = proxy.get("DestinationServiceName") or cluster
-        host, port = _split_host_port(str(self._flags["admin-bind"]), "-admin-bind")
+    def _ready_address(self) -> str:
+        """An ingress gateway has no other listener at its address, where its check connects."""
+        if port := self._flags["envoy-ready-bind-port"]:
+            return host_port((self._flags["envoy-ready-bind-address"], port))
+        lan = self._flags["address"]
+        return host_port((lan.host or "127.0.0.1", lan.port)) if self._gateway == "ingress" else ""
+
+    def _bootstrap(self, cluster: str) -> Bootstrap:
         access = self._agent.settings
         agent = self._grpc_address()
         certificate = None
@@ -276,24 +261,14 @@ class _Envoy:
             proxy_id=self._proxy_id,
             cluster=cluster,
             agent=agent,
-            admin=(_resolve(host, "-admin-bind"), port),
+            admin=resolved(self._flags["admin-bind"], "-admin-bind"),
             admin_access_log=str(self._flags["admin-access-log-path"]) or ADMIN_ACCESS_LOG,
             token=access.token,
             ca_pem=self._authorities() if agent.tls else "",
             server_name=access.tls_server_name,
             client_certificate=certificate,
+            envoy_version=self._flags["envoy-version"],
         )
-
-    def _proxy(self) -> dict[str, Any]:
-        """Returns the proxy's registration. Another program may register it later than this runs."""
-        path = f"/v1/agent/service/{self._proxy_id}"
-        while True:
-            try:
-                return self._patience.call(lambda: self._agent.get(path)) or {}
-            except ApiError as error:
-                missing = f"{self._proxy_id} to be registered with this agent"
-                if error.status != 404 or not self._patience.wait_for(missing):
-                    raise
 
     def _authorities(self) -> str:
         """Returns the CAs, as PEM text, that verify the agent's certificate."""
@@ -317,8 +292,8 @@ class _Envoy:
         scheme, separator, rest = address.partition("://")
         https = scheme if separator else self._agent.settings.scheme
         tls = https.lower() == "https"
-        host, port = _split_host_port(rest if separator else address, "-grpc-addr")
-        return AgentAddress(_resolve(host, "-grpc-addr"), port, tls=tls)
+        host, port = resolved(rest if separator else address, "-grpc-addr")
+        return AgentAddress(host, port, tls=tls)
 
     def _agent_host(self) -> str:
         """Returns the host on which the agent serves HTTP, which may not be 127.0.0.1."""
@@ -346,40 +321,9 @@ class _Envoy:
         return f"{host}:{port}"
 
 
-def can_bind(host: str) -> bool:
-    """Returns True if `host` is an IP address of this machine."""
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
-    with socket.socket(family, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.bind((host, 0))
-        except OSError:
-            return False
-    return True
-
-
 def read_text(path: str) -> str:
     """Returns a file's content. Raises `CommandError` with its name."""
     try:
         return Path(path).read_text(encoding="utf-8")
     except (OSError, UnicodeDecodeError) as error:
         raise CommandError(f"cannot read {path}: {error}") from error
-
-
-def _split_host_port(text: str, flag: str) -> tuple[str, int]:
-    host, colon, port = text.rpartition(":")
-    if not colon or not port.isdecimal() or int(port) > 65535:
-        raise CommandError(f'{flag}: "{text}" is not host:port')
-    return host.strip("[]"), int(port)
-
-
-def _resolve(host: str, flag: str) -> str:
-    """Returns the IP address, as Envoy accepts no names here. IPv4 is preferred, like by agents."""
-    try:
-        found = socket.getaddrinfo(host or "0.0.0.0", None, type=socket.SOCK_STREAM)
-    except OSError as error:
-        raise CommandError(f'{flag}: cannot resolve "{host}": {error}') from error
-    return str(min(found, key=lambda entry: entry[0] != socket.AF_INET)[4][0])

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import socket
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -23,9 +24,11 @@ ADMIN_ACCESS_LOG = "/dev/null"
 CONNECTIONS_MAX = 50_000
 """The most client connections of all listeners, so that a gateway keeps some file descriptors."""
 _HTTP_OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
-_HOT_RESTART = ("--restart-epoch", "--hot-restart-version", "--drain-time-s",
-                "--parent-shutdown-time-s", "--base-id", "--use-dynamic-base-id",
-                "--disable-hot-restart")  # fmt: skip
+REGEX_PROGRAM_SIZE_MAX = 1 << 20
+"""Envoy's own limit of 100 is too low for the expressions in routes and intentions."""
+_HOT_RESTART = ("--restart-epoch", "--hot-restart-version", "--parent-shutdown-time-s",
+                "--base-id", "--use-dynamic-base-id", "--disable-hot-restart")  # fmt: skip
+_QUICK_DRAIN = (("--drain-time-s", "1"), ("--drain-strategy", "immediate"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +56,7 @@ class Bootstrap:
     """The name in the agent's certificate, if it is not verified by its IP address."""
     client_certificate: tuple[str, str] | None = field(default=None, repr=False)
     """Certificate and key, as PEM text, for an agent that verifies its clients."""
+    envoy_version: str = ""
 
     def render(self) -> Mapping[str, Any]:
         """Returns the bootstrap in Envoy's JSON form."""
@@ -65,9 +69,15 @@ class Bootstrap:
                 "metadata": {"namespace": "default"},
             },
             "static_resources": {"clusters": [self._agent_cluster()]},
-            "stats_config": {
-                "stats_tags": [{"tag_name": "local_cluster", "fixed_value": self.cluster}],
-                "use_all_default_tags": True,
+            "layered_runtime": {
+                "layers": [
+                    {
+                        "name": "proconsul",
+                        "static_layer": {
+                            "re2.max_program_size.error_level": REGEX_PROGRAM_SIZE_MAX
+                        },
+                    },
+                ]
             },
             "dynamic_resources": {
                 "lds_config": ads,
@@ -100,11 +110,11 @@ class Bootstrap:
                 "path": self.admin_access_log,
             },
         }
-        return {"access_log": [log], "address": _socket_address(*self.admin)}
+        return {"access_log": [log], "address": socket_address(*self.admin)}
 
     def _ads_config(self) -> Mapping[str, Any]:
         # Envoy reconnects soon after the agent restarts. Its own limit would be 30 s.
-        backoff = {"base_interval": "0.1s", "max_interval": "2s"}
+        backoff = {"base_interval": "0.1s", "max_interval": "1s"}
         service = {
             "envoy_grpc": {
                 "cluster_name": AGENT_CLUSTER,
@@ -123,7 +133,7 @@ class Bootstrap:
         address = (
             {"pipe": {"path": agent.socket_path}}
             if agent.socket_path
-            else _socket_address(agent.host, agent.port)
+            else socket_address(agent.host, agent.port)
         )
         keepalive = {"interval": "30s", "timeout": "10s"}
         http2 = {"http2_protocol_options": {"connection_keepalive": keepalive}}
@@ -173,8 +183,23 @@ class Bootstrap:
         return {"name": "envoy.transport_sockets.tls", "typed_config": context}
 
 
-def _socket_address(host: str, port: int) -> Mapping[str, Any]:
+def socket_address(host: str, port: int) -> Mapping[str, Any]:
     return {"socket_address": {"address": host, "port_value": port}}
+
+
+def resolved(text: str, setting: str) -> tuple[str, int]:
+    """Turns `host:port` into an IP address and a port, as Envoy accepts no names in a bootstrap.
+
+    IPv4 is preferred, as by agents. Raises `ProconsulError`, which names the `setting`.
+    """
+    host, colon, port = text.rpartition(":")
+    if not colon or not port.isdecimal() or int(port) > 65535:
+        raise ProconsulError(f'{setting}: "{text}" is not host:port')
+    try:
+        found = socket.getaddrinfo(host.strip("[]") or "0.0.0.0", None, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError) as error:
+        raise ProconsulError(f'{setting}: cannot resolve "{host}": {error}') from error
+    return str(min(found, key=lambda entry: entry[0] != socket.AF_INET)[4][0]), int(port)
 
 
 def find_envoy(given: str = "") -> str:
@@ -206,13 +231,25 @@ def _wheel_binary() -> str | None:
     return None
 
 
+def with_quick_drain(extra: Sequence[str]) -> list[str]:
+    """Adds the options with which Envoy cuts connections a second after an intention forbids them.
+
+    Envoy would keep them for ten minutes. An option that `extra` has already stays as it is.
+    """
+    options = list(extra)
+    for name, value in _QUICK_DRAIN:
+        if not any(arg.startswith(name) for arg in extra):
+            options += [name, value]
+    return options
+
+
 def envoy_argv(binary: str, config_path: str, extra: Sequence[str]) -> list[str]:
     """Returns Envoy's arguments.
 
-    Hot restart is disabled unless `extra` configures it, since several gateways may share a machine.
+    Hot restart is disabled unless `extra` configures it, since several Envoys may share a machine.
     """
     argv = [binary, "--config-path", config_path]
-    if not any(arg.split("=", 1)[0] in _HOT_RESTART for arg in extra):
+    if not any(arg.startswith(_HOT_RESTART) for arg in extra):
         argv.append("--disable-hot-restart")
     return [*argv, *extra]
 

@@ -14,17 +14,12 @@ from typing import Any
 
 from google.protobuf import json_format
 
+from proconsul.envoy.api_v2 import translated, translated_cluster
 from proconsul.envoy.settings import Settings
 
 JSON_BYTES_MAX = 64 * 1024
 """Parsing cannot be interrupted, and this much takes some tens of milliseconds."""
 _PACKAGE = re.compile(r"type\.googleapis\.com/((?:envoy|xds|udpa)(?:\.[a-z][a-z0-9_]*)+)\.[A-Z]")
-_FILTER_TYPES = {
-    "tcp_proxy": "network.tcp_proxy.v3.TcpProxy",
-    "http_connection_manager": "network.http_connection_manager.v3.HttpConnectionManager",
-    "router": "http.router.v3.Router",
-}
-"""In v2, the name of a filter was enough to tell the type of its settings."""
 
 
 def parse_resource(settings: Settings, name: str, message: Any) -> Any:
@@ -37,13 +32,7 @@ def parse_resource(settings: Settings, name: str, message: Any) -> Any:
         if not isinstance(fields, dict) or not fields.get("name"):
             raise ValueError("it has to be an object with a name")
         fields.pop("@type", None)
-        if hosts := fields.pop("hosts", None):
-            members = [{"endpoint": {"address": host}} for host in hosts]
-            fields["load_assignment"] = {
-                "cluster_name": fields["name"],
-                "endpoints": [{"lb_endpoints": members}],
-            }
-        return json_format.ParseDict(fields, message)
+        return json_format.ParseDict(translated_cluster(fields), message)
     except (ValueError, TypeError, AttributeError, RecursionError, json_format.Error) as error:
         kind = message.DESCRIPTOR.full_name
         reason = str(error).partition("\n")[0]
@@ -52,18 +41,10 @@ def parse_resource(settings: Settings, name: str, message: Any) -> Any:
 
 def _prepared(fields: dict[str, Any]) -> dict[str, Any]:
     """Translates one object from v2, and loads the type that it names."""
-    name = str(fields.get("name"))
-    kind = _FILTER_TYPES.get(name.rpartition(".")[2]) if name.startswith("envoy.") else None
-    if kind is not None:
-        given = [
-            fields.pop(key) for key in ("config", "typed_config", "typedConfig") if key in fields
-        ]
-        url = f"type.googleapis.com/envoy.extensions.filters.{kind}"
-        fields["typed_config"] = {**(given[0] if given else {}), "@type": url}
     found = _PACKAGE.match(str(fields.get("@type")))
     if found is not None and found[1] != "envoy.api.v2":
         _load_types(found[1])
-    return fields
+    return translated(fields)
 
 
 def _load_types(package: str) -> None:

@@ -41,6 +41,11 @@ class Settings:
             return value.decode(errors="replace")
         return "" if value is None else str(value)
 
+    def texts(self, name: str) -> list[str]:
+        """Returns a list of texts. A single value counts as a list of one."""
+        value = self._value((name,)) or []
+        return [str(item) for item in (value if isinstance(value, list) else [value])]
+
     def flag(self, *names: str) -> bool:
         """Returns True if a switch is on."""
         return self.text(*names).lower() in _TRUE

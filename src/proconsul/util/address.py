@@ -31,3 +31,8 @@ def is_ip(host: str) -> bool:
     except ValueError:
         return False
     return True
+
+
+def reachable_host(bound: str) -> str:
+    """Returns the host at which this machine reaches its own socket that is bound to `bound`."""
+    return {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}.get(bound, bound)

@@ -14,8 +14,8 @@ import pytest
 from typing_extensions import override
 
 from proconsul.cli import connect_envoy, patience
-from proconsul.cli.connect_envoy import ServiceAddress, parse_address
 from proconsul.cli.envoy_bootstrap import envoy_argv, find_envoy
+from proconsul.cli.gateway_addresses import ServiceAddress, parse_address
 from proconsul.cli.main import main
 from proconsul.util.errors import ProconsulError
 

@@ -1,0 +1,90 @@
+"""The addresses that `connect envoy -register` gives a gateway, and which of them the gateway binds.
+
+Consul reads the list of interfaces. This tries to bind the addresses, so that all of 127.0.0.0/8 counts.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import socket
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from proconsul.cli.command import CommandError
+from proconsul.config import sockaddr_functions
+
+GATEWAY_PORT = 443
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceAddress:
+    host: str = ""
+    port: int = GATEWAY_PORT
+
+    def as_json(self) -> Mapping[str, Any]:
+        return {"Address": self.host, "Port": self.port}
+
+
+def parse_address(text: str) -> ServiceAddress:
+    """Parses `ip:port`, `[v6]:port`, an IP address (port 443), `:port` or a go-sockaddr template.
+
+    Raises ValueError with Consul's text.
+    """
+    expanded = sockaddr_functions.expand(text)
+    try:
+        return ServiceAddress(str(ipaddress.ip_address(expanded.strip("[]"))))
+    except ValueError:
+        host, colon, port = expanded.rpartition(":")
+    if not colon:
+        raise ValueError(f'Error parsing address "{expanded}": not an IP address')
+    if ":" in host and not (host.startswith("[") and host.endswith("]")):
+        raise ValueError(f'Error parsing address "{expanded}": too many colons in address')
+    if port and not (port.isdecimal() and 0 < int(port) < 65536):
+        raise ValueError(f'Error parsing port "{port}"')
+    return ServiceAddress(host.strip("[]"), int(port) if port else GATEWAY_PORT)
+
+
+def parse_named_address(text: str) -> tuple[str, ServiceAddress]:
+    """Parses `<name>=<ip>:<port>`. Raises ValueError."""
+    name, equals, address = text.partition("=")
+    if not equals:
+        raise ValueError(f'Missing "=" in argument: {text}')
+    return name, parse_address(address)
+
+
+def bind_config(
+    lan: ServiceAddress, wan: ServiceAddress, named: Sequence[tuple[str, ServiceAddress]]
+) -> Mapping[str, Any] | None:
+    """Returns the `config` that says where a gateway listens. Raises `CommandError`."""
+    if named:
+        return {
+            "envoy_gateway_no_default_bind": True,
+            "envoy_gateway_bind_addresses": {name: address.as_json() for name, address in named},
+        }
+    if can_bind(lan.host) and can_bind(wan.host):
+        return {
+            "envoy_gateway_no_default_bind": True,
+            "envoy_gateway_bind_tagged_addresses": True,
+        }
+    if lan.host and not can_bind(lan.host):
+        raise CommandError(
+            f'The LAN address "{lan.host}" will not be bindable. Either set a bindable address'
+            " or override the bind addresses with -bind-address"
+        )
+    return None
+
+
+def can_bind(host: str) -> bool:
+    """Returns True if `host` is an IP address of this machine."""
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.bind((host, 0))
+        except OSError:
+            return False
+    return True
