@@ -45,7 +45,7 @@ _SHARED = re.compile(
     rb"GET /v1/(?:kv|health|catalog)/[^ ?]*(?:\?(?![^ ]*(?:index|near|cached))[^ %]*)? "
 )
 """Reads that neither wait nor depend on the client's address. Escapes could hide such a parameter."""
-_OF_REQUESTS = ("consul.http.", "consul.client.api.")
+_OF_REQUESTS = tuple(f"consul.{part}." for part in ("http", "client.api"))
 """The metrics that count requests. Others count work, which shared requests cause only once."""
 
 
