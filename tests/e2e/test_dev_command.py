@@ -43,6 +43,8 @@ def test_once_over_loopback_needs_no_root_and_proves_at_socket_level(tmp_path: P
     assert done.returncode == 0, done.stdout + done.stderr
     assert "at socket level" in done.stdout
     assert "0 directly to servers of others" in done.stdout
+    assert "web -> sidecar -> dc1-g1 -> dc2-g1 -> sidecar -> api-in-dc2" in done.stdout
+    assert "api-in-dc1 answers" in done.stdout
     assert not _agents_in(tmp_path)
 
 

@@ -18,6 +18,7 @@ from proconsul.cli.command import Command, CommandError, UsageError
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag
 from proconsul.testing.datacenters import netns
 from proconsul.testing.datacenters.loopback import LoopbackNetwork
+from proconsul.testing.datacenters.mesh_proof import mesh_steps
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.network import Network
 from proconsul.testing.datacenters.programs import Programs
@@ -30,7 +31,8 @@ _HELP = """
 Usage: proconsul dev [options]
 
   Runs federated datacenters on this machine, whose servers reach each other only
-  through Envoy mesh gateways. It checks that this works, and runs until Ctrl-C.
+  through Envoy mesh gateways. It checks that this works, also for calls between
+  services, and runs until Ctrl-C.
 
   As root each host gets a network namespace and each datacenter a NAT router,
   and the kernel enforces and counts the isolation. Otherwise the hosts are
@@ -114,6 +116,10 @@ class _Demo:
             self._done(f"{len(world.gateways())} Envoys started")
             for step in steps(world):
                 self._prove(step)
+            # Consul 1.8 cannot configure today's Envoy
+            if len(world.spec.datacenters) > 1 and not world.programs.consul:
+                for step in mesh_steps(world):
+                    self._prove(step)
         except (WorldError, OSError) as error:
             self._fail(world, error)
             return 1
@@ -130,7 +136,7 @@ class _Demo:
         self._say(textwrap.indent(seen, " " * 14))
 
     def _stay(self, world: World) -> None:
-        gone: set[str] = set()
+        gone = {process.name for process in world.processes() if not process.running}
         while True:
             time.sleep(0.5)
             for process in world.processes():

@@ -9,7 +9,7 @@ import base64
 import http.client
 import json
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -45,12 +45,17 @@ class Api:
         self._headers = {"X-Consul-Token": token} if token else {}
 
     def request(
-        self, method: str, path: str, body: bytes | None = None, timeout_s: float | None = None
+        self,
+        method: str,
+        path: str,
+        body: bytes | None = None,
+        timeout_s: float | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> tuple[int, dict[str, str], bytes]:
         """Returns status, headers and body. Raises OSError if there is no answer."""
         connection = _Connection(self._connect, timeout_s or self._timeout_s)
         try:
-            connection.request(method, path, body, self._headers)
+            connection.request(method, path, body, {**self._headers, **(headers or {})})
             answer = connection.getresponse()
             return answer.status, dict(answer.getheaders()), answer.read()
         except http.client.HTTPException as error:
@@ -70,6 +75,10 @@ class Api:
         """Sends a PUT with a JSON body and returns the raw answer. Raises ApiError, OSError."""
         body = b"" if value is None else json.dumps(value).encode()
         return self._ok("PUT", path, params, body)
+
+    def delete(self, path: str) -> None:
+        """Sends a DELETE. Raises ApiError, OSError."""
+        self._ok("DELETE", path, {}, None)
 
     def kv_put(self, key: str, value: str, **params: object) -> None:
         """Writes a key. Raises ApiError, OSError."""

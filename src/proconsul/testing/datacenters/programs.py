@@ -54,14 +54,19 @@ class Programs:
 
     def gateway(self, host: Host, ports: HostPorts, binds: Sequence[str]) -> list[str]:
         """Returns the command line of `connect envoy`, which registers the gateway and runs Envoy."""
-        return [
-            *self.proconsul(), "connect", "envoy", "-gateway=mesh", "-register",
-            "-expose-servers",
+        return self.proxy(ports, ports.envoy_admin, [
+            "-gateway=mesh", "-register", "-expose-servers",
             *("-service", GATEWAY_SERVICE),
             *("-address", f"{host.lan}:{GATEWAY_PORT}"),
             *("-wan-address", f"{host.wan}:{GATEWAY_PORT}"),
             *(f"-bind-address=bind{n}={bind}:{GATEWAY_PORT}" for n, bind in enumerate(binds)),
-            *("-admin-bind", host_port(ports.envoy_admin)),
+        ])  # fmt: skip
+
+    def proxy(self, ports: HostPorts, admin: tuple[str, int], flags: Sequence[str]) -> list[str]:
+        """Returns the command line of `connect envoy` for the proxy that `flags` name."""
+        return [
+            *self.proconsul(), "connect", "envoy", *flags,
+            *("-admin-bind", host_port(admin)),
             *("-http-addr", host_port(ports.http)),
             *("-grpc-addr", host_port(ports.grpc)),
             *("-envoy-binary", find_envoy(self.envoy)),

@@ -12,8 +12,8 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -38,6 +38,10 @@ class Running:
     agent: Process
     envoy: Process | None
     """Only on gateway hosts."""
+    others: list[Process] = field(default_factory=list)
+
+    def processes(self) -> list[Process]:
+        return [process for process in (*self.others, self.envoy, self.agent) if process]
 
 
 class World:
@@ -113,13 +117,7 @@ class World:
 
     def stop(self) -> None:
         """Ends all programs and removes the network. It may be called twice."""
-        processes = [
-            process
-            for running in self._running.values()
-            for process in (running.envoy, running.agent)
-            if process is not None
-        ]
-        end_all(processes)
+        end_all(self.processes())
         self._running.clear()
         self.names.close()
         self.network.remove()
@@ -156,7 +154,7 @@ class World:
         return envoy
 
     def processes(self) -> list[Process]:
-        return [p for r in self._running.values() for p in (r.agent, r.envoy) if p is not None]
+        return [process for running in self._running.values() for process in running.processes()]
 
     # -- their APIs
 
@@ -201,6 +199,16 @@ class World:
         if host.is_gateway:
             self.start_envoy(host)
 
+    def run(
+        self, host: Host, name: str, argv: Sequence[str], env: Mapping[str, str] | None = None
+    ) -> Process:
+        """Starts another program on the host. It ends with the host, or with the world."""
+        log = self._directory(host) / f"{name}.log"
+        process = Process(f"{host.label} {name}", self.network.command(host, argv), log, env)
+        self._running[host.label].others.append(process)
+        process.start()
+        return process
+
     def become(self, host: Host, software: Software) -> None:
         """Makes the host run another program as its agent, from the next start on.
 
@@ -213,10 +221,8 @@ class World:
 
     def kill_host(self, host: Host) -> None:
         """Kills everything on the host (kill -9)."""
-        running = self._running[host.label]
-        for process in (running.envoy, running.agent):
-            if process is not None:
-                process.kill()
+        for process in self._running[host.label].processes():
+            process.kill()
 
     def add_gateway(self, datacenter: str, *, start: bool = True) -> Host:
         """Adds a gateway host with new addresses."""
@@ -275,7 +281,8 @@ class World:
             argv = self.network.command(host, self._gateway_command(host))
             token = {"CONSUL_HTTP_TOKEN": self.spec.acl.master} if self.spec.acl else {}
             envoy = Process(f"{host.label} envoy", argv, directory / "envoy.log", token)
-        self._running[host.label] = Running(agent, envoy)
+        before = self._running.get(host.label)
+        self._running[host.label] = Running(agent, envoy, before.others if before else [])
 
     def _gateway_command(self, host: Host) -> list[str]:
         if host.software is Software.CONSUL:

@@ -1,0 +1,36 @@
+"""The program behind the services of a world: `python application.py NAME ADDRESS PORT`.
+
+It answers every HTTP request with its name and the request, as JSON. To the mesh it is a TCP service, unless
+a setting says otherwise. It imports only the standard library, so that it starts quickly.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import socket
+import sys
+import threading
+
+
+def serve(name: str, address: tuple[str, int]) -> None:
+    """Answers until the process ends. Connections stay open between requests."""
+    with socket.create_server(address) as listener:
+        while True:
+            threading.Thread(target=_answer, args=(name, listener.accept()[0]), daemon=True).start()
+
+
+def _answer(name: str, connection: socket.socket) -> None:
+    with contextlib.suppress(OSError, ValueError), connection, connection.makefile("rb") as reader:
+        while line := reader.readline(8192):
+            _, path, _ = line.decode().split()
+            headers = {key.lower(): text for key, text in http.client.parse_headers(reader).items()}
+            body = reader.read(int(headers.get("content-length", 0))).decode()
+            echo = json.dumps({"name": name, "path": path, "headers": headers, "body": body})
+            answer = f"HTTP/1.1 200 OK\r\nContent-Length: {len(echo)}\r\n\r\n{echo}"
+            connection.sendall(answer.encode())
+
+
+if __name__ == "__main__":
+    serve(sys.argv[1], (sys.argv[2], int(sys.argv[3])))
