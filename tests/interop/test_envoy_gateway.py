@@ -123,8 +123,10 @@ async def world(folder: Path) -> AsyncIterator[World]:
 
 async def listed(envoy: EnvoyProcess, name: str, wanted: bool) -> None:
     """Wait until Envoy has (or no longer has) what `name` is part of, as listener and cluster."""
+    is_service = ".default." in name  # the listener does not name services
+    listeners = () if is_service else ("/config_dump?resource=dynamic_listeners",)
     async with asyncio.timeout(10):
-        for path in ("/config_dump?resource=dynamic_listeners", "/clusters"):
+        for path in (*listeners, "/clusters"):
             while (name in await envoy.admin_get(path)) is not wanted:  # noqa: ASYNC110
                 await asyncio.sleep(0.002)
 

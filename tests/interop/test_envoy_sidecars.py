@@ -14,6 +14,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from envoy_support import envoy_binary
 
 from proconsul.testing.datacenters.waiting import Missing, until
@@ -175,9 +177,11 @@ def test_new_certificates_close_no_connection(mesh: Mesh) -> None:
     mesh.start("db")
     port = mesh.caller("web", "db")
     connection, before = mesh.established(port), serial_numbers()
-    other_key = {"Provider": "consul", "Config": {"PrivateKeyType": "ec", "PrivateKeyBits": 384}}
+    key = ec.generate_private_key(ec.SECP256R1())
+    pem = key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
+    other_key = {"Provider": "consul", "Config": {"PrivateKey": pem.decode()}}
     mesh.api("PUT", "/v1/connect/ca/configuration", other_key)
-    wait(lambda: status_on(connection) != 200 or serial_numbers().isdisjoint(before))
+    wait(lambda: status_on(connection) != 200 or len(serial_numbers() - before) >= 2)
     assert status_on(connection) == status(port) == 200
 
 

@@ -45,7 +45,7 @@ class TimeLimit:
         if self._timer is None or self._deadline < self._timer_at:
             self._set_timer()
 
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         task, self._task = self._task, None
         if self._expired and task is not None:
             cancelled_by_others = task.uncancel() > self._earlier_cancellations
