@@ -249,3 +249,21 @@ def test_queries_are_narrowed_down() -> None:
 def test_questions_that_make_no_sense(method: str, request_: Any, text: str) -> None:
     with pytest.raises(ProconsulError, match=text):
         ServerInMemory().call(method, request_)
+
+
+def test_a_mesh_gateway_gets_only_the_services_that_have_changed() -> None:
+    server = ServerInMemory()
+
+    def register(name: str, port: int, *, native: bool = True) -> None:
+        service = c.NodeService(service=name, port=port, connect=c.ServiceConnect(native=native))
+        server.call("Catalog.Register", registration(service=service))
+
+    register("db", 1)
+    register("web", 1)
+    register("outside", 1, native=False)
+    first = server.call("Internal.ServiceDump", o.ServiceDumpRequest(mesh_since=0))
+    assert [row.service.service for row in first.nodes] == ["db", "web"]
+    register("web", 2)
+    second = server.call("Internal.ServiceDump", o.ServiceDumpRequest(mesh_since=first.index))
+    assert [row.service.service for row in second.nodes] == ["web"]
+    assert second.versions == {"db": first.versions["db"], "web": (second.index, 1)}
