@@ -118,6 +118,9 @@ class ServerInMemory:
     def unix_ns(self) -> int:
         return 1_600_000_000_000_000_000
 
+    def has_consul_servers(self) -> bool:
+        return False
+
     def contact(self) -> tuple[bool, int]:
         return True, 5
 

@@ -23,6 +23,7 @@ class Secondary:
 
     primary: bool = False
     connect: bool = True
+    beside_consul: bool = False
     answers: dict[str, Any] = field(default_factory=dict)
     entries: tuple[ConfigEntry, ...] = ()
 
@@ -43,11 +44,14 @@ class Secondary:
     def store(self) -> Any:
         return self.fsm.store
 
+    def has_consul_servers(self) -> bool:
+        return self.beside_consul
+
     async def call(self, method: str, request: DCSpecificRequest) -> Any:
         self.asked.append((method, request))
         return self.answers[method]
 
-    async def apply(self, type_: MessageType, request: Any) -> Any:
+    async def apply(self, type_: MessageType, request: Any, **_options: bool) -> Any:
         self.applied.append((type_, request))
         self.index += 1
         result = self.fsm.apply(self.index, encode_command(type_, request))

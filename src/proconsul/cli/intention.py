@@ -1,4 +1,4 @@
-"""`intention create`, `get`, `match`, `check` and `delete`: which services may connect."""
+"""`intention create`, `get`, `list`, `match`, `check` and `delete`: which services may connect."""
 
 from __future__ import annotations
 
@@ -31,7 +31,13 @@ def _part(row: dict[str, Any], side: str) -> str:
 
 
 def _described(row: dict[str, Any]) -> str:
-    return f"{_part(row, 'Source')} => {_part(row, 'Destination')} ({row.get('Action', '')})"
+    return f"{_part(row, 'Source')} => {_part(row, 'Destination')} ({_action(row)})"
+
+
+def _action(row: dict[str, Any]) -> str:
+    if count := len(row.get("Permissions") or ()):
+        return "1 permission" if count == 1 else f"{count} permissions"
+    return str(row.get("Action", ""))
 
 
 def _target(text: str, side: str) -> tuple[str, str]:
@@ -165,13 +171,14 @@ def _get(parsed: Parsed) -> int:
     rows = [
         ["Source:", _part(row, "Source")],
         ["Destination:", _part(row, "Destination")],
-        ["Action:", row["Action"]],
+        ["Action:", _action(row)],
         ["ID:", row["ID"]],
     ]
     if row["Description"]:
         rows.append(["Description:", row["Description"]])
     rows += [[f"Meta[{key}]:", value] for key, value in sorted((row["Meta"] or {}).items())]
-    rows.append(["Created At:", _local(row["CreatedAt"])])
+    if not row["CreatedAt"].startswith("0001-"):  # sources of entries have no time
+        rows.append(["Created At:", _local(row["CreatedAt"])])
     out(columnize(rows))
     return 0
 
@@ -181,6 +188,23 @@ def _local(text: str) -> str:
     whole = text.partition(".")[0].removesuffix("Z")
     moment = datetime.fromisoformat(whole).replace(tzinfo=UTC).astimezone()
     return moment.strftime("%A, %d-%b-%y %H:%M:%S %Z")
+
+
+def _list(parsed: Parsed) -> int:
+    """Returns 2 if there are no intentions, as Consul does."""
+    try:
+        intentions = connect(parsed).get(_PATH)
+    except CommandError as error:
+        raise CommandError(f"Failed to retrieve the intentions list: {error}") from None
+    if not intentions:
+        err("There are no intentions.")
+        return 2
+    rows = [["ID", "Source", "Action", "Destination", "Precedence"]]
+    for row in intentions:
+        source, destination = _part(row, "Source"), _part(row, "Destination")
+        rows.append([row.get("ID", ""), source, _action(row), destination, str(row["Precedence"])])
+    out(columnize(rows))
+    return 0
 
 
 def _match(parsed: Parsed) -> int:
@@ -256,6 +280,18 @@ Usage: proconsul intention get [options] ID
 
       $ proconsul intention get web db""",
     run=_get,
+    flags=_API,
+)
+
+LIST = Command(
+    usage="""
+Usage: proconsul intention list [options]
+
+  Lists all intentions, including those in service-intentions entries. The exit
+  status is 2 if there are none.
+
+      $ proconsul intention list""",
+    run=_list,
     flags=_API,
 )
 

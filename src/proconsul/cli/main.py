@@ -79,6 +79,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "intention create": (".intention:CREATE", "Creates intentions for connections"),
     "intention delete": (".intention:DELETE", "Deletes an intention"),
     "intention get": (".intention:GET", "Shows an intention"),
+    "intention list": (".intention:LIST", "Lists all intentions"),
     "intention match": (".intention:MATCH", "Lists the intentions of a service"),
     "kv delete": (".kv:DELETE", "Removes data from the KV store"),
     "kv export": (".kv_transfer:EXPORT", "Exports a tree from the KV store as JSON"),

@@ -35,6 +35,7 @@ class ServerMeta(Struct, frozen=True):
     expect: int = 0
     non_voter: bool = False
     use_tls: bool = False
+    is_proconsul: bool = False
 
     @property
     def destination(self) -> Destination:
@@ -70,4 +71,5 @@ def parse_server(name: str, address: str, tags: Mapping[str, str]) -> ServerMeta
         expect=numbers.get("expect", 0),
         non_voter="nonvoter" in tags,
         use_tls="use_tls" in tags,
+        is_proconsul="proconsul" in tags,
     )

@@ -12,8 +12,10 @@ from collections.abc import Iterable
 from msgspec import UNSET, Raw, UnsetType, field
 from msgspec.structs import replace
 
+from proconsul.domain import intention_permissions
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import NIL, GoStruct, Int64, Uint64, bytes_of, raw_bytes
+from proconsul.domain.config_entries.kinds import ServiceIntentionsConfigEntry
 from proconsul.domain.config_entries.validation import META_VALUE_LENGTH_MAX, meta_problems
 from proconsul.domain.definitions import multierror
 from proconsul.domain.errors import DomainError
@@ -23,8 +25,8 @@ from proconsul.domain.options import QueryMeta, WriteRequest
 from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
 
-ALLOW, DENY = "allow", "deny"
-SOURCE_CONSUL = "consul"
+ALLOW, DENY = intention_permissions.ALLOW, intention_permissions.DENY
+SOURCE_CONSUL = intention_permissions.SOURCE_CONSUL
 CREATE, UPDATE, DELETE = "create", "update", "delete"
 MATCH_SOURCE, MATCH_DESTINATION = "source", "destination"
 WILDCARD = "*"
@@ -56,7 +58,7 @@ class Intention(GoStruct, frozen=True, gc=False):
     raw_hash: Raw = NIL
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
-    permissions: list[IntentionPermission] | UnsetType = UNSET
+    permissions: list[IntentionPermission] | UnsetType | None = UNSET
     """They take the place of `action`. Without any, the encoding is that of Consul 1.8."""
 
     @property
@@ -108,6 +110,8 @@ class Intention(GoStruct, frozen=True, gc=False):
 
 class IndexedIntentions(QueryMeta, frozen=True, gc=False):
     intentions: list[Intention] | None = None
+    entries: list[ServiceIntentionsConfigEntry] | UnsetType = UNSET
+    """Set if the request asks for `stored_intentions`. Their sources are then not in `intentions`."""
 
 
 class IndexedIntentionMatches(QueryMeta, frozen=True, gc=False):
@@ -130,6 +134,7 @@ def completed(intention: Intention) -> Intention:
     """Returns the intention with the source's type, the namespaces and the precedence."""
     intention = replace(
         intention,
+        permissions=intention.permissions or UNSET,
         source_type=intention.source_type or SOURCE_CONSUL,
         source_namespace=intention.source_namespace or DEFAULT_NAMESPACE,
         destination_namespace=intention.destination_namespace or DEFAULT_NAMESPACE,
@@ -138,15 +143,11 @@ def completed(intention: Intention) -> Intention:
 
 
 def precedence(intention: Intention) -> int:
-    """Returns the precedence. An exact destination counts more than an exact source."""
-    highest = (3, 6, 9)[_exact(intention.destination_namespace, intention.destination_name)]
-    return highest - (2 - _exact(intention.source_namespace, intention.source_name))
-
-
-def _exact(namespace: str, name: str) -> int:
-    if namespace == WILDCARD:
-        return 0
-    return 1 if name == WILDCARD else 2
+    """Returns the precedence. The highest one decides."""
+    return intention_permissions.precedence_of(
+        (intention.source_namespace, intention.source_name),
+        (intention.destination_namespace, intention.destination_name),
+    )
 
 
 def with_hash(intention: Intention) -> Intention:
@@ -222,10 +223,11 @@ def can_write(intention: Intention, authorizer: Authorizer) -> bool:
 class Ranked:
     """All intentions, sorted by precedence, with an index by the names on both sides."""
 
-    __slots__ = ("_places", "all")
+    __slots__ = ("_places", "all", "by_id")
 
     def __init__(self) -> None:
         self.all: list[Intention] = []
+        self.by_id: dict[str, Intention] = {}
         self._places: dict[tuple[str, str, str], list[int]] = {}
         """Positions in `all` by side, namespace and name."""
 
@@ -237,6 +239,7 @@ class Ranked:
         ):
             self._places.setdefault(key, []).append(len(self.all))
         self.all.append(intention)
+        self.by_id[intention.id] = intention
 
     def matching(self, side: str, entry: IntentionMatchEntry) -> list[Intention]:
         """Returns the intentions that match a name as source or destination."""

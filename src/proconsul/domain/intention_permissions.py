@@ -1,11 +1,18 @@
-"""The permissions of an intention, which judge single HTTP requests.
+"""What both forms of intentions share: actions, precedence, and permissions for single HTTP requests.
 
 They follow `agent/structs/config_entry_intentions.go` of Consul 1.9 and later.
 """
 
 from __future__ import annotations
 
+from typing import Any
+
+from msgspec import field
+
 from proconsul.domain.base import GoStruct
+
+ALLOW, DENY = "allow", "deny"
+SOURCE_CONSUL = "consul"
 
 
 class IntentionHTTPHeaderPermission(GoStruct, frozen=True, gc=False):
@@ -38,3 +45,16 @@ class IntentionPermission(GoStruct, frozen=True, gc=False):
 
     action: str = ""
     http: IntentionHTTPPermission | None = None
+    jwt: dict[str, Any] | None = field(default=None, name="JWT")
+    """It is decoded only to be refused."""
+
+
+def precedence_of(source: tuple[str, str], destination: tuple[str, str]) -> int:
+    """Returns 1 to 9 for two (namespace, name). An exact destination counts more than an exact source."""
+    return 1 + 3 * _exact(*destination) + _exact(*source)
+
+
+def _exact(namespace: str, name: str) -> int:
+    if namespace == "*":
+        return 0
+    return 1 if name == "*" else 2

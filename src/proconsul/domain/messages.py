@@ -48,6 +48,8 @@ class MessageType(IntEnum):
     ACL_AUTH_METHOD_DELETE = 28
     CHUNKING_STATE = 29
     FEDERATION_STATE = 30
+    SERVICE_INTENTIONS = 120
+    """`CONFIG_ENTRY` for this kind, in the log only. Consul does not know the number, and skips it."""
 
 
 def encode_command(type_: MessageType, request: Any) -> bytes:

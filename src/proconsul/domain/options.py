@@ -6,7 +6,7 @@ classes.
 
 from __future__ import annotations
 
-from msgspec import field
+from msgspec import UNSET, UnsetType, field
 
 from proconsul.domain.base import GoStruct, Int64, Uint64
 
@@ -61,6 +61,8 @@ class DCSpecificRequest(QueryOptions, frozen=True, gc=False):
     datacenter: str = ""
     node_meta_filters: dict[str, str] | None = None
     source: QuerySource = QuerySource()
+    stored_intentions: bool | UnsetType = UNSET
+    """Asks `Intention.List` for rows and entries apart, as replication needs them. Consul ignores it."""
 
 
 class NodeSpecificRequest(QueryOptions, frozen=True, gc=False):

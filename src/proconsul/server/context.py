@@ -21,6 +21,7 @@ from proconsul.server.under_way import WritesUnderWay, rows_of
 from proconsul.state.errors import StateError
 
 if TYPE_CHECKING:
+    from proconsul.cluster.server_meta import ServerMeta
     from proconsul.drivers.raft.node import RaftNode
     from proconsul.drivers.scope import TaskScope
     from proconsul.drivers.turns import Turns
@@ -54,6 +55,7 @@ class ServerContext:
         scope: TaskScope,
         call: Call,
         call_datacenter: CallDatacenter,
+        lan_servers: Callable[[], list[ServerMeta]],
     ) -> None:
         self.config, self.metrics = config, metrics
         self.datacenter = config.identity.datacenter
@@ -72,12 +74,22 @@ class ServerContext:
         self.spawn = scope.spawn
         """`spawn(name, coroutine)` starts a task that is cancelled when the server stops."""
         self._raft, self._readiness = raft, readiness
+        self._lan_servers = lan_servers
         self._under_way = WritesUnderWay(self._barrier)
 
     @property
     def is_leader(self) -> bool:
         """True if this server leads, as far as it knows."""
         return self._raft.is_leader
+
+    def has_consul_servers(self) -> bool:
+        """Returns True if Raft has a server of real Consul, with or without a vote.
+
+        A server that the gossip does not know counts as one, unless it already has `service-intentions`.
+        """
+        is_ours = {server.id: server.is_proconsul for server in self._lan_servers()}
+        found = {is_ours.get(server.id) for server in self._raft.configuration()[0].servers}
+        return False in found or (None in found and not self.store.intentions.has_entries())
 
     @staticmethod
     def unix_ns() -> int:

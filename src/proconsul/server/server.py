@@ -98,6 +98,7 @@ class Server:
             self._scope,
             self.call,
             self.call_datacenter,
+            lambda: self.network.gossip.lan_servers(),  # noqa: PLW0108 - the network is made below
         )
         network = self.network = ServerNetwork(
             self.context, self._protocols, self.router, self.tls, self._direct, self._member_event

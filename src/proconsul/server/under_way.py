@@ -116,7 +116,7 @@ def rows_of(
         return frozenset((("query", request.query.id.lower()),))
     if type_ is MessageType.INTENTION and request.intention is not None:
         return frozenset((("intention", request.intention.id.lower()),))
-    if type_ is MessageType.CONFIG_ENTRY:
+    if type_ in (MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS):
         return frozenset((("config entry", request.entry.kind, request.entry.name.lower()),))
     return _NO_ROWS
 

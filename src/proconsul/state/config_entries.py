@@ -19,7 +19,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole
 from proconsul.state import config_graph, gateways
 from proconsul.state.errors import StateError
-from proconsul.state.tables import CONFIG_ENTRIES, Tables, Transaction, entry_key
+from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, Transaction, entry_key
 from proconsul.state.watch import Answer, Watch, WatchRegistry
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, chosen, ordered
@@ -62,8 +62,8 @@ def _write(
     gateways.entry_written(tx, existing, entry, tx.index)
     created = tx.index if existing is None else existing.create_index
     _insert(tx, replace(entry, create_index=created, modify_index=tx.index), unknown)
-    tx.bump(CONFIG_ENTRIES)
-    tx.touch(CONFIG_ENTRIES)
+    tx.bump(_index_of(c.kind_of(entry)))
+    tx.touch(_index_of(c.kind_of(entry)))
 
 
 def _delete(tx: Transaction, kind: str, name: str) -> None:
@@ -71,8 +71,12 @@ def _delete(tx: Transaction, kind: str, name: str) -> None:
     gateways.entry_deleted(tx, kind, name)
     _clear(tx, entry_key(kind, name))
     tx.remove(tx.t.config_entries, entry_key(kind, name))
-    tx.bump(CONFIG_ENTRIES)
-    tx.touch(CONFIG_ENTRIES)
+    tx.bump(_index_of(kind))
+    tx.touch(_index_of(kind))
+
+
+def _index_of(kind: str) -> str:
+    return INTENTION_ENTRIES if kind == c.SERVICE_INTENTIONS else CONFIG_ENTRIES
 
 
 def _insert(tx: Transaction, entry: c.ConfigEntry, unknown: Unknown) -> None:
@@ -132,20 +136,21 @@ class ConfigEntryQueries:
         self._tables, self._watches = tables, watches
 
     def all(self, kind: str = "") -> Steps[Answer[list[c.ConfigEntry]]]:
-        """Returns the entries of one kind, or all, sorted by kind and name."""
-        answer = self._answer(list[c.ConfigEntry]())
+        """Returns the entries of one kind, or of all kinds that Consul 1.8 knows, sorted by kind and name."""
+        answer = self._answer(kind, list[c.ConfigEntry]())
+        kinds = {kind} if kind else c.ENTRY_TYPES.keys() - {c.SERVICE_INTENTIONS}
         rows = dict(self._tables().config_entries)
-        keys = yield from ordered((yield from chosen(rows, lambda key: kind in ("", key[0]))))
+        keys = yield from ordered((yield from chosen(rows, lambda key: key[0] in kinds)))
         return answer._replace(value=[rows[key] for key in keys])
 
     def get(self, kind: str, name: str) -> Answer[c.ConfigEntry | None]:
         """Returns one entry. The case of letters in its name does not matter."""
-        return self._answer(self._tables().config_entries.get(entry_key(kind, name)))
+        return self._answer(kind, self._tables().config_entries.get(entry_key(kind, name)))
 
     def of_type(self, type_: type[E], name: str) -> Answer[E | None]:
         """Returns one entry, given its struct."""
         return cast("Answer[E | None]", self.get(c.KINDS[type_], name))
 
-    def _answer(self, value: T) -> Answer[T]:
-        index = max(self._tables().max_index(CONFIG_ENTRIES), 1)
-        return Answer(index, value, Watch(self._watches, (CONFIG_ENTRIES,)))
+    def _answer(self, kind: str, value: T) -> Answer[T]:
+        index = max(self._tables().max_index(_index_of(kind)), 1)
+        return Answer(index, value, Watch(self._watches, (_index_of(kind),)))

@@ -240,6 +240,7 @@ _HANDLERS: dict[int, Handler] = {
     MessageType.FEDERATION_STATE: _federation_state,
     **acl.COMMANDS,
     MessageType.CONFIG_ENTRY: config_entries.apply,
+    MessageType.SERVICE_INTENTIONS: config_entries.apply,
     MessageType.INTENTION: intentions.apply,
     MessageType.PREPARED_QUERY: prepared_queries.apply,
 }

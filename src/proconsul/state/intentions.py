@@ -1,22 +1,26 @@
-"""The table of intentions (`agent/consul/state/intention.go`)."""
+"""The table of intentions (`agent/consul/state/intention.go`), and reads of both forms (ADR 12)."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
+from typing import NamedTuple, TypeVar, cast
 
 from msgspec.structs import replace
 
 from proconsul.domain import intention as ixn
+from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS, ServiceIntentionsConfigEntry
 from proconsul.domain.intention import Intention, Ranked
+from proconsul.domain.intention_entries import intention_of, intentions_of, merged
 from proconsul.domain.unknown_fields import Unknown, decode_whole
 from proconsul.state.errors import StateError
 from proconsul.state.table import INTENTIONS
-from proconsul.state.tables import Tables, Transaction
+from proconsul.state.tables import INTENTION_ENTRIES, Tables, Transaction, entry_key
 from proconsul.state.watch import Answer, Watch, WatchRegistry
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, chosen
 
 T = TypeVar("T")
+
+_INDEXES = (INTENTIONS.index, INTENTION_ENTRIES)
 
 
 def apply(tx: Transaction, body: bytes) -> None:
@@ -45,29 +49,93 @@ def _set(tx: Transaction, intention: Intention, unknown: Unknown | None) -> None
     INTENTIONS.put(tx, intention, unknown)
 
 
+class Stored(NamedTuple):
+    """Both forms of intentions. `rows` includes those that an entry hides."""
+
+    rows: list[Intention]
+    entries: list[ServiceIntentionsConfigEntry]
+
+
 class IntentionQueries:
     """Reads of intentions."""
 
-    __slots__ = ("_ranked", "_ranked_version", "_tables", "_watches")
+    __slots__ = ("_ranked", "_ranked_version", "_sources", "_tables", "_watches")
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
         self._tables, self._watches = tables, watches
         self._ranked, self._ranked_version = Ranked(), (-1, 0)
+        self._sources: dict[tuple[int, str, int], list[Intention]] = {}
+        """The converted sources of each entry, by the state's generation and the entry's name and index."""
 
     def all(self) -> Steps[Answer[Ranked]]:
         """Returns all intentions in the order in which they decide. They are sorted once per change."""
         answer = self._answer(self._ranked)
-        version = (self._watches.generation, self._tables().index.get(INTENTIONS.index, 0))
+        generation = self._watches.generation
+        version = (generation, self._tables().max_index(*_INDEXES))
         if self._ranked_version == version:
             return answer
-        self._ranked = yield from ixn.ranked(list(INTENTIONS.rows(self._tables()).values()))
+        rows, entries = (yield from self.stored()).value
+        converted, sources = {}, []
+        for entry in entries:
+            key = (generation, entry.name, entry.modify_index)
+            converted[key] = self._sources.get(key) or (yield from intentions_of(entry))
+            sources += converted[key]
+            yield
+        self._sources = converted
+        self._ranked = yield from ixn.ranked(
+            (yield from merged(rows, sources)) if sources else rows
+        )
         self._ranked_version = version
         return answer._replace(value=self._ranked)
 
+    def stored(self) -> Steps[Answer[Stored]]:
+        """Returns the rows and the entries of this moment."""
+        tables = self._tables()
+        answer = self._answer(Stored(list(INTENTIONS.rows(tables).values()), []))
+        entries = yield from chosen(
+            list(tables.config_entries.values()), lambda entry: entry.kind == SERVICE_INTENTIONS
+        )
+        answer.value.entries.extend(cast("list[ServiceIntentionsConfigEntry]", entries))
+        return answer
+
+    def had_entries(self) -> bool:
+        """Returns True if a `service-intentions` entry was ever written."""
+        return INTENTION_ENTRIES in self._tables().index
+
+    def has_entries(self) -> bool:
+        """Returns True if a `service-intentions` entry exists."""
+        keys = self._tables().config_entries
+        return self.had_entries() and any(kind == SERVICE_INTENTIONS for kind, _ in keys)
+
+    def entry(self, destination: str) -> ServiceIntentionsConfigEntry | None:
+        """Returns the entry of a destination. The case of letters does not matter."""
+        entry = self._tables().config_entries.get(entry_key(SERVICE_INTENTIONS, destination))
+        return cast("ServiceIntentionsConfigEntry | None", entry)
+
+    def row_between(self, pair: Intention) -> Intention | None:
+        """Returns the row with the same sides as `pair`, even if an entry hides it."""
+        return INTENTIONS.named(self._tables(), INTENTIONS.name(pair))
+
+    def source_between(self, pair: Intention) -> Intention | None:
+        """Returns the source of an entry with the same sides as `pair`."""
+        entry = self.entry(pair.destination_name) or ServiceIntentionsConfigEntry()
+        for source in entry.sources or ():
+            if source.name.lower() == pair.source_name.lower():
+                intention = intention_of(entry, source)
+                return intention if intention.sides == pair.sides else None
+        return None
+
+    def find(self, intention_id: str) -> Steps[Answer[Intention | None]]:
+        """Returns the row, or the source of an entry, that has this ID."""
+        if (answer := self.get(intention_id)).value is not None:
+            return answer
+        index, ranked, watch = yield from self.all()
+        return Answer(index, ranked.by_id.get(intention_id.lower()), watch)
+
     def get(self, intention_id: str) -> Answer[Intention | None]:
-        """Returns one intention by its ID. The case of letters does not matter."""
+        """Returns one row by its ID. The case of letters does not matter."""
         return self._answer(INTENTIONS.rows(self._tables()).get(intention_id.lower()))
 
     def _answer(self, value: T) -> Answer[T]:
-        index = max(self._tables().max_index(INTENTIONS.index), 1)
-        return Answer(index, value, Watch(self._watches, (INTENTIONS.index,)))
+        index = max(self._tables().max_index(*_INDEXES), 1)
+        return Answer(index, value, Watch(self._watches, _INDEXES))

@@ -14,6 +14,7 @@ import msgspec
 from proconsul.domain.acl.legacy import ACL, ACLBootstrap, token_of
 from proconsul.domain.base import decode
 from proconsul.domain.catalog import RegisterRequest
+from proconsul.domain.config_entries.messages import open_request
 from proconsul.domain.connect import CAConfiguration, CAConsulProviderState, CARoot
 from proconsul.domain.coordinate import NodeCoordinate
 from proconsul.domain.federation import FederationStateRequest
@@ -70,6 +71,16 @@ def load(pieces: Iterable[bytes]) -> Generator[None, None, tuple[Tables, Chunker
     except (WireError, StateError) as error:
         raise FsmError(f"snapshot cannot be restored: {error}") from error
     return tables, chunker
+
+
+def entry_kinds(pieces: Iterable[bytes]) -> set[str]:
+    """Returns the kinds of the config entries in a snapshot. Raises `FsmError` or `WireError`."""
+    return {
+        open_request(record[1:])[1]
+        for records in _records(pieces)
+        for record in records
+        if record[0] == MessageType.CONFIG_ENTRY
+    }
 
 
 def _records(pieces: Iterable[bytes]) -> Iterator[list[bytes]]:

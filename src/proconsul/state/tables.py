@@ -40,6 +40,8 @@ CA_PROVIDER = "connect-ca-builtin"
 CA_PROVIDER_SERIAL = "connect-ca-builtin-serial"
 AUTOPILOT = "autopilot-config"
 CONFIG_ENTRIES = "config-entries"
+INTENTION_ENTRIES = "service-intentions"
+"""These entries have an index of their own, so that they and the discovery chains do not wake each other."""
 GATEWAY_SERVICES = "gateway-services"
 EXTINCTION = "service_last_extinction"
 

@@ -94,7 +94,7 @@ def test_every_type_was_captured() -> None:
     types = {
         entry.data[0] & ~IGNORE_UNKNOWN_TYPE_FLAG for entry in COMMANDS if not entry.extensions
     }
-    assert types == set(MessageType) - NOT_WRITTEN
+    assert types == set(MessageType) - NOT_WRITTEN - {MessageType.SERVICE_INTENTIONS}
     assert sum(bool(entry.extensions) for entry in COMMANDS) > 1, "a command in chunks"
 
 

@@ -46,7 +46,7 @@ def test_config_entries_fit_together() -> None:
     assert "external SNI" in _refused_text(
         world, "service-defaults", "web", Protocol="http", ExternalSNI="x"
     )
-    assert "unhandled kind" in _refused_text(world, "service-intentions", "x")
+    assert "unhandled kind" in _refused_text(world, "exported-services", "x")
     assert world.entry("proxy-defaults", "global", Config={"protocol": "grpc"}) is True
     assert world.entry("service-router", "plain", Routes=[]) is True
     assert "does not permit" in refused(world.entry("proxy-defaults", "global", "delete"))

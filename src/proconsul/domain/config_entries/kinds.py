@@ -12,6 +12,7 @@ from msgspec import Meta, field
 
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig
+from proconsul.domain.intention_permissions import IntentionPermission
 
 SERVICE_DEFAULTS = "service-defaults"
 PROXY_DEFAULTS = "proxy-defaults"
@@ -20,6 +21,7 @@ SERVICE_SPLITTER = "service-splitter"
 SERVICE_RESOLVER = "service-resolver"
 INGRESS_GATEWAY = "ingress-gateway"
 TERMINATING_GATEWAY = "terminating-gateway"
+SERVICE_INTENTIONS = "service-intentions"
 
 PROXY_CONFIG_GLOBAL = "global"
 WILDCARD = "*"
@@ -229,6 +231,45 @@ class TerminatingGatewayConfigEntry(GoStruct, frozen=True, gc=False):
     modify_index: Uint64 = 0
 
 
+class SourceIntention(GoStruct, frozen=True, gc=False):
+    """What one service may do. It has either an `action` or `permissions`.
+
+    The fields after `legacy_meta` are empty in a stored entry: they are dropped or refused.
+    """
+
+    name: str = ""
+    action: str = ""
+    permissions: list[IntentionPermission] | None = None
+    precedence: Int64 = 0
+    type: str = ""
+    description: str = ""
+    legacy_meta: dict[str, str] | None = None
+    legacy_id: str = ""
+    legacy_create_time: str | None = None
+    legacy_update_time: str | None = None
+    namespace: str = ""
+    partition: str = ""
+    peer: str = ""
+    sameness_group: str = ""
+
+
+class ServiceIntentionsConfigEntry(GoStruct, frozen=True, gc=False):
+    """`service-intentions`: the intentions for one destination, as in Consul 1.9 and later.
+
+    `namespace`, `partition` and `jwt` are empty in a stored entry.
+    """
+
+    kind: str = ""
+    name: str = ""
+    sources: list[SourceIntention] | None = None
+    namespace: str = ""
+    partition: str = ""
+    jwt: dict[str, Any] | None = field(default=None, name="JWT")
+    meta: dict[str, str] | None = None
+    create_index: Uint64 = 0
+    modify_index: Uint64 = 0
+
+
 ConfigEntry: TypeAlias = (
     ServiceConfigEntry
     | ProxyConfigEntry
@@ -237,6 +278,7 @@ ConfigEntry: TypeAlias = (
     | ServiceResolverConfigEntry
     | IngressGatewayConfigEntry
     | TerminatingGatewayConfigEntry
+    | ServiceIntentionsConfigEntry
 )
 
 ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
@@ -247,6 +289,7 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
     SERVICE_RESOLVER: ServiceResolverConfigEntry,
     INGRESS_GATEWAY: IngressGatewayConfigEntry,
     TERMINATING_GATEWAY: TerminatingGatewayConfigEntry,
+    SERVICE_INTENTIONS: ServiceIntentionsConfigEntry,
 }
 """The struct of each kind."""
 KINDS: dict[type, str] = {type_: kind for kind, type_ in ENTRY_TYPES.items()}

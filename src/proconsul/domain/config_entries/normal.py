@@ -8,6 +8,7 @@ import struct
 from msgspec.structs import replace
 
 from proconsul.domain.config_entries import kinds as c
+from proconsul.domain.intention_permissions import SOURCE_CONSUL, IntentionPermission, precedence_of
 
 _WEIGHT_HUGE = 1e30
 
@@ -34,8 +35,43 @@ def normalize(entry: c.ConfigEntry) -> c.ConfigEntry:
             return replace(
                 entry, kind=kind, listeners=listeners if entry.listeners else entry.listeners
             )
+        case c.ServiceIntentionsConfigEntry():
+            sources = [_normal_source(source, entry.name) for source in entry.sources or ()]
+            return replace(
+                entry,
+                kind=kind,
+                sources=sorted(sources, key=lambda source: -source.precedence),
+                namespace=_unless_default(entry.namespace),
+                partition=_unless_default(entry.partition),
+            )
         case _:
             return replace(entry, kind=kind)
+
+
+def _unless_default(name: str) -> str:
+    return "" if name == c.DEFAULT_NAMESPACE else name
+
+
+def _normal_source(source: c.SourceIntention, destination: str) -> c.SourceIntention:
+    namespace = c.DEFAULT_NAMESPACE
+    return replace(
+        source,
+        permissions=list(map(_normal_permission, source.permissions or ())) or None,
+        precedence=precedence_of((namespace, source.name), (namespace, destination)),
+        type=source.type or SOURCE_CONSUL,
+        legacy_id="",
+        legacy_create_time=None,
+        legacy_update_time=None,
+        namespace=_unless_default(source.namespace),
+        partition=_unless_default(source.partition),
+    )
+
+
+def _normal_permission(permission: IntentionPermission) -> IntentionPermission:
+    http = permission.http
+    if http is None or not http.methods:
+        return permission
+    return replace(permission, http=replace(http, methods=list(map(str.upper, http.methods))))
 
 
 def _normal_route(route: c.ServiceRoute) -> c.ServiceRoute:

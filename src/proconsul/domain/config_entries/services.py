@@ -12,7 +12,9 @@ from proconsul.domain.config_entries import kinds as c
 
 
 def can_read(entry: c.ConfigEntry, authorizer: Authorizer) -> bool:
-    """Everybody may read proxy defaults. Other entries need permission to read their service."""
+    """Everybody may read proxy defaults. Other entries need permission for their service or intentions."""
+    if isinstance(entry, c.ServiceIntentionsConfigEntry):
+        return authorizer.intention_read(entry.name)
     return isinstance(entry, c.ProxyConfigEntry) or authorizer.service_read(entry.name)
 
 
@@ -20,13 +22,15 @@ def can_write(entry: c.ConfigEntry, authorizer: Authorizer) -> bool:
     """Returns True if the token may write an entry.
 
     It needs permission to write the entry's service, and to read services to which the entry leads. Gateways
-    need `operator = "write"`.
+    need `operator = "write"`, and intentions `intentions = "write"` for their destination.
     """
     match entry:
         case (
             c.ProxyConfigEntry() | c.IngressGatewayConfigEntry() | c.TerminatingGatewayConfigEntry()
         ):
             return authorizer.operator_write()
+        case c.ServiceIntentionsConfigEntry():
+            return authorizer.intention_write(entry.name)
         case c.ServiceConfigEntry():
             return authorizer.service_write(entry.name)
         case _:

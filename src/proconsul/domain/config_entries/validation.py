@@ -11,12 +11,14 @@ from functools import singledispatch
 from typing import Any
 
 from proconsul.domain.config_entries import kinds as c
+from proconsul.domain.config_entries.intention_rules import intention_problems
 from proconsul.domain.config_entries.normal import float32, scaled_weight
 from proconsul.domain.definitions import multierror
 from proconsul.domain.errors import DomainError
 from proconsul.domain.validate import free_form_problem
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.goquote import go_quote as quote
+from proconsul.util.steps import Steps, finished
 
 META_PAIRS_MAX = 64
 META_KEY_LENGTH_MAX = 128
@@ -35,14 +37,28 @@ class InvalidEntryError(DomainError):
 
 def validate(entry: c.ConfigEntry) -> None:
     """Raises `InvalidEntryError` with Consul's text if a normalised entry is invalid."""
+    finished(validation_steps(entry))
+
+
+def validation_steps(entry: c.ConfigEntry) -> Steps[None]:
+    """Does the same as `validate`, in steps."""
     for problem in _problems(entry):
-        raise InvalidEntryError(problem)
+        if problem is not None:
+            raise InvalidEntryError(problem)
+        yield
 
 
 @singledispatch
-def _problems(entry: Any) -> Iterator[str]:
-    """Yields the problems, the most important first. Only the first is reported."""
+def _problems(entry: Any) -> Iterator[str | None]:
+    """Yields the problems, the most important first, and None between steps. Only the first is reported."""
     yield from _meta_problems(entry.meta)
+
+
+@_problems.register
+def _(entry: c.ServiceIntentionsConfigEntry) -> Iterator[str | None]:
+    yield from intention_problems(entry)
+    for meta in (entry.meta, *(source.legacy_meta for source in entry.sources or ())):
+        yield next(_meta_problems(meta), None)
 
 
 @_problems.register

@@ -21,7 +21,7 @@ _HIDDEN = {
     "ConnectProxyConfig": {"config"},
     "Upstream": {"config", "ingress_hosts"},
     "HealthCheck": {"definition"},
-    "Intention": {"created_at", "updated_at", "hash", "raw_hash"},
+    "Intention": {"created_at", "updated_at", "hash", "raw_hash", "permissions"},
 }
 _EMPTINESS = frozenset({Operator.IS_EMPTY, Operator.IS_NOT_EMPTY})
 _MEMBERSHIP = frozenset({Operator.IN, Operator.NOT_IN})

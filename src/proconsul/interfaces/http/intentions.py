@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests as m
+from proconsul.domain.config_entries import forms
 from proconsul.domain.golang.decode import struct_steps
 from proconsul.domain.golang.parse import GoDecodeError, json_steps
 from proconsul.domain.options import DCSpecificRequest
@@ -25,13 +26,17 @@ from proconsul.wire.gotime import format_time
 
 _NOT_SET = frozenset({"hash", "createdat", "updatedat"})
 """Fields that a request may contain as text, but that have no effect."""
+_UNSUPPORTED = frozenset({"sourcepeer", "sourcesamenessgroup", "jwt"})
+"""Fields of later versions that narrow an intention. To ignore them would allow too much."""
 _NOT_FOUND = "Intention not found"
 
 
 def view(row: ixn.Intention) -> dict[str, Any]:
-    """Returns an intention as JSON."""
+    """Returns an intention as JSON. It has either an action or permissions, as in Consul 1.9 and later."""
     return plain(
         row,
+        "action" if row.permissions else "permissions",
+        permissions=[forms.view(permission) for permission in row.permissions or ()],
         meta=None if row.meta is None else dict(sorted(row.meta.items())),
         raw_created_at=format_time(row.created_at_ns),
         raw_updated_at=format_time(row.updated_at_ns),
@@ -62,6 +67,8 @@ async def _create(api: HttpApi, ask: Ask) -> Response:
 async def _decoded(api: HttpApi, body: bytes) -> ixn.Intention:
     value = await api.decoded(json_steps(body))
     if isinstance(value, dict):
+        if any(item and key.lower() in _UNSUPPORTED for key, item in value.items()):
+            raise bad_request("Bad request: intentions with cluster peers or JWT are not supported")
         for key in [key for key in value if key.lower() in _NOT_SET]:
             if not isinstance(value[key], str | None):
                 shown = next(
@@ -80,6 +87,8 @@ async def _decoded(api: HttpApi, body: bytes) -> ixn.Intention:
 
 
 async def _apply(api: HttpApi, ask: Ask, op: str, row: ixn.Intention) -> Any:
+    if row.permissions and row.action:  # a server of Consul 1.8 would store the action alone
+        raise bad_request("Bad request: Action must be omitted if Permissions are specified")
     request = ixn.IntentionRequest(
         datacenter=ask.first("dc") or api.config.datacenter,
         token=api.token(ask),

@@ -140,7 +140,7 @@ class MemberReconciler:
             return
         context = self._context
         meta = reconcile.server_of(member)
-        if meta is not None:
+        if meta is not None and await self._raft_members.admit(meta, context.store):
             await self._raft_members.joined(meta)
         if (request := reconcile.succeeded(member, context.store, context.datacenter)) is not None:
             log.info(

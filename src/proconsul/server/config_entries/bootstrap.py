@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from proconsul.domain.config_entries.kinds import UPSERT_CAS
+from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS, UPSERT_CAS, ConfigEntry
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.messages import MessageType
+from proconsul.server.intentions.entries import check_fit, commit_entry, refuse_beside_consul
+from proconsul.server.reads import RequestError
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
@@ -21,9 +22,26 @@ async def bootstrap_config_entries(context: ServerContext) -> None:
     """Writes the entries that do not exist yet, in the primary only. Raises `ProconsulError`."""
     if not context.config.identity.is_primary:
         return
-    for entry in context.config.config_entries:
+    # Intentions come last, because their permissions need the protocols.
+    entries = context.config.config_entries
+    for entry in sorted(entries, key=lambda entry: entry.kind == SERVICE_INTENTIONS):
         if context.store.config_entries.get(entry.kind, entry.name).value is not None:
             continue
+        if entry.kind == SERVICE_INTENTIONS and not await _can_have(context, entry):
+            continue
         request = ConfigEntryRequest(UPSERT_CAS, context.datacenter, replace(entry, modify_index=0))
-        if await context.apply(MessageType.CONFIG_ENTRY, request) is True:
+        if await commit_entry(context, request) is True:
             log.info("bootstrapped config entry: kind=%s name=%s", entry.kind, entry.name)
+
+
+async def _can_have(context: ServerContext, entry: ConfigEntry) -> bool:
+    """Returns False if intentions cannot be stored. An error here would leave the datacenter without leader.
+
+    Permissions for a service without HTTP are stored nevertheless, since they then deny.
+    """
+    try:
+        refuse_beside_consul(context)
+        await context.turns.run(check_fit(context.store, entry))
+    except RequestError as error:
+        log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
+    return not context.has_consul_servers()

@@ -19,7 +19,7 @@ from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.config_entries.forms import ConfigEntryError, make
 from proconsul.domain.config_entries.normal import normalize
 from proconsul.domain.config_entries.services import can_read, can_write
-from proconsul.domain.config_entries.validation import validate
+from proconsul.domain.config_entries.validation import validation_steps
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.rpc.methods import METHODS
@@ -29,6 +29,7 @@ from proconsul.server.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.server.config_entries.discovery_chain import DiscoveryChain
 from proconsul.server.config_entries.replication import replicator
 from proconsul.server.context import ServerContext
+from proconsul.server.intentions.entries import check_fit, commit_entry, refuse_beside_consul
 from proconsul.server.reads import RequestError, Sharing, read, scan
 from proconsul.server.subject import Subject
 from proconsul.state.watch import Answer
@@ -48,12 +49,26 @@ class ConfigEntries:
         if problem := excess_in_entry(request.entry):
             raise RequestError(problem)
         entry = normalize(request.entry)
-        validate(entry)
-        self._require_write(entry, call)
+        context = self._context
         op = request.op if request.op == c.UPSERT_CAS else c.UPSERT
         request = replace(request, op=op, entry=entry)
-        result = await self._context.apply(MessageType.CONFIG_ENTRY, request)
+        if entry.kind == c.SERVICE_INTENTIONS:
+            self._require_write(entry, call)  # before the work of compiling regular expressions
+        await context.turns.run(validation_steps(entry))
+        self._require_write(entry, call)
+        await context.turns.run(check_fit(context.store, entry))
+        if entry.kind == c.SERVICE_INTENTIONS:
+            await context.settled(MessageType.SERVICE_INTENTIONS, request)
+            self._require_write(entry, call)  # the stored entry may have changed meanwhile
+        result = await commit_entry(context, self.refuse_unreadable(request))
         return result if isinstance(result, bool) else False
+
+    def refuse_unreadable(self, request: ce.ConfigEntryRequest) -> ce.ConfigEntryRequest:
+        """Refuses entries that Consul's servers cannot read. Followers do so too, since Consul may lead."""
+        is_primary = self._context.config.identity.is_primary
+        if is_primary and c.kind_of(request.entry) == c.SERVICE_INTENTIONS:
+            refuse_beside_consul(self._context)
+        return request
 
     def _require_write(self, entry: c.ConfigEntry, call: Call) -> None:
         """Raises unless the caller may write the entry, and the stored one that it replaces."""
@@ -70,6 +85,9 @@ class ConfigEntries:
         Consul 1.8 has no command for that in its log, so the leader compares the versions.
         """
         entry = normalize(request.entry)
+        request = replace(request, entry=entry)
+        self._require_write(entry, call)
+        await self._context.turns.run(check_fit(self._context.store, make(entry.kind, entry.name)))
         if request.op == c.DELETE_CAS:
             await self._context.settled(MessageType.CONFIG_ENTRY, request)
         self._require_write(entry, call)
@@ -77,8 +95,7 @@ class ConfigEntries:
             stored = self._context.store.config_entries.get(entry.kind, entry.name).value
             if stored is None or stored.modify_index != entry.modify_index:
                 return ce.ConfigEntryDeleteResponse(deleted=False)
-        request = replace(request, op=c.DELETE, entry=entry)
-        await self._context.apply(MessageType.CONFIG_ENTRY, request)
+        await commit_entry(self._context, replace(request, op=c.DELETE))
         return ce.ConfigEntryDeleteResponse()
 
     async def get(self, request: m.ConfigEntryQuery, call: Call) -> ce.ConfigEntryResponse:
@@ -189,7 +206,12 @@ def config_entries(context: ServerContext) -> Subject:
     copying = replicator(context)
     return Subject(
         [
-            Endpoint(METHODS["ConfigEntry.Apply"], Cost.WRITE, entries.apply),
+            Endpoint(
+                METHODS["ConfigEntry.Apply"],
+                Cost.WRITE,
+                entries.apply,
+                prepare=entries.refuse_unreadable,
+            ),
             Endpoint(METHODS["ConfigEntry.Delete"], Cost.WRITE, entries.delete),
             Endpoint(METHODS["ConfigEntry.Get"], Cost.POINT, entries.get),
             Endpoint(METHODS["ConfigEntry.List"], Cost.ROWS, entries.list),

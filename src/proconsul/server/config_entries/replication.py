@@ -43,7 +43,7 @@ def primary_query(context: ServerContext, min_index: int) -> DCSpecificRequest:
 
 
 class ConfigEntryReplica:
-    """Copies config entries of all kinds."""
+    """Copies config entries, except for `service-intentions`, which are copied with the other intentions."""
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context

@@ -5,6 +5,7 @@ A secondary that copies intentions sends writes to the primary.
 
 from __future__ import annotations
 
+import asyncio
 import uuid
 from typing import Any
 
@@ -14,16 +15,19 @@ from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests as m
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.config_entries.services import can_read
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.filters.filter import filter_in_steps
+from proconsul.domain.intention_entries import source_id
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import id_problem
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
+from proconsul.server.intentions.entries import change_source
 from proconsul.server.intentions.replication import replicator, write_datacenter
-from proconsul.server.reads import RequestError, Sharing, read, scan
+from proconsul.server.reads import RequestError, Sharing, scan
 from proconsul.server.subject import Subject
 from proconsul.state.watch import Answer
 from proconsul.util.goquote import go_quote
@@ -38,10 +42,19 @@ class Intentions:
     def __init__(self, context: ServerContext) -> None:
         self._context = context
         self._reads = SharedReads(context.store, context.turns)
+        self._changing_entry = asyncio.Lock()
+        """Two changes of one entry must not begin from the same version."""
 
     async def apply(self, request: ixn.IntentionRequest, call: Call) -> str:
         intention = request.intention or ixn.Intention()
         authorizer = call.authorizer
+        intentions = self._context.store.intentions
+        old = None
+        if request.op != ixn.CREATE:
+            old = (await self._context.turns.run(intentions.find(intention.id))).value
+        if intention.permissions or (old and intentions.source_between(old)):
+            async with self._changing_entry:
+                return await self._apply_to_entry(request.op, intention, old, authorizer)
         if request.op != ixn.CREATE and not authorizer.is_unrestricted():
             await self._context.settled(MessageType.INTENTION, request)
         match request.op:
@@ -53,8 +66,40 @@ class Intentions:
                 self._existing(intention.id, "delete", authorizer)
             case other:
                 raise RequestError(f"Invalid Intention operation: {other}")
+        if request.op != ixn.DELETE:
+            _refuse_duplicate(intentions.source_between(intention))
         await self._context.apply(MessageType.INTENTION, replace(request, intention=intention))
         return intention.id
+
+    async def _apply_to_entry(
+        self, op: str, new: ixn.Intention, old: ixn.Intention | None, authorizer: Authorizer
+    ) -> str:
+        """Changes a source of an entry. A row between the same services is deleted, or it would return."""
+        intentions = self._context.store.intentions
+        new = old if op == ixn.DELETE and old else ixn.completed(new)
+        if not all(ixn.can_write(intention, authorizer) for intention in (new, old or new)):
+            raise PermissionDeniedError
+        if op == ixn.CREATE:
+            _refuse_duplicate(intentions.source_between(new) or intentions.row_between(new))
+        elif op not in (ixn.UPDATE, ixn.DELETE):
+            raise RequestError(f"Invalid Intention operation: {op}")
+        elif old is None:
+            raise RequestError(f"Cannot modify non-existent intention: '{new.id}'")
+        elif old.sides != new.sides:
+            raise RequestError(
+                "the services of an intention in service-intentions cannot be changed: create another one"
+            )
+        own_id = source_id(new.source_name, new.destination_name)
+        if op != ixn.DELETE:
+            await change_source(self._context, new, authorizer, delete=False)
+        if row := intentions.row_between(new):
+            deletion = ixn.IntentionRequest(op=ixn.DELETE, intention=row)
+            await self._context.settled(MessageType.INTENTION, deletion)
+            self._existing(row.id, "delete", authorizer)
+            await self._context.apply(MessageType.INTENTION, deletion)
+        if op == ixn.DELETE and new.id == own_id:  # the ID of a hidden row deletes only that row
+            await change_source(self._context, new, authorizer, delete=True)
+        return own_id
 
     def _created(self, intention: ixn.Intention, authorizer: Authorizer) -> ixn.Intention:
         if not ixn.can_write(intention, authorizer):
@@ -91,20 +136,17 @@ class Intentions:
             raise RequestError(problem)
         intentions = self._context.store.intentions
 
-        def build(intention: ixn.Intention | None) -> dict[str, list[ixn.Intention]]:
-            if intention is None:
-                raise RequestError(NOT_FOUND)
-            if not ixn.can_read(intention, call.authorizer):
-                raise PermissionDeniedError
-            return {"intentions": [intention]}
+        def query() -> Steps[Answer[dict[str, Any]]]:
+            index, intention, watch = yield from intentions.find(request.intention_id)
+            return Answer(index, {"intentions": [intention] if intention else None}, watch)
 
-        return await read(
-            self._context,
-            request,
-            lambda: intentions.get(request.intention_id),
-            build,
-            ixn.IndexedIntentions,
-        )
+        sharing = Sharing(self._reads, "Get", call.authorizer)
+        answer = await scan(self._context, request, sharing, query, ixn.IndexedIntentions)
+        if not answer.intentions:
+            raise RequestError(NOT_FOUND)
+        if not ixn.can_read(answer.intentions[0], call.authorizer):
+            raise PermissionDeniedError
+        return answer
 
     async def list(self, request: o.DCSpecificRequest, call: Call) -> ixn.IndexedIntentions:
         authorizer = call.authorizer
@@ -117,8 +159,15 @@ class Intentions:
             )
             return Answer(index, {"intentions": (yield from wanted.rows_in_steps(shown))}, watch)
 
+        def stored() -> Steps[Answer[dict[str, Any]]]:
+            index, found, watch = yield from self._context.store.intentions.stored()
+            rows = yield from chosen(found.rows, lambda row: ixn.can_read(row, authorizer))
+            entries = yield from chosen(found.entries, lambda entry: can_read(entry, authorizer))
+            return Answer(index, {"intentions": rows, "entries": entries}, watch)
+
         sharing = Sharing(self._reads, "List", authorizer)
-        return await scan(self._context, request, sharing, query, ixn.IndexedIntentions)
+        asked = stored if request.stored_intentions else query
+        return await scan(self._context, request, sharing, asked, ixn.IndexedIntentions)
 
     async def match(
         self, request: m.IntentionQueryRequest, call: Call
@@ -163,6 +212,11 @@ class Intentions:
         return ixn.IntentionQueryCheckResponse(self._context.config.acl.allows_by_default)
 
 
+def _refuse_duplicate(other: ixn.Intention | None) -> None:
+    if other is not None:
+        raise RequestError(f"duplicate intention found: {other.summary}")
+
+
 def intentions(context: ServerContext) -> Subject:
     """All of `Intention`. The leader of a secondary copies the primary's intentions, and writes go there."""
     endpoints, copying = Intentions(context), replicator(context)
@@ -173,7 +227,7 @@ def intentions(context: ServerContext) -> Subject:
     return Subject(
         [
             Endpoint(METHODS["Intention.Apply"], Cost.WRITE, endpoints.apply, prepare=to_primary),
-            Endpoint(METHODS["Intention.Get"], Cost.POINT, endpoints.get, token_last=True),
+            Endpoint(METHODS["Intention.Get"], Cost.ROWS, endpoints.get, token_last=True),
             Endpoint(METHODS["Intention.List"], Cost.ROWS, endpoints.list),
             Endpoint(METHODS["Intention.Match"], Cost.ROWS, endpoints.match),
             Endpoint(METHODS["Intention.Check"], Cost.ROWS, endpoints.check),

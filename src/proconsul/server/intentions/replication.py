@@ -1,6 +1,7 @@
 """Copies the primary's intentions into the Raft of a secondary (`agent/consul/leader_connect.go`).
 
-The loop is `federation.replicator`'s.
+The loop is `federation.replicator`'s. Rows and `service-intentions` entries come in one answer, so that an
+intention that changes its form is never missing (ADR 12).
 """
 
 from __future__ import annotations
@@ -11,20 +12,29 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec import Raw
+from msgspec.structs import replace
 
 from proconsul.domain import intention as ixn
 from proconsul.domain.base import encode
+from proconsul.domain.config_entries import kinds as c
+from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.intention import Intention
+from proconsul.domain.intention_entries import as_rows
 from proconsul.domain.messages import MessageType
 from proconsul.domain.txn import TxnOp, TxnRequest
 from proconsul.federation.replicator import Progress, Replicator
 from proconsul.server.acl.replication import batches
 from proconsul.server.config_entries.replication import primary_query
+from proconsul.server.intentions.entries import commit_entry
+from proconsul.state.intentions import Stored
 from proconsul.state.txn import Outcome
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import Steps
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
+
+_ENTRIES_PER_APPLY = 64
 
 
 def write_datacenter(context: ServerContext) -> str:
@@ -49,18 +59,45 @@ class IntentionReplica:
     def __init__(self, context: ServerContext) -> None:
         self._context = context
 
-    async def fetch(self, min_index: int) -> tuple[int, Sequence[Intention]]:
+    async def fetch(self, min_index: int) -> tuple[int, Stored]:
         """`Intention.List` of the primary."""
-        answer = await self._context.call("Intention.List", primary_query(self._context, min_index))
-        return answer.index, answer.intentions or ()
+        request = replace(primary_query(self._context, min_index), stored_intentions=True)
+        answer = await self._context.call("Intention.List", request)
+        return answer.index, Stored(answer.intentions or [], answer.entries or [])
 
-    async def commit(self, rows: Sequence[Intention], _last_index: int, progress: Progress) -> None:
+    async def commit(self, rows: Stored, _last_index: int, progress: Progress) -> None:
+        """Writes entries, then rows, and deletes entries last. Beside Consul, everything becomes a row."""
+        context, wanted = self._context, rows
+        if wanted.entries and context.has_consul_servers():
+            wanted = Stored(await context.turns.run(as_rows(*wanted)), [])
+        local = (await context.turns.run(context.store.intentions.stored())).value
+        gone, changed = await context.turns.run(_difference(local.entries, wanted.entries))
+        await self._commit_entries(c.UPSERT, changed, progress)
+        await self._commit_rows(local.rows, wanted.rows, progress)
+        await self._commit_entries(c.DELETE, gone, progress)
+
+    async def _commit_entries(
+        self, op: str, entries: Sequence[c.ConfigEntry], progress: Progress
+    ) -> None:
+        context = self._context
+
+        async def apply(batch: Sequence[c.ConfigEntry]) -> None:
+            for entry in batch:
+                await commit_entry(context, ConfigEntryRequest(op, context.datacenter, entry))
+
+        progress.begin(len(entries))
+        for start in range(0, len(entries), _ENTRIES_PER_APPLY):
+            batch = entries[start : start + _ENTRIES_PER_APPLY]
+            await progress.apply(partial(apply, batch), len(batch))
+
+    async def _commit_rows(
+        self, local: Sequence[Intention], rows: Sequence[Intention], progress: Progress
+    ) -> None:
         """Deletes intentions first, then writes those whose hashes differ.
 
         If another intention now has the services of a local one, the local one is deleted first, and written
         again later. Otherwise, two intentions could not exchange their services.
         """
-        local = (await self._context.turns.run(self._context.store.intentions.all())).value.all
         known = {intention.id: intention.hash for intention in local}
         theirs = {intention.sides: intention.id for intention in rows}
         ids = set(theirs.values())
@@ -85,3 +122,18 @@ class IntentionReplica:
         answer = await self._context.apply(MessageType.TXN, TxnRequest(ops=ops))
         if isinstance(answer, Outcome) and answer.errors:
             raise ProconsulError("; ".join(error.what for error in answer.errors))
+
+
+def _difference(
+    local: Sequence[c.ConfigEntry], remote: Sequence[c.ConfigEntry]
+) -> Steps[tuple[list[c.ConfigEntry], list[c.ConfigEntry]]]:
+    """Returns the entries to delete and to write. An entry whose name changed its case is only written."""
+    left, changed = {}, []
+    for entry in local:
+        left[entry.name.lower()] = replace(entry, create_index=0, modify_index=0)
+        yield
+    for entry in remote:
+        if left.pop(entry.name.lower(), None) != replace(entry, create_index=0, modify_index=0):
+            changed.append(entry)
+        yield
+    return list(left.values()), changed

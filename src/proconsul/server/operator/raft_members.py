@@ -10,10 +10,12 @@ import asyncio
 import logging
 
 from proconsul.cluster.server_meta import ServerMeta
+from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS
 from proconsul.drivers.gossip.pool import GossipPool
 from proconsul.drivers.raft.node import RaftNode
 from proconsul.server.catalog import reconcile
 from proconsul.server.config import ServerConfig
+from proconsul.state.store import Store
 from proconsul.util.address import host_port
 
 log = logging.getLogger("proconsul.server")
@@ -28,9 +30,31 @@ class RaftMembers:
 
     def __init__(self, config: ServerConfig, raft: RaftNode, lan: GossipPool) -> None:
         self._config, self._raft, self._lan = config, raft, lan
+        self._plain_index = 0
+        """The index of `service-intentions` when `admit` last took a snapshot without them."""
 
     def _deadline(self) -> float:
         return asyncio.get_running_loop().time() + CHANGE_S
+
+    async def admit(self, meta: ServerMeta, store: Store) -> bool:
+        """Returns False for a server of real Consul while there are `service-intentions` (ADR 12).
+
+        Once they are deleted, takes a snapshot, since Consul could not read the last one.
+        """
+        if meta.is_proconsul or not store.intentions.had_entries():
+            return True
+        index = store.config_entries.get(SERVICE_INTENTIONS, "").index
+        if not store.intentions.has_entries() and index != self._plain_index:
+            await self._raft.snapshot()
+            self._plain_index = index
+        if store.intentions.has_entries():
+            log.error(
+                "Server %s runs Consul, which cannot read service-intentions and would allow what they "
+                "deny. It is not added to Raft. Stop it, or replace these entries by `intention create`",
+                meta.name,
+            )
+            return False
+        return True
 
     async def joined(self, meta: ServerMeta) -> None:
         """Makes sure that Raft has a server that is alive, with this ID and address."""

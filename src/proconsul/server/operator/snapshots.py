@@ -16,6 +16,7 @@ from typing import IO, TYPE_CHECKING, BinaryIO, cast
 
 from proconsul.core.raft.types import LeadershipLost
 from proconsul.domain import errors
+from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.drivers.raft.node import RaftNode, RestoreUndecided
@@ -29,6 +30,8 @@ from proconsul.drivers.snapshot_archive import (
 from proconsul.drivers.stream import PushStream
 from proconsul.rpc.dialer import Dialer, HopError
 from proconsul.rpc.snapshot_stream import Answer, call, serve
+from proconsul.server.intentions.entries import refuse_beside_consul
+from proconsul.state.restore import entry_kinds
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import SNAPSHOT_VERSION
 
@@ -172,6 +175,11 @@ class Snapshots:
                 )
             if meta.version > SNAPSHOT_VERSION:
                 raise _failed(f"unsupported snapshot version {meta.version}")
+            if self._context.has_consul_servers():
+                state.seek(0)
+                pieces = iter(lambda: state.read(READ_BYTES), b"")
+                if SERVICE_INTENTIONS in await asyncio.to_thread(entry_kinds, pieces):
+                    refuse_beside_consul(self._context)
             state.seek(0)
             stack.pop_all()  # the restore continues even if the caller disconnects
             spool.close()

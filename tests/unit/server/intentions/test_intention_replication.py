@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from secondary_support import Secondary, commit
 
 from proconsul.domain import intention as ixn
+from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.server.intentions.replication import (
@@ -17,6 +18,7 @@ from proconsul.server.intentions.replication import (
     replicator,
     write_datacenter,
 )
+from proconsul.state.intentions import Stored
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import finished
 
@@ -27,26 +29,34 @@ def intention(number: int, **fields: Any) -> ixn.Intention:
     return ixn.with_hash(ixn.completed(one))
 
 
+def copy(server: Any, rows: list[ixn.Intention], *entries: Any) -> Any:
+    return commit(IntentionReplica(server), Stored(rows, list(entries)))
+
+
 def test_the_primary_is_asked_with_the_replication_token() -> None:
     server: Any = Secondary(answers={"Intention.List": ixn.IndexedIntentions(index=8)})
-    assert asyncio.run(IntentionReplica(server).fetch(6)) == (8, ())
+    assert asyncio.run(IntentionReplica(server).fetch(6)) == (8, Stored([], []))
     ((_, request),) = server.asked
     assert request == DCSpecificRequest(
-        datacenter="dc1", token="secret", min_query_index=6, allow_stale=True
+        datacenter="dc1",
+        token="secret",
+        min_query_index=6,
+        allow_stale=True,
+        stored_intentions=True,
     )
 
 
 def test_intentions_are_copied_by_their_hashes() -> None:
     server: Any = Secondary()
     first, second = intention(1), intention(2)
-    assert commit(IntentionReplica(server), [first, second]).lag == 0
+    assert copy(server, [first, second]).lag == 0
     assert [type_ for type_, _ in server.applied] == [MessageType.TXN]
     changed = ixn.with_hash(replace(first, description="new"))
-    commit(IntentionReplica(server), [changed])
+    copy(server, [changed])
     (one,) = finished(server.store.intentions.all()).value.all
     assert (one.id, one.description, one.hash) == (first.id, "new", changed.hash)
     count = len(server.applied)
-    commit(IntentionReplica(server), [changed])
+    copy(server, [changed])
     assert len(server.applied) == count
 
 
@@ -54,21 +64,21 @@ def test_intentions_that_change_places_are_followed() -> None:
     """None of the changes would be taken before the other."""
     server: Any = Secondary()
     first, second, third = before = [intention(n) for n in (1, 2, 3)]
-    commit(IntentionReplica(server), before)
+    copy(server, before)
     after = [
         ixn.with_hash(replace(first, source_name=second.source_name)),
         ixn.with_hash(replace(second, source_name=first.source_name.upper())),
         third,
     ]
     for order in (after, after[::-1]):
-        assert commit(IntentionReplica(server), order).lag == 0
+        assert copy(server, order).lag == 0
         found = {
             one.id: one.source_name for one in finished(server.store.intentions.all()).value.all
         }
         assert found == {one.id: one.source_name for one in after}
-        commit(IntentionReplica(server), before)
+        copy(server, before)
     count = len(server.applied)
-    commit(IntentionReplica(server), before)
+    copy(server, before)
     assert len(server.applied) == count
 
 
@@ -76,13 +86,13 @@ def test_a_refused_transaction_is_an_error() -> None:
     server: Any = Secondary()
     twice = [intention(1), replace(intention(1), id=intention(2).id)]
     with pytest.raises(ProconsulError, match="duplicate intention found"):
-        commit(IntentionReplica(server), twice)
+        copy(server, twice)
     assert finished(server.store.intentions.all()).value.all == []
 
 
 def test_transactions_are_bounded() -> None:
     server: Any = Secondary()
-    commit(IntentionReplica(server), [intention(n, description="x" * 400) for n in range(700)])
+    copy(server, [intention(n, description="x" * 400) for n in range(700)])
     sizes = [len(request.ops) for _, request in server.applied]
     assert sum(sizes) == 700
     assert max(sizes) < 400
@@ -98,3 +108,25 @@ def test_intentions_are_written_where_they_are_copied_from(
     server: Any = Secondary(primary=primary, connect=connect)
     assert write_datacenter(server) == writes_to
     assert (replicator(server) is not None) == bool(writes_to)
+
+
+def test_entries_are_rows_until_the_last_server_of_consul_has_gone() -> None:
+    server: Any = Secondary(beside_consul=True)
+    sources = [{"Name": "s1", "Permissions": [{"Action": "allow", "HTTP": {"PathExact": "/"}}]}]
+    entry = from_map({"Kind": "service-intentions", "Name": "d", "Sources": sources})
+    copy(server, [intention(1)], entry)
+    (row,), entries = finished(server.store.intentions.stored()).value
+    assert (row.action, bool(row.permissions), entries) == ("deny", False, [])
+    server.beside_consul = False
+    copy(server, [intention(1)], entry)
+    (row,), (_,) = finished(server.store.intentions.stored()).value
+    assert row.id == intention(1).id
+    types = [type_ for type_, _ in server.applied]
+    assert types == [MessageType.TXN, MessageType.SERVICE_INTENTIONS, MessageType.TXN]
+
+
+def test_an_entry_whose_name_changes_its_case_stays() -> None:
+    server: Any = Secondary()
+    for name in ("db", "DB"):
+        copy(server, [], from_map({"Kind": "service-intentions", "Name": name}))
+    assert server.store.intentions.entry("db").name == "DB"

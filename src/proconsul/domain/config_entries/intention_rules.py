@@ -1,0 +1,145 @@
+"""The rules for the sources of `service-intentions` (`config_entry_intentions.go` of Consul 1.9 and later).
+
+They are stricter than Consul's. If Envoy refuses one pattern, it keeps all of its former intentions.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from proconsul.domain.config_entries import kinds as c
+from proconsul.domain.intention_permissions import (
+    ALLOW,
+    DENY,
+    SOURCE_CONSUL,
+    IntentionHTTPHeaderPermission,
+    IntentionPermission,
+)
+from proconsul.domain.regexps.regexps import PROGRAM_MAX, RegexpError, regexp_in_steps
+from proconsul.util.goquote import go_quote as quote
+
+PERMISSIONS_MAX = 100
+"""The limit for one source. In Envoy's rules, each allowing permission repeats the denials before it."""
+_TEXT_BYTES_MAX = 512
+_UNICODE_PROGRAM_MAX = 100
+"""RE2 needs over a thousand instructions for a Unicode class, where we count one."""
+_METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE")
+_HEADER_NAME = re.compile(r":?[-!#$%&'*+.^_`|~0-9A-Za-z]{1,256}")
+"""A token of RFC 9110, or a pseudo-header of HTTP/2."""
+_NO_JWT = "JWT is not supported: proxies do not verify tokens, so verify them in the service"
+
+
+def intention_problems(entry: c.ServiceIntentionsConfigEntry) -> Iterator[str | None]:
+    """Yields the problems of a normalised entry, and None between steps. Stop at the first problem."""
+    yield from _service_problems("", entry)
+    if entry.jwt:
+        yield _NO_JWT
+    if not entry.sources:
+        yield "At least one source is required"
+    seen: set[str] = set()
+    for at, source in enumerate(entry.sources or ()):
+        where = f"Sources[{at}]"
+        yield from _source_problems(where, source)
+        if source.name.lower() in seen:
+            yield f"{where} defines {quote(source.name)} more than once"
+        seen.add(source.name.lower())
+        if source.permissions and entry.name == c.WILDCARD:
+            yield f"{where}.Permissions cannot be specified on intentions with wildcarded destinations"
+        for number, permission in enumerate(source.permissions or ()):
+            yield from _permission_problems(f"{where}.Permissions[{number}]", permission)
+
+
+def _service_problems(
+    prefix: str, service: c.ServiceIntentionsConfigEntry | c.SourceIntention
+) -> Iterator[str | None]:
+    if not service.name:
+        yield f"{prefix}Name is required"
+    yield _text_problem(f"{prefix}Name", service.name)
+    if service.name != c.WILDCARD and c.WILDCARD in service.name:
+        yield f"{prefix}Name: wildcard character '*' cannot be used with partial values"
+    for key, value in (("Namespace", service.namespace), ("Partition", service.partition)):
+        if value:
+            yield f'{prefix}{key} must be "default" or omitted: others are a consul enterprise feature'
+
+
+def _source_problems(where: str, source: c.SourceIntention) -> Iterator[str | None]:
+    yield from _service_problems(f"{where}.", source)
+    if source.peer or source.sameness_group:
+        yield (
+            f"{where}: Peer and SamenessGroup are not supported, since there is no cluster peering. "
+            "Without them, the source is the service of this name in all federated datacenters"
+        )
+    if source.type != SOURCE_CONSUL:
+        yield f"{where}.Type must be set to 'consul'"
+    if len(source.description.encode("utf-8", "surrogateescape")) > _TEXT_BYTES_MAX:
+        yield f"{where}.Description exceeds maximum length {_TEXT_BYTES_MAX}"
+    if source.permissions and source.action:
+        yield f"{where}.Action must be omitted if Permissions are specified"
+    if not source.permissions and source.action not in (ALLOW, DENY):
+        yield f"{where}.Action must be set to 'allow' or 'deny'"
+    if len(source.permissions or ()) > PERMISSIONS_MAX:
+        yield f"{where}.Permissions: at most {PERMISSIONS_MAX} are allowed, combine some with PathRegex"
+
+
+def _permission_problems(where: str, permission: IntentionPermission) -> Iterator[str | None]:
+    if permission.action not in (ALLOW, DENY):
+        yield f"{where}.Action must be set to 'allow' or 'deny'"
+    if permission.jwt:
+        yield f"{where}.{_NO_JWT}"
+    http, where = permission.http, f"{where}.HTTP"
+    if http is None:
+        yield f"{where} is required"
+        return
+    paths = sum(map(bool, (http.path_exact, http.path_prefix, http.path_regex)))
+    if paths > 1:
+        yield f"{where} should only contain at most one of PathExact, PathPrefix, or PathRegex"
+    if not (paths or http.header or http.methods):
+        yield f"{where} should not be empty"
+    for key, path in (("PathExact", http.path_exact), ("PathPrefix", http.path_prefix)):
+        yield _text_problem(f"{where}.{key}", path)
+        if path and not path.startswith("/"):
+            yield f"{where}.{key} doesn't start with '/': {quote(path)}"
+    yield from _regex_problems(f"{where}.PathRegex", http.path_regex)
+    for at, header in enumerate(http.header or ()):
+        yield from _header_problems(f"{where}.Header[{at}]", header)
+    yield from _method_problems(f"{where}.Methods", http.methods or [])
+
+
+def _method_problems(where: str, methods: list[str]) -> Iterator[str]:
+    for method in methods:
+        if method not in _METHODS:
+            yield f"{where} contains an invalid method {quote(method[:64])}: use {', '.join(_METHODS)}"
+        if methods.count(method) > 1:
+            yield f"{where} contains {quote(method)} more than once"
+
+
+def _header_problems(where: str, header: IntentionHTTPHeaderPermission) -> Iterator[str | None]:
+    if not header.name:
+        yield f"{where} missing required Name field"
+    if _HEADER_NAME.fullmatch(header.name) is None:
+        yield f"{where}.Name is not the name of an HTTP header: {quote(header.name[:64])}"
+    texts = (header.exact, header.prefix, header.suffix, header.contains)
+    if sum(map(bool, (header.present, header.regex, *texts))) != 1:
+        yield f"{where} should only contain one of Present, Exact, Prefix, Suffix, Contains, or Regex"
+    if header.ignore_case and not any(texts):
+        yield f"{where} should set one of Exact, Prefix, Suffix, or Contains when using IgnoreCase"
+    yield _text_problem(where, "".join(texts))
+    yield from _regex_problems(f"{where}.Regex", header.regex)
+
+
+def _regex_problems(where: str, regex: str) -> Iterator[str | None]:
+    if not regex:
+        return
+    yield _text_problem(where, regex)
+    program_max = _UNICODE_PROGRAM_MAX if r"\p" in regex.lower() else PROGRAM_MAX
+    try:
+        yield from regexp_in_steps(regex, program_max)
+    except RegexpError as error:
+        yield f"{where} must be a regular expression of RE2: {error}"
+
+
+def _text_problem(where: str, text: str) -> str | None:
+    if len(text.encode("utf-8", "replace")) > _TEXT_BYTES_MAX:
+        return f"{where} exceeds maximum length {_TEXT_BYTES_MAX}"
+    return None if text.isprintable() else f"{where} must contain only printable characters"

@@ -1,0 +1,133 @@
+"""Writes `service-intentions` entries, and checks that they fit to the servers and to the state (ADR 12).
+
+The leader makes these checks, not the state machine. A server of Consul 1.8 that reads the log later skips
+these entries, and must still come to the same result for every other command.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.bounds import excess_in_entry
+from proconsul.domain.config_entries import kinds as c
+from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.config_entries.normal import normalize
+from proconsul.domain.config_entries.services import can_write, protocol_of
+from proconsul.domain.config_entries.validation import validation_steps
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.intention import Intention, completed
+from proconsul.domain.intention_entries import source_of
+from proconsul.domain.messages import MessageType
+from proconsul.server.reads import RequestError
+from proconsul.state.store import Store
+from proconsul.util.goquote import go_quote
+from proconsul.util.steps import Steps
+
+if TYPE_CHECKING:
+    from proconsul.server.context import ServerContext
+
+_HTTP_PROTOCOLS = frozenset({"http", "http2", "grpc"})
+
+
+async def commit_entry(context: ServerContext, request: ConfigEntryRequest) -> Any:
+    """Commits a change of an entry of any kind, in a command that cannot stop a server of Consul 1.8."""
+    if c.kind_of(request.entry) == c.SERVICE_INTENTIONS:
+        return await context.apply(MessageType.SERVICE_INTENTIONS, request, may_ignore=True)
+    return await context.apply(MessageType.CONFIG_ENTRY, request)
+
+
+def refuse_beside_consul(context: ServerContext) -> None:
+    """Raises `RequestError` if a server of this datacenter could not read `service-intentions`."""
+    if context.has_consul_servers():
+        raise RequestError(
+            f"service-intentions are refused, because a server of datacenter {context.datacenter} runs "
+            "Consul 1.8, which cannot read them, or is missing in the gossip. Replace or remove the servers "
+            "without the tag proconsul in `members -detailed`. Until then, use `intention create`"
+        )
+
+
+def check_fit(store: Store, entry: c.ConfigEntry) -> Steps[None]:
+    """Raises `RequestError` if writing this normalised entry of any kind would break an intention.
+
+    To check the deletion of defaults, pass empty ones.
+    """
+    concerned: Sequence[c.ServiceIntentionsConfigEntry | None] = ()
+    match entry:
+        case c.ServiceIntentionsConfigEntry():
+            yield from _check_spelling(store, entry)
+            concerned = [entry]
+        case c.ServiceConfigEntry():
+            concerned = [store.intentions.entry(entry.name)]
+        case c.ProxyConfigEntry():
+            concerned = (yield from store.intentions.stored()).value.entries
+        case _:
+            return
+    for destination in filter(None, concerned):
+        yield
+        protocol = _protocol(store, destination.name, entry)
+        has_permissions = any(source.permissions for source in destination.sources or ())
+        if has_permissions and protocol not in _HTTP_PROTOCOLS:
+            raise RequestError(
+                f"service {go_quote(destination.name)} has protocol {go_quote(protocol)}, which is "
+                "incompatible with L7 intentions permissions: its service-defaults need the protocol "
+                "http, http2 or grpc for as long as its service-intentions have Permissions"
+            )
+
+
+def _protocol(store: Store, service: str, proposed: c.ConfigEntry) -> str:
+    """Returns the protocol that the proxies of a service will get once `proposed` is written."""
+    defaults = store.config_entries.of_type(c.ServiceConfigEntry, service).value
+    proxy = store.config_entries.of_type(c.ProxyConfigEntry, c.PROXY_CONFIG_GLOBAL).value
+    defaults = proposed if isinstance(proposed, c.ServiceConfigEntry) else defaults
+    proxy = proposed if isinstance(proposed, c.ProxyConfigEntry) else proxy
+    return protocol_of(defaults if defaults and defaults.protocol else None, proxy)
+
+
+def _check_spelling(store: Store, entry: c.ServiceIntentionsConfigEntry) -> Steps[None]:
+    """Without this check, a token for `DB` could hide a denial for `db`."""
+    for source in entry.sources or ():
+        yield
+        pair = completed(Intention(source_name=source.name, destination_name=entry.name))
+        row = store.intentions.row_between(pair)
+        if row and (row.source_name, row.destination_name) != (source.name, entry.name):
+            raise RequestError(
+                f"an intention from {go_quote(source.name)} to {go_quote(entry.name)} exists in another "
+                "case of letters: use its spelling, or delete it"
+            )
+
+
+async def change_source(
+    context: ServerContext, intention: Intention, authorizer: Authorizer, *, delete: bool
+) -> None:
+    """Writes an intention into the entry of its destination, or deletes it there. Raises `ProconsulError`.
+
+    The entry is deleted with its last source.
+    """
+    name = intention.destination_name
+    stored = context.store.intentions.entry(name)
+    entry = stored or c.ServiceIntentionsConfigEntry(name=name)
+    if not can_write(entry, authorizer):
+        raise PermissionDeniedError
+    if entry.name != name:
+        raise RequestError(f"spell the destination {go_quote(entry.name)}, as its entry does")
+    changed = intention.source_name.lower()
+    sources = [source for source in entry.sources or () if source.name.lower() != changed]
+    sources += [] if delete else [source_of(intention)]
+    entry = replace(entry, sources=sources, namespace=intention.destination_namespace)
+    if problem := excess_in_entry(entry):
+        raise RequestError(problem)
+    op = c.UPSERT if sources else c.DELETE
+    request = ConfigEntryRequest(op, context.datacenter, normalize(entry))
+    if not delete:
+        await context.turns.run(validation_steps(request.entry))
+        await context.turns.run(check_fit(context.store, request.entry))
+    await context.settled(MessageType.SERVICE_INTENTIONS, request)
+    if not delete:
+        refuse_beside_consul(context)
+    if context.store.intentions.entry(name) is not stored:
+        raise RequestError(f"service-intentions {go_quote(name)} was changed meanwhile: try again")
+    await commit_entry(context, request)
