@@ -19,6 +19,7 @@ _LISTS = (
     "/v1/health/checks/web", "/v1/internal/ui/nodes", "/v1/internal/ui/services",
     "/v1/coordinate/nodes", "/v1/session/list", "/v1/query", "/v1/connect/intentions",
     "/v1/discovery-chain/web", "/v1/internal/ui/gateway-services-nodes/web",
+    "/v1/internal/mesh/why?source=web&destination=web",
 )  # fmt: skip
 """Every read that walks a table."""
 _AGENT = (

@@ -84,6 +84,10 @@ GROUP_HELP: dict[str, str] = {
       $ proconsul kv get web/connections
       $ proconsul kv get -recurse web/
       $ proconsul kv delete web/connections""",
+    "mesh": """
+  Explains how a call from one service to another travels, or why it fails.
+
+      $ proconsul mesh why web api""",
     "operator": """
   Manages the servers themselves. With ACLs this needs a token with permission for
   `operator`. Any agent of the datacenter can be asked.

@@ -90,6 +90,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "lock": (".lock:LOCK", "Execute a command holding a lock"),
     "maint": (".maint:MAINT", "Controls node or service maintenance mode"),
     "members": (".members:COMMAND", "Lists the members of a cluster"),
+    "mesh why": (".mesh_why:COMMAND", "Explains how a call travels, or why it fails"),
     "monitor": (".monitor:MONITOR", "Stream logs from a Consul agent"),
     "operator autopilot get-config": (
         ".operator:GET_CONFIG",
@@ -141,6 +142,7 @@ GROUPS: dict[str, str] = {
     "connect ca": "Interact with the certificate authority of the service mesh",
     "federation": "Look at the federation of datacenters",
     "kv": "Interact with the key-value store",
+    "mesh": "Look at calls between services",
     "operator": "Provides cluster-level tools for Consul operators",
     "operator autopilot": "Provides tools for modifying Autopilot configuration",
     "operator raft": "Provides cluster-level tools for Consul operators",

@@ -9,18 +9,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any
 
 from envoy.config.rbac.v3 import rbac_pb2
 
 from proconsul.domain.intention import ALLOW, WILDCARD, Intention
-from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
+from proconsul.domain.intention_permissions import IntentionHTTPPermission
+from proconsul.domain.mesh_rules import Grant, grant_of
 from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
 from proconsul.envoy.routes import method_matcher, named_matcher, text_matcher
 from proconsul.util.steps import Steps
-
-Grant: TypeAlias = bool | tuple[IntentionPermission, ...]
-"""A source may do everything, nothing, or what the first matching permission allows."""
 
 _ANY_SERVICE = "spiffe://[^/]+/ns/default/dc/[^/]+/svc/[^/?#]+"
 """Agents have certificates from the same authority, and must not pass for services."""
@@ -43,13 +41,11 @@ class Access:
 
 def access_of(intentions: Iterable[Intention], *, default_allows: bool) -> Access:
     """Returns what the intentions for a service amount to. They must be in the order of precedence."""
-    rest = (IntentionPermission(action=ALLOW),) if default_allows else ()
     grants: dict[str, Grant] = {}
     for intention in intentions:
         if intention.source_namespace not in {DEFAULT_NAMESPACE, WILDCARD}:
             continue
-        permissions = intention.permissions
-        grant = (*permissions, *rest) if permissions else intention.action == ALLOW
+        grant = grant_of(intention, default_allows=default_allows)
         grants.setdefault(intention.source_name, grant)
         if intention.source_name == WILDCARD:
             break

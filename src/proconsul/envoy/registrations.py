@@ -9,12 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from proconsul.domain.catalog import (
-    CRITICAL,
     META_WAN_FEDERATION,
-    WARNING,
     CheckServiceNode,
     NodeService,
 )
+from proconsul.domain.mesh_rules import health_of
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.settings import Settings
@@ -37,13 +36,7 @@ def endpoints_of(
 def endpoint_of(node: CheckServiceNode, *, wan: bool, only_passing: bool = False) -> Endpoint:
     """Returns an instance's address for callers in its datacenter, or for those elsewhere (`wan`)."""
     host, port = node.best_address(wan=wan)
-    states = {check.status for check in node.checks or ()}
-    weight = 1
-    if (weights := node.service.weights) is not None:
-        weight = weights.warning if WARNING in states else weights.passing
-    is_failing = CRITICAL in states or (only_passing and WARNING in states)
-    # A weight of 0 asks for no traffic at all.
-    return Endpoint(host, port, not is_failing and weight > 0, max(weight, 1))
+    return Endpoint(host, port, *health_of(node, only_passing=only_passing))
 
 
 def binds_of(gateway: NodeService) -> tuple[Bind, ...]:

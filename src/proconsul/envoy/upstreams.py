@@ -16,6 +16,7 @@ from envoy.extensions.clusters.aggregate.v3 import cluster_pb2 as aggregate_pb2
 
 from proconsul.domain.discovery_chain.compile import CONNECT_TIMEOUT_NS
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, DiscoveryResolver
+from proconsul.domain.mesh_rules import failover_order
 from proconsul.envoy import clusters, tls
 from proconsul.envoy.assembly import Assembly, Part
 from proconsul.envoy.endpoints import Endpoint, Priority, assignment
@@ -106,8 +107,7 @@ def _stages(upstream: Upstream, resolver: DiscoveryResolver) -> list[list[Target
     Targets are priorities of one cluster, unless each needs its own server name. Then the first healthy
     one gets the cluster that has the usual name. Both is as in Consul.
     """
-    others = (resolver.failover and resolver.failover.targets) or ()
-    targets = [upstream.targets[key] for key in (resolver.target, *others)]
+    targets = [upstream.targets[key] for key in failover_order(resolver)]
     if not any(target.is_routed_by_sni for target in targets):
         return [targets]
     return [[target] for target in sorted(targets, key=lambda target: not target.is_healthy)]

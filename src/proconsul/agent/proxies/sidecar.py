@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from proconsul.agent.proxies import questions
 from proconsul.agent.proxies.answers import Answers
+from proconsul.agent.proxies.overrides import PREPARED_QUERY
 from proconsul.agent.proxies.surroundings import Surroundings
-from proconsul.agent.proxies.upstreams import PREPARED_QUERY, Upstreams
+from proconsul.agent.proxies.upstreams import Upstreams
 from proconsul.domain.catalog import NodeService, Upstream
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.listeners import Bind

@@ -6,18 +6,17 @@ from msgspec.structs import replace
 
 from proconsul.agent.proxies import questions
 from proconsul.agent.proxies.answers import Answers
+from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
 from proconsul.domain import catalog
 from proconsul.domain.discovery_chain import types as chains
 from proconsul.domain.discovery_chain.compile import CONNECT_TIMEOUT_NS
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
+from proconsul.domain.mesh_rules import first_gateways
 from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.names import service_sni
-from proconsul.envoy.settings import Settings
 from proconsul.envoy.upstreams import Target, Upstream
 from proconsul.util.steps import Steps
-
-PREPARED_QUERY = "prepared_query"
 
 
 class Upstreams:
@@ -28,16 +27,7 @@ class Upstreams:
 
     def collect(self, wanted: catalog.Upstream, default_mode: str = "") -> Steps[Upstream | None]:
         """Returns None while its chain is not known. `default_mode` is the proxy's gateway mode."""
-        settings = Settings(wanted.config)
-        overrides = DiscoveryChainRequest(
-            evaluate_in_datacenter=wanted.datacenter or self._datacenter,
-            evaluate_in_namespace=DEFAULT_NAMESPACE,
-            override_mesh_gateway=catalog.MeshGatewayConfig(
-                wanted.mesh_gateway.mode or default_mode
-            ),
-            override_protocol=settings.text("protocol").lower(),
-            override_connect_timeout_ns=round(settings.seconds("connect_timeout_ms") * 1e9),
-        )
+        overrides = overrides_of(wanted, self._datacenter, default_mode)
         if wanted.destination_type == PREPARED_QUERY:
             return self._of_query(wanted, overrides)
         chain = self._answers.get(questions.chain, wanted.destination_name, overrides)
@@ -78,15 +68,15 @@ class Upstreams:
         return Upstream(chain, {name: self._target(target, found)}, wanted.config)
 
     def _target(self, target: chains.DiscoveryTarget, found: questions.Instances | None) -> Target:
-        datacenter, mode = target.datacenter, target.mesh_gateway.mode
+        datacenter, through = target.datacenter, first_gateways(target, self._datacenter)
         service = ServiceId(self._trust_domain, DEFAULT_NAMESPACE, datacenter, target.service)
         identity = "" if target.external else service.uri
-        if datacenter == self._datacenter or mode not in {"local", "remote"}:
+        if not through:
             is_routed = target.external or (found is not None and found.has_terminating_gateway)
             return Target(
                 datacenter, target.sni, identity, found.endpoints if found else None, is_routed
             )
-        gateways = self._gateways(self._datacenter if mode == "local" else datacenter)
+        gateways = self._gateways(through)
         # If only the servers of a datacenter are silent, its services may still work, so they are tried.
         if (
             gateways

@@ -217,6 +217,10 @@ class PolicyAuthorizer:
     def prepared_query_write(self, name: str) -> bool:
         return level == _WRITE if (level := self._queries(name)) else self._default
 
+    def reads_whole_catalog(self) -> bool:
+        levels = (self._nodes.all_allow(_READ), self._services.all_allow(_READ))
+        return all(level >= _READ if level else self._default for level in levels)
+
     def service_read(self, service: str) -> bool:
         return level >= _READ if (level := self._services(service)) else self._default
 

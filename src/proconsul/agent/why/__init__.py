@@ -1,0 +1,1 @@
+"""Explains how a call travels through the mesh. Only `collector` does I/O."""

@@ -1,0 +1,91 @@
+"""The answer of `mesh why`. Its JSON is public, and docs/mesh-why.md describes it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from enum import StrEnum
+from typing import Self
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+DETAILS_MAX = 10
+TEXT_CHARS_MAX = 400
+
+
+class Verdict(StrEnum):
+    """What happens to calls, from the best case to the worst."""
+
+    WORKS = "works"
+    DEPENDS = "depends"
+    """The request, a split or the calling instance decides."""
+    UNKNOWN = "unknown"
+    FAILS = "fails"
+
+
+class Hop(Struct, frozen=True, rename="pascal"):
+    """One step of a call. `cause` and `remedy` are empty exactly if it works."""
+
+    hop: str
+    datacenter: str
+    verdict: Verdict = Verdict.WORKS
+    reason: str = ""
+    cause: str = ""
+    remedy: str = ""
+    details: tuple[str, ...] = ()
+
+    def works(self, reason: str) -> Self:
+        return replace(self, reason=reason)
+
+    def depends(self, cause: str, reason: str, remedy: str) -> Self:
+        return replace(self, verdict=Verdict.DEPENDS, cause=cause, reason=reason, remedy=remedy)
+
+    def unknown(self, cause: str, reason: str, remedy: str) -> Self:
+        return replace(self, verdict=Verdict.UNKNOWN, cause=cause, reason=reason, remedy=remedy)
+
+    def fails(self, cause: str, reason: str, remedy: str) -> Self:
+        return replace(self, verdict=Verdict.FAILS, cause=cause, reason=reason, remedy=remedy)
+
+    def with_details(self, first: Sequence[str], total: int) -> Self:
+        """Adds the first few of `total` lines."""
+        rest = [f"and {total - DETAILS_MAX} more"] if total > DETAILS_MAX else []
+        return replace(self, details=(*map(shortened, first[:DETAILS_MAX]), *rest))
+
+
+class Path(Struct, frozen=True, rename="pascal"):
+    """The hops from one upstream to one target of its chain."""
+
+    target: str
+    verdict: Verdict
+    hops: tuple[Hop, ...]
+    role: str = "used"
+    """`used`, `skipped` if calls fail over to a later path, or `standby` if an earlier one takes them."""
+
+
+class Report(Struct, frozen=True, rename="pascal"):
+    """All paths, and the hop to look at first. `problem` is None exactly if calls work."""
+
+    source: str
+    destination: str
+    datacenter: str
+    verdict: Verdict
+    problem: Hop | None
+    paths: tuple[Path, ...]
+
+
+def worst(verdicts: Iterable[Verdict]) -> Verdict:
+    """Returns the verdict of steps that a call has to pass one after the other."""
+    return max(verdicts, key=list(Verdict).index, default=Verdict.WORKS)
+
+
+def mixed(verdicts: Iterable[Verdict]) -> Verdict:
+    """Returns the verdict of alternatives, each of which gets some of the calls."""
+    found = set(verdicts)
+    if len(found) == 1:
+        return found.pop()
+    return Verdict.UNKNOWN if Verdict.UNKNOWN in found else Verdict.DEPENDS
+
+
+def shortened(text: str) -> str:
+    """Returns the beginning of a text on one line."""
+    return " ".join(text[:TEXT_CHARS_MAX].split()) + ("..." if len(text) > TEXT_CHARS_MAX else "")

@@ -1,0 +1,101 @@
+"""`mesh why`: how a call from one service to another would travel, and where it would fail."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+from proconsul.cli.command import (
+    CLIENT_FLAGS,
+    Command,
+    CommandError,
+    UsageError,
+    columnize,
+    connect,
+    out,
+)
+from proconsul.config.goflags import FlagError, Parsed, bool_flag, parse, string_flag
+
+_VERDICTS = {
+    "works": (0, "Calls work."),
+    "fails": (1, "Calls fail."),
+    "unknown": (2, "It is not known whether calls work."),
+    "depends": (3, "It depends on the call whether it works."),
+}
+"""The exit status and the sentence for each verdict."""
+_ROLES = {"skipped": " (calls fail over to a later path)", "standby": " (only for failover)"}
+
+
+def _explain(parsed: Parsed) -> int:
+    try:
+        trailing = parse(COMMAND.flags, parsed.args[2:])
+    except FlagError as error:
+        raise UsageError(str(error)) from None
+    parsed.given.update(trailing.given)
+    if len(parsed.args) < 2 or trailing.args:
+        raise UsageError("Name two services: the source and the destination")
+    if parsed["format"] not in {"pretty", "json"}:
+        raise UsageError(f'Unknown format "{parsed["format"]}": use pretty or json')
+    query = {"source": parsed.args[0], "destination": parsed.args[1]}
+    if parsed["upstream-datacenter"]:
+        query["upstream-dc"] = parsed["upstream-datacenter"]
+    try:
+        report = connect(parsed).get("/v1/internal/mesh/why", query)
+    except CommandError as error:
+        raise CommandError(f"Error explaining the call: {error}") from None
+    if parsed["json"] or parsed["format"] == "json":
+        out(json.dumps(report, indent=4))
+    else:
+        out("\n".join(render(report)))
+    return _VERDICTS[report["Verdict"]][0]
+
+
+def render(report: dict[str, Any]) -> Iterator[str]:
+    """Yields the lines of the report in its readable form."""
+    yield f"From {report['Source']} in {report['Datacenter']} to {report['Destination']}"
+    for path in report["Paths"]:
+        yield ""
+        yield _printable(f"{path['Target']}{_ROLES.get(path['Role'], '')}:")
+        rows = [["  Hop", "Datacenter", "Verdict", "Reason"]]
+        for hop in path["Hops"]:
+            verdict = hop["Verdict"].upper() if hop["Cause"] else hop["Verdict"]
+            rows.append([f"  {hop['Hop']}", hop["Datacenter"], verdict, hop["Reason"]])
+            rows += [["", "", "", f"  {line}"] for line in hop["Details"]]
+            if hop["Remedy"] and hop != report["Problem"]:
+                rows.append(["", "", "", f"what to do: {hop['Remedy']}"])
+        yield columnize([[*map(_printable, row)] for row in rows])
+    yield ""
+    yield _VERDICTS[report["Verdict"]][1]
+    if hop := report["Problem"]:
+        yield _printable(f"  {hop['Hop']} in {hop['Datacenter']} ({hop['Cause']}): {hop['Reason']}")
+        yield _printable(f"  what to do: {hop['Remedy']}")
+
+
+def _printable(text: str) -> str:
+    """Names and the output of checks come from others, and must not control the terminal."""
+    return "".join(char if char.isprintable() else "?" for char in text)
+
+
+COMMAND: Command = Command(
+    usage="""
+Usage: proconsul mesh why [options] SOURCE DESTINATION
+
+  Shows hop by hop how a call from a service or an ingress gateway would travel, where
+  it would fail, and what to do about it. No call is made. The exit status is 0 if
+  calls work, 1 if they fail, 2 if that is not known, and 3 if it depends on the call.
+
+      $ proconsul mesh why web api
+      $ proconsul mesh why -datacenter dc2 -json web api""",
+    run=_explain,
+    failed=2,
+    flags=(
+        string_flag("datacenter", "Datacenter of the source. Default: the agent's own."),
+        string_flag(
+            "upstream-datacenter", "Follow only the sidecar's upstream for this datacenter."
+        ),
+        string_flag("format", "Output format: pretty or json.", "pretty"),
+        bool_flag("json", "Print the report as JSON, like -format json."),
+        *CLIENT_FLAGS,
+    ),
+)

@@ -1,0 +1,47 @@
+"""Rules of the mesh that both Envoy's configuration and `mesh why` follow.
+
+They are kept apart from the folder `envoy`, so that explaining a call does not load Envoy's types.
+"""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+from proconsul.domain.catalog import CRITICAL, WARNING, CheckServiceNode
+from proconsul.domain.discovery_chain.types import DiscoveryResolver, DiscoveryTarget
+from proconsul.domain.intention import ALLOW, Intention
+from proconsul.domain.intention_permissions import IntentionPermission
+
+Grant: TypeAlias = bool | tuple[IntentionPermission, ...]
+"""A source may do everything, nothing, or what the first matching permission allows."""
+
+
+def grant_of(intention: Intention, *, default_allows: bool) -> Grant:
+    """Returns what an intention allows. The default policy judges requests that match no permission."""
+    if not intention.permissions:
+        return intention.action == ALLOW
+    rest = (IntentionPermission(action=ALLOW),) if default_allows else ()
+    return (*intention.permissions, *rest)
+
+
+def health_of(node: CheckServiceNode, *, only_passing: bool = False) -> tuple[bool, int]:
+    """Returns whether an instance gets calls, and its weight, which is at least 1."""
+    states = {check.status for check in node.checks or ()}
+    weight = 1
+    if (weights := node.service.weights) is not None:
+        weight = weights.warning if WARNING in states else weights.passing
+    is_failing = CRITICAL in states or (only_passing and WARNING in states)
+    # A weight of 0 asks for no traffic at all.
+    return not is_failing and weight > 0, max(weight, 1)
+
+
+def first_gateways(target: DiscoveryTarget, datacenter: str) -> str:
+    """Returns the datacenter whose mesh gateways a caller in `datacenter` dials, or "" if it uses none."""
+    if target.datacenter == datacenter:
+        return ""
+    return {"local": datacenter, "remote": target.datacenter}.get(target.mesh_gateway.mode, "")
+
+
+def failover_order(resolver: DiscoveryResolver) -> tuple[str, ...]:
+    """Returns the IDs of a resolver's targets, in the order in which they are tried."""
+    return (resolver.target, *((resolver.failover and resolver.failover.targets) or ()))

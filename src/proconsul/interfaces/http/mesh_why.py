@@ -1,0 +1,32 @@
+"""`/v1/internal/mesh/why`, which Consul does not have. docs/mesh-why.md describes it."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+from proconsul.agent.why.collector import explain
+from proconsul.agent.why.facts import Call, Facts
+from proconsul.drivers.http import Response
+from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.query import Ask
+
+NAME_CHARS_MAX = 256
+"""The report repeats the names in every path."""
+
+
+async def why(api: HttpApi, ask: Ask) -> Response:
+    """GET /v1/internal/mesh/why?source=&destination=[&dc=][&upstream-dc=]"""
+    datacenter = ask.first("dc") or api.config.datacenter
+    call = Call(ask.first("source"), ask.first("destination"), datacenter, ask.first("upstream-dc"))
+    if not call.source or not call.destination:
+        raise bad_request("Bad request: name two services with ?source= and ?destination=")
+    if max(map(len, call)) > NAME_CHARS_MAX:
+        raise bad_request(f"Bad request: a name has more than {NAME_CHARS_MAX} characters")
+    token = api.token(ask)
+    authorizer = await api.agent.access.authorizer(token)
+    default_allows = (
+        not api.agent.settings.identity.acls_enabled or api.config.default_policy_allows
+    )
+    facts = Facts(call, authorizer, default_allows, datetime.now(UTC))
+    return api.json(ask, await explain(facts, token, api.agent.rpc, api.agent.turns))
