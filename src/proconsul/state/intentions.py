@@ -1,4 +1,4 @@
-"""The table of intentions (`agent/consul/state/intention.go`), and reads of both forms (ADR 12)."""
+"""The table of intentions (`agent/consul/state/intention.go`), and reads of both forms (ADR 14)."""
 
 from __future__ import annotations
 

@@ -90,7 +90,7 @@ NUMBERS = [
     ("Clients retry after 1 to 60 s", "agent.mesh.auto_encrypt:RETRY_S_MIN", 1),
     ("Clients retry after 1 to 60 s", "agent.mesh.auto_encrypt:RETRY_S_MAX", 60),
     ("for 10 minutes after the last request", "agent.mesh.leaf:IDLE_S", 600),
-    ("Connect timeouts are 2 s to remote gateways", "envoy.clusters:REMOTE_CONNECT_TIMEOUT_S", 2),
+    ("connect timeouts are 2 s to remote gateways", "envoy.clusters:REMOTE_CONNECT_TIMEOUT_S", 2),
     ("and 1 s to servers", "envoy.clusters:SERVER_CONNECT_TIMEOUT_S", 1),
     ("unacknowledged data ends a connection after 10 s", "envoy.clusters:USER_TIMEOUT_MS", 10_000),
 ]

@@ -1,7 +1,7 @@
 """Copies the primary's intentions into the Raft of a secondary (`agent/consul/leader_connect.go`).
 
 The loop is `federation.replicator`'s. Rows and `service-intentions` entries come in one answer, so that an
-intention that changes its form is never missing (ADR 12).
+intention that changes its form is never missing (ADR 14).
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ class RaftMembers:
         return asyncio.get_running_loop().time() + CHANGE_S
 
     async def admit(self, meta: ServerMeta, store: Store) -> bool:
-        """Returns False for a server of real Consul while there are `service-intentions` (ADR 12).
+        """Returns False for a server of real Consul while there are `service-intentions` (ADR 14).
 
         Once they are deleted, takes a snapshot, since Consul could not read the last one.
         """

@@ -1,0 +1,56 @@
+"""The clusters of an upstream that fails over from dc1 to dc2."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from proxy_support import chain_of
+
+from proconsul.domain.config_entries import kinds
+from proconsul.envoy.assembly import Assembly
+from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.resources import CLUSTER
+from proconsul.envoy.upstreams import Target, Upstream, add_clusters
+from proconsul.util.steps import finished
+
+FIRST = "db.default.dc1.internal.t.consul"
+SECOND = f"failover-target~1~{FIRST}"
+
+
+def clusters(
+    *, is_healthy: bool = True, by_gateway: bool = True, timeout_s: int = 0
+) -> dict[str, Any]:
+    failover = {"*": kinds.ServiceResolverFailover(datacenters=["dc2"])}
+    resolver = kinds.ServiceResolverConfigEntry(
+        kinds.SERVICE_RESOLVER, "db", failover=failover, connect_timeout_ns=timeout_s * 10**9
+    )
+    targets = {
+        "db.default.dc1": Target("dc1", "at-home", "", (Endpoint("10.0.0.1", 1, is_healthy),)),
+        "db.default.dc2": Target("dc2", "abroad", "", (Endpoint("10.0.0.2", 1),), by_gateway),
+    }
+    assembly = Assembly()
+    finished(add_clusters(assembly, "web", Upstream(chain_of("db", resolver), targets)))
+    resources = assembly.finish().of_type(CLUSTER)
+    return {name: Cluster.FromString(resource.body) for name, resource in resources.items()}
+
+
+def test_a_target_is_given_up_quickly_unless_it_is_the_last() -> None:
+    first, second = clusters()[FIRST], clusters()[SECOND]
+    assert first.connect_timeout.ToMilliseconds() == 750
+    assert first.outlier_detection.max_ejection_percent.value == 100
+    assert second.connect_timeout.ToMilliseconds() == 5000
+    assert second.outlier_detection.max_ejection_percent.value < 100
+
+
+def test_the_timeout_of_a_resolver_is_kept() -> None:
+    assert clusters(timeout_s=3)[FIRST].connect_timeout.seconds == 3
+
+
+def test_the_first_healthy_target_gets_the_usual_name() -> None:
+    assert b"at-home" in clusters()[FIRST].transport_socket.typed_config.value
+    assert b"abroad" in clusters(is_healthy=False)[FIRST].transport_socket.typed_config.value
+
+
+def test_targets_without_gateways_share_a_cluster() -> None:
+    assert set(clusters(by_gateway=False)) == {FIRST, f"failover~{FIRST}"}
