@@ -14,11 +14,14 @@ from proxy_support import Agent, chain_of, running_agent, sidecar_row
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizers import NOBODY
 from proconsul.domain.config_entries import kinds
+from proconsul.domain.discovery_chain.graph import ChainError
 from proconsul.domain.discovery_chain.types import DiscoveryChainResponse
 from proconsul.domain.errors import AclNotFoundError, NoLeaderError, PermissionDeniedError
+from proconsul.domain.gateways import GatewayService, IndexedGatewayServices
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
 from proconsul.testing import virtual_time
+from proconsul.util.errors import RemoteError
 
 GATEWAY = c.NodeService(c.MESH_GATEWAY, "gw", "mesh-gateway", address="10.0.0.1", port=8443)
 TO_DB = c.ConnectProxyConfig(
@@ -87,6 +90,27 @@ async def test_an_upstream_that_the_token_may_not_read_holds_up_nothing(agent: A
     seen = agent.serve(SIDECAR)
     await settle()
     assert list(seen[-1].of_type(LISTENER)) == ["public_listener:0.0.0.0:21000"]
+
+
+@with_agent
+async def test_an_upstream_whose_chain_cannot_be_compiled_holds_up_nothing(agent: Agent) -> None:
+    resolver = kinds.ServiceResolverConfigEntry(kinds.SERVICE_RESOLVER, "db", default_subset="v1")
+    with pytest.raises(ChainError) as refusal:
+        chain_of("db", resolver)
+    agent.servers.set("DiscoveryChain.Get", RemoteError(str(refusal.value)))
+    seen = agent.serve(SIDECAR)
+    await settle()
+    assert list(seen[-1].of_type(LISTENER)) == ["public_listener:0.0.0.0:21000"]
+
+
+@with_agent
+async def test_a_service_with_an_odd_name_does_not_hold_up_a_gateway(agent: Agent) -> None:
+    link = GatewayService(gateway_kind=c.TERMINATING_GATEWAY, from_wildcard=True)
+    links = [replace(link, service=c.ServiceName(name)) for name in ("a/b", "a\nb", "*", "db")]
+    agent.servers.set("Catalog.GatewayServices", IndexedGatewayServices(services=links))
+    seen = agent.serve(replace(GATEWAY, kind=c.TERMINATING_GATEWAY))
+    await settle()
+    assert list(seen[-1].of_type(CLUSTER)) == ["db.default.dc1.internal.t.consul"]
 
 
 @with_agent

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from proconsul.agent.mesh.leaf import LeafManager
+from proconsul.domain.discovery_chain.graph import is_chain_error
 from proconsul.domain.errors import is_permission_denied
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import Turns
@@ -143,7 +144,8 @@ class Query:
             error,
             " (register the proxy with a token that allows this)" if is_denied else "",
         )
-        if is_denied and failures >= FAILURES_MAX:
+        # These errors last until somebody acts, and waiting for that would keep new intentions from Envoy.
+        if (is_denied or is_chain_error(error)) and failures >= FAILURES_MAX:
             self._settle()
 
     def _settle(self) -> None:

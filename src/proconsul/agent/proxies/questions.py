@@ -13,6 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.agent.mesh.leaf_request import LeafRequest
+from proconsul.agent.proxies.patterns import usable_chain
 from proconsul.agent.proxies.queries import Query
 from proconsul.domain import catalog, mesh_requests
 from proconsul.domain.config_entries import kinds
@@ -24,6 +25,7 @@ from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, Serv
 from proconsul.domain.prepared_query import PreparedQueryExecuteRequest
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.mesh_gateway import RemoteDatacenter, Server
+from proconsul.envoy.names import is_valid_sni
 from proconsul.envoy.rbac import Access, access_of
 from proconsul.envoy.registrations import endpoint_of, endpoints_of, exposes_servers
 from proconsul.envoy.settings import Settings
@@ -82,8 +84,7 @@ async def chain(
 ) -> CompiledDiscoveryChain:
     """Returns the discovery chain of a service."""
     answer = await query.next("DiscoveryChain.Get", replace(overrides, name=service))
-    compiled: CompiledDiscoveryChain = answer.chain
-    return compiled
+    return await query.compute(usable_chain(answer.chain))
 
 
 async def resolvers(query: Query) -> dict[str, kinds.ServiceResolverConfigEntry]:
@@ -101,12 +102,22 @@ async def ingress_has_tls(query: Query, gateway: str) -> bool:
 
 
 async def linked_services(query: Query, gateway: str, kind: str) -> list[GatewayService]:
-    """Returns the services behind an ingress or terminating gateway."""
+    """Returns the services behind an ingress or terminating gateway.
+
+    With `*`, anybody's registration adds a name. One that is not a server name is left out: the gateway
+    would wait for its certificate for ever, or Envoy would reject the routes of all services.
+    """
     answer = await query.next(
         "Catalog.GatewayServices", ServiceSpecificRequest(service_name=gateway)
     )
     links = (link for link in answer.services or () if link.gateway_kind == kind)
-    return [link for link in links if link.service.name != kinds.WILDCARD]
+    return [link for link in links if _is_usable(link)]
+
+
+def _is_usable(link: GatewayService) -> bool:
+    name = link.service.name
+    is_chosen = not link.from_wildcard and name != kinds.WILDCARD
+    return is_valid_sni(name) or (is_chosen and link.gateway_kind == catalog.INGRESS_GATEWAY)
 
 
 async def instances(

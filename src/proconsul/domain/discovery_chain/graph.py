@@ -37,6 +37,12 @@ NO_RESOLVER = ServiceResolverConfigEntry()
 """Used for services without a resolver."""
 
 
+def is_chain_error(error: BaseException) -> bool:
+    """Returns True for a `ChainError`, also after an RPC, when only its text is left."""
+    texts = ('discovery chain "', "detected circular", "a subset named", "has an external SNI")
+    return any(text in str(error) for text in texts)
+
+
 class ChainError(DomainError):
     """The config entries do not form a valid chain. The text is Consul's."""
 

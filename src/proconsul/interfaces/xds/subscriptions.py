@@ -8,8 +8,10 @@ destinations that they lead to, but not for ever. Clusters are removed when Envo
 routes that no longer lead there. A type has at most one unanswered response, so a burst of changes is sent
 as one.
 
-After a NACK nothing is repeated: a refused resource counts as sent until it changes. Envoy keeps its last
-good version, which may lead to clusters that are gone from the set. So no cluster is removed until then.
+Envoy may drop a whole response for one wrong resource, such as new intentions for another service's route.
+After a NACK, the response is therefore repeated in halves. A resource that is refused alone counts as sent
+until it changes. Envoy keeps its last good version, which may lead to clusters that are gone from the set.
+So no cluster is removed until then.
 """
 
 from __future__ import annotations
@@ -32,6 +34,8 @@ from proconsul.util.errors import WireError
 NAMES_MAX = 100_000
 """Bound of the names that one stream may subscribe to, per type."""
 TYPES_MAX = 16
+HALVES_MAX = 128
+"""Bounds the memory for a peer that refuses everything. One response needs 17 at most."""
 ENTRANCE_WAIT_S_MAX = 1.0
 """So long listeners and routes wait for their destinations."""
 WILDCARD = "*"
@@ -84,6 +88,8 @@ class _Type:
     """Subscribed by name and known by Envoy not to exist."""
     refused: set[str] = field(default_factory=set)
     """Names whose newest version Envoy refused. It still has an older one, or none."""
+    halves: list[tuple[str, ...]] = field(default_factory=list)
+    """Parts of refused responses that are still to be repeated."""
     in_flight: Response | None = None
     answered: bool = False
     """Whether Envoy has had an answer. It waits 15 s for the first one, which may be empty."""
@@ -100,6 +106,14 @@ class _Type:
         ]
         self.complete = None if owed else target
         return [target[name] for name in sorted(owed)]
+
+    def next_half(self, target: Mapping[str, Resource]) -> list[Resource]:
+        """Takes the next resources that Envoy may have refused only because of others."""
+        while self.halves:
+            names = [name for name in self.halves.pop() if name in self.refused and name in target]
+            if names:
+                return [target[name] for name in names]
+        return []
 
     def gone(self, target: Mapping[str, Resource]) -> list[str]:
         """Returns names that Envoy has or has asked for, and that do not exist.
@@ -197,6 +211,8 @@ class Subscriptions:
             state.refused.difference_update(names)
             return None
         state.refused.update(name for name in names if name in state.sent)
+        if (middle := len(names) // 2) and len(state.halves) < HALVES_MAX:
+            state.halves += (names[middle:], names[:middle])
         return Refusal(request.type_url, request.error, names + response.removed)
 
     def get_timer(self) -> float | None:
@@ -226,7 +242,7 @@ class Subscriptions:
         if state is None or state.in_flight is not None:
             return None
         resources = target.of_type(type_url)
-        owed = state.owed(resources)
+        owed = state.owed(resources) or state.next_half(resources)
         gone = state.gone(resources) if removals else []
         if not owed and not gone and (state.answered or not state.wildcard):
             return None

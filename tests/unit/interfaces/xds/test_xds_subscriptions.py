@@ -185,6 +185,20 @@ def test_refused_is_not_repeated_and_keeps_what_it_may_lead_to() -> None:
     assert names(subscriptions.poll(0)) == [("Cluster", [], ["a"])]
 
 
+def test_one_wrong_resource_does_not_keep_the_others_of_its_response_from_envoy() -> None:
+    subscriptions, accepted = Subscriptions(), list[str]()
+    subscriptions.update(ResourceSet.of(Resource(ROUTE, name, "1", b"") for name in "abcde"))
+    subscriptions.handle(Request(ROUTE, subscribe=tuple("abcde")))
+    for _ in range(7):
+        for response in subscriptions.poll(0):
+            sent = [resource.name for resource in response.resources]
+            error = "no good" if "d" in sent else None
+            accepted += () if error else sent
+            subscriptions.handle(Request(ROUTE, nonce=response.nonce, error=error))
+    assert accepted == ["a", "b", "c", "e"]
+    assert subscriptions.poll(0) == []
+
+
 def test_subscribing_again_sends_again() -> None:
     subscriptions = connected({"a": "1"})
     subscriptions.handle(Request(ENDPOINT, subscribe=("a",)))
