@@ -42,6 +42,8 @@ class AgentSettings(Section, frozen=True):
     """Checks in the configuration may run scripts."""
     sidecar_ports: tuple[int, int] = (defaults.SIDECAR_PORT_MIN, defaults.SIDECAR_PORT_MAX)
     """The first and last port for sidecars whose definition names none."""
+    expose_ports: tuple[int, int] = (defaults.EXPOSE_PORT_MIN, defaults.EXPOSE_PORT_MAX)
+    """The first and last port at which sidecars accept the agent's checks."""
     check_tls: AgentTls | None = None
     grpc_probe: GrpcProbe | None = None
     deregister_after_min_s: float = 60.0

@@ -180,6 +180,7 @@ def agent_settings(config: AgentConfig) -> AgentSettings:
         grpc_port=config.ports.grpc,
         grpc_tls_port=_grpc_tls_port(config),
         sidecar_ports=(config.ports.sidecar_min_port, config.ports.sidecar_max_port),
+        expose_ports=(config.ports.expose_min_port, config.ports.expose_max_port),
         anti_entropy_s=config.ae_interval_s,
         check_update_interval_s=checks.update_interval_s,
         check_output_max=checks.output_max_size,

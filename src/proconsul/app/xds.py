@@ -52,7 +52,7 @@ def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
         domains=tuple(name.strip(".") for name in (identity.domain, config.dns.alt_domain) if name),
         address=config.addresses.advertise,
         default_allows=not identity.acls_enabled or config.acl.default_policy != "deny",
-        exposed_checks=lambda _sidecar: (),
+        exposed_checks=agent.registrations.exposed.paths,
     )
     queries = Queries(identity.datacenter, agent.core, agent.connect.leaves, agent.turns, scope)
     return ProxySource(

@@ -113,8 +113,8 @@ def default_source() -> Source:
             "proxy_max_port": 20255,
             "sidecar_min_port": defaults.SIDECAR_PORT_MIN,
             "sidecar_max_port": defaults.SIDECAR_PORT_MAX,
-            "expose_min_port": 21500,
-            "expose_max_port": 21755,
+            "expose_min_port": defaults.EXPOSE_PORT_MIN,
+            "expose_max_port": defaults.EXPOSE_PORT_MAX,
         },
         "telemetry": {"metrics_prefix": defaults.METRICS_PREFIX, "filter_default": True},
     }

@@ -76,8 +76,14 @@ class AgentTls:
 class Probes:
     """Runs checks of all types. TLS and gRPC are set up once for all of them."""
 
-    def __init__(self, tls: AgentTls | None = None, grpc: GrpcProbe | None = None) -> None:
-        self._tls, self._grpc = tls, grpc
+    def __init__(
+        self,
+        tls: AgentTls | None = None,
+        grpc: GrpcProbe | None = None,
+        routed: Callable[[CheckSpec], CheckSpec] = lambda spec: spec,
+    ) -> None:
+        """`routed` may give a check another address before each run."""
+        self._tls, self._grpc, self._routed = tls, grpc, routed
 
     def renew(self, tls: AgentTls | None) -> None:
         """Show renewed certificates. Whether to show any at all stays as it was at the start."""
@@ -86,6 +92,7 @@ class Probes:
 
     async def probe(self, spec: CheckSpec) -> tuple[str, str]:
         """Runs a check once. Returns its status and output, also for failures."""
+        spec = self._routed(spec)
         try:
             if spec.how.script_args:
                 return await self._script(spec)

@@ -14,7 +14,8 @@ from typing import TypeAlias
 import msgspec
 
 from proconsul.agent.checks.aliases import AliasChecks
-from proconsul.agent.checks.probes import Probes
+from proconsul.agent.checks.exposed import ExposedChecks
+from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.checks.runner import CheckRunner
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.services.central_config import CentralConfig
@@ -65,7 +66,8 @@ class Registrations:
         """Checks run in `scope`."""
         self._settings, self._state, self._clock = settings, state, clock
         self._files = Persisted(settings.data_dir)
-        self._probes = Probes(settings.check_tls, settings.grpc_probe)
+        self.exposed = ExposedChecks(state, self._spec, settings.expose_ports)
+        self._probes = Probes(settings.check_tls, settings.grpc_probe, self.exposed.routed)
         datacenter = settings.identity.datacenter
         aliases = AliasChecks(datacenter, state, caller, tokens, self._result)
         self.runner = CheckRunner(self._result, scope, rng, self._probes, aliases.follow)
@@ -83,6 +85,9 @@ class Registrations:
         """Take over what a reload may change of the settings."""
         self._state.discard_output = settings.discard_check_output
         self._probes.renew(settings.check_tls)
+
+    def _spec(self, check_id: str) -> CheckSpec | None:
+        return self.runner.spec(check_id)
 
     def _result(self, check_id: str, status: str, output: str) -> None:
         self._state.update_check(check_id, status, output, self._clock.monotonic())

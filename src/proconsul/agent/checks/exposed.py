@@ -1,0 +1,124 @@
+"""Sends the HTTP and gRPC checks of a service through its sidecar, if that has `expose { checks = true }`.
+
+The service may then listen on the loopback of a network namespace that the agent cannot reach. This follows
+`rerouteExposedChecks` in Consul's agent/agent.go. The routes are derived from the registrations, so the order
+in which services, checks and sidecars come and go does not matter.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+from msgspec.structs import replace
+
+from proconsul.agent.checks.probes import CheckSpec
+from proconsul.agent.services.local import LocalState
+from proconsul.domain.catalog import CONNECT_PROXY, ExposePath, NodeService
+from proconsul.domain.definitions import CheckType
+from proconsul.envoy.settings import Settings
+from proconsul.util.address import host_port, reachable_host
+
+log = logging.getLogger("proconsul.checks")
+
+GRPC_HEALTH_PATH = "/grpc.health.v1.Health/Check"
+
+
+class _Route(NamedTuple):
+    sidecar: NodeService
+    how: CheckType
+    port: int
+
+
+class ExposedChecks:
+    """Gives each exposed check a port of its sidecar, which it keeps for as long as it is exposed."""
+
+    def __init__(
+        self, state: LocalState, spec: Callable[[str], CheckSpec | None], ports: tuple[int, int]
+    ) -> None:
+        """`spec` looks up a running check by its ID. `ports` are the first and the last port to use."""
+        self._state, self._spec = state, spec
+        self._ports = range(ports[0], ports[1] + 1) if ports[0] > 0 else range(0)
+        self._routes: dict[str, _Route] = {}
+        self._version = -1
+
+    def paths(self, sidecar: NodeService) -> list[ExposePath]:
+        """Returns the paths that a sidecar has to serve for the agent's checks."""
+        routes = self._current().values() if sidecar.proxy.expose.checks else ()
+        return [
+            replace(path, listener_port=route.port, parsed_from_check=True)
+            for route in routes
+            if route.sidecar.id == sidecar.id and (path := _target(route.how))
+        ]
+
+    def routed(self, spec: CheckSpec) -> CheckSpec:
+        """Returns the check as it has to be run now: through a sidecar, or unchanged."""
+        how = spec.how
+        if not (how.http or how.grpc) or not (route := self._current().get(spec.check_id)):
+            return spec
+        host = Settings(route.sidecar.proxy.config).text("bind_address")
+        if host != reachable_host(host):  # it listens on all addresses, or on the registered one
+            host = route.sidecar.address or host
+        address = host_port((reachable_host(host), route.port))
+        if how.grpc:
+            _, slash, service = how.grpc.partition("/")
+            return dataclasses.replace(spec, how=replace(how, grpc=address + slash + service))
+        url = urlsplit(how.http)
+        user, at, _ = url.netloc.rpartition("@")
+        http = url._replace(netloc=user + at + address).geturl()
+        return dataclasses.replace(spec, how=replace(how, http=http))
+
+    def _current(self) -> dict[str, _Route]:
+        """Returns the routes by check ID."""
+        if self._version == self._state.version:
+            return self._routes
+        wanted, before = list(self._wanted()), self._routes
+        free = self._free_ports({before[id_].port for id_, _, _ in wanted if id_ in before})
+        self._version, self._routes = self._state.version, {}
+        for check_id, sidecar, how in wanted:
+            if port := before[check_id].port if check_id in before else next(free, 0):
+                self._routes[check_id] = _Route(sidecar, how, port)
+        if missing := len(wanted) - len(self._routes):
+            log.error(
+                "%d checks bypass their sidecars, because no port is left: widen the range from"
+                " ports.expose_min_port to ports.expose_max_port",
+                missing,
+            )
+        return self._routes
+
+    def _wanted(self) -> Iterator[tuple[str, NodeService, CheckType]]:
+        """Yields the checks to expose. The service's name has to match, since ACLs protect only names."""
+        sidecars = {
+            (service.proxy.destination_service_name, service.proxy.destination_service_id): service
+            for service in self._state.services().values()
+            if service.kind == CONNECT_PROXY and service.proxy.expose.checks
+        }
+        for check_id, check in self._state.checks().items() if sidecars else ():
+            sidecar = sidecars.get((check.service_name, check.service_id))
+            if sidecar and (spec := self._spec(check_id)):
+                known = self._routes.get(check_id)  # parsing all URLs again would hold the loop
+                if (known and known.how is spec.how) or _target(spec.how):
+                    yield check_id, sidecar, spec.how
+
+    def _free_ports(self, taken: set[int]) -> Iterator[int]:
+        for service in self._state.services().values():
+            taken.add(service.port)
+            for path in service.proxy.expose.paths or ():
+                taken.add(path.listener_port)
+        yield from (port for port in self._ports if port not in taken)
+
+
+def _target(how: CheckType) -> ExposePath | None:
+    """Returns what a check asks for, or None unless it is HTTP or gRPC without TLS, as the listeners are."""
+    try:
+        url = urlsplit(f"//{how.grpc}" if how.grpc else how.http)
+        if how.grpc and url.port and not how.grpc_use_tls:
+            return ExposePath(path=GRPC_HEALTH_PATH, local_path_port=url.port, protocol="http2")
+        if url.scheme == "http":
+            return ExposePath(path=url.path or "/", local_path_port=url.port or 80, protocol="http")
+    except ValueError:
+        pass  # the check's own output reports the bad address
+    return None
