@@ -166,12 +166,12 @@ class _Envoy:
         if not self._flags["no-central-config"]:
             service = registration(self._agent, self._patience, self._proxy_id)
         text = json.dumps(self._document(service.get("Proxy") or {}), indent=2)
-        if self._flags["bootstrap"]:
-            out(text)
-            return 0
-        given = self._flags.args
-        options = with_quick_drain(given) if service["Kind"] in _ENFORCING_KINDS else given
-        exec_envoy(find_envoy(str(self._flags["envoy-binary"])), text.encode(), options)
+        if not self._flags["bootstrap"]:
+            given = self._flags.args
+            options = with_quick_drain(given) if service["Kind"] in _ENFORCING_KINDS else given
+            exec_envoy(find_envoy(str(self._flags["envoy-binary"])), text.encode(), options)
+        out(text)
+        return 0
 
     def _validate(self) -> None:
         if self._flags["mesh-gateway"]:

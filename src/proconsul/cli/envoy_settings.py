@@ -23,9 +23,10 @@ _NAME_PARTS = (
     "custom_hash", "service_subset", "service", "namespace", "datacenter", "routing_type",
     "trust_domain",
 )  # fmt: skip
-_TARGET = r"(?:{}~)?(?:{}\.)?{}\.{}\.{}"
+_TARGET = r"(?:{}~)?(?:{}\.)??{}\.{}\.{}"
 _DOMAIN = r"\.{}\.{}"
-"""Together they match the name of a cluster, with one place for each of `_NAME_PARTS`."""
+"""Together they match the name of a cluster, with one place for each of `_NAME_PARTS`. Envoy matches every
+statistic of a new cluster by backtracking, so the usual form without a subset is tried first."""
 
 
 def configured(bootstrap: Bootstrap, settings: Settings, ready: str = "") -> dict[str, Any]:

@@ -57,8 +57,9 @@ GROUP_HELP: dict[str, str] = {
       $ proconsul config read -kind service-defaults -name web
       $ proconsul config list -kind service-defaults""",
     "connect": """
-  Runs Envoy as a gateway, and manages the certificates of services.
+  Runs sidecars and gateways, and manages the certificates of services.
 
+      $ proconsul connect envoy -sidecar-for web
       $ proconsul connect envoy -gateway=mesh -register -expose-servers -address 10.0.0.5:8443
       $ proconsul connect ca get-config""",
     "connect ca": """

@@ -48,7 +48,7 @@ def _target(text: str, side: str) -> tuple[str, str]:
     return (namespace, name) if slash else ("", text)
 
 
-class _Finder:
+class Finder:
     """Finds intentions by their names in the list of all, since the API has no request for that."""
 
     def __init__(self, client: Client) -> None:
@@ -87,7 +87,7 @@ def _create(parsed: Parsed) -> int:
         raise CommandError("Only one of -allow or -deny may be specified.")
     wanted = _from_files(parsed.args) if parsed["file"] else [_from_args(parsed)]
     client = connect(parsed)
-    finder = _Finder(client)
+    finder = Finder(client)
     for row in wanted:
         if parsed["replace"] and _replaced(client, finder, row):
             continue
@@ -134,7 +134,7 @@ def _from_files(paths: list[str]) -> list[dict[str, Any]]:
     return found
 
 
-def _replaced(client: Client, finder: _Finder, row: dict[str, Any]) -> bool:
+def _replaced(client: Client, finder: Finder, row: dict[str, Any]) -> bool:
     """Updates the intention between the same services. Returns False if there is none."""
     source, to = (json.dumps(_part(row, side)) for side in ("Source", "Destination"))
     try:
@@ -157,7 +157,7 @@ def _replaced(client: Client, finder: _Finder, row: dict[str, Any]) -> bool:
 
 def _get(parsed: Parsed) -> int:
     client = connect(parsed)
-    intention_id = _Finder(client).id(parsed.args)
+    intention_id = Finder(client).id(parsed.args)
     try:
         row = client.get(f"{_PATH}/{intention_id}")
     except ApiError as error:
@@ -240,7 +240,7 @@ def _check(parsed: Parsed) -> int:
 
 def _delete(parsed: Parsed) -> int:
     client = connect(parsed)
-    intention_id = _Finder(client).id(parsed.args)
+    intention_id = Finder(client).id(parsed.args)
     try:
         client.delete(f"{_PATH}/{intention_id}")
     except CommandError as error:

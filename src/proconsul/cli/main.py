@@ -52,6 +52,8 @@ COMMANDS: dict[str, tuple[str, str]] = {
     ),
     "connect ca set-config": (".connect_ca:SET", "Modify the current Connect CA configuration"),
     "connect envoy": (".connect_envoy:command", "Runs or configures Envoy"),
+    "connect expose": (".connect_expose:COMMAND", "Exposes a service through an ingress gateway"),
+    "connect proxy": (".connect_proxy:command", "Runs the built-in proxy of the service mesh"),
     "debug": (".debug:DEBUG", "Records a debugging archive for operators"),
     "dev": (
         "proconsul.testing.dev:COMMAND",

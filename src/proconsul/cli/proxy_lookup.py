@@ -71,10 +71,10 @@ def only_gateway(agent: Client, patience: Patience, kind: str) -> dict[str, Any]
 def registration(agent: Client, patience: Patience, proxy_id: str) -> dict[str, Any]:
     """Returns a proxy or gateway with what config entries add to it. Raises `CommandError`."""
     path = f"/v1/agent/service/{proxy_id}"
-    while True:
+    service: dict[str, Any] | None = None
+    while service is None:
         try:
-            service: dict[str, Any] = patience.call(lambda: agent.get(path)) or {}
-            break
+            service = patience.call(lambda: agent.get(path)) or {}
         except ApiError as error:
             missing = f"{proxy_id} to be registered with this agent"
             if error.status != 404 or not patience.wait_for(missing):

@@ -39,6 +39,8 @@ class PeerInfo(Struct, frozen=True):
     tls: bool = False
     certificate_id: str = ""
     """SHA-256 of the verified certificate (hex), by which connection limits count native TLS."""
+    uris: tuple[str, ...] = ()
+    """The URIs in the verified certificate, which identify services of the mesh."""
 
 
 @runtime_checkable

@@ -380,16 +380,16 @@ class TlsStream:
 
     def _describe(self) -> PeerInfo:
         """Returns what the handshake proved about the peer."""
-        names: tuple[str, ...] = ()
+        pairs: tuple[tuple[str, str], ...] = ()
         identity = ""
         if certificate := self._ssl.getpeercert():  # empty unless the certificate was verified
             pairs = cast("tuple[tuple[str, str], ...]", certificate.get("subjectAltName", ()))
-            names = tuple(value for kind, value in pairs if kind == "DNS")
             binary = self._ssl.getpeercert(binary_form=True) or b""
             identity = hashlib.sha256(binary).hexdigest()
         return PeerInfo(
             address=self._lower.peer.address,
-            dns_names=names,
+            dns_names=tuple(value for kind, value in pairs if kind == "DNS"),
+            uris=tuple(value for kind, value in pairs if kind == "URI"),
             alpn=self._ssl.selected_alpn_protocol(),
             server_name=requested_name(self._ssl) if self._server_side else self._server_name,
             tls=True,

@@ -313,3 +313,30 @@ def test_grpc_is_where_http_is_unless_it_is_given(capsys: pytest.CaptureFixture[
         assert endpoint["address"]["socket_address"] == {"address": host, "port_value": 8502}
         ads = bootstrap["dynamic_resources"]["ads_config"]
         assert (ads["api_type"], ads["transport_api_version"]) == ("DELTA_GRPC", "V3")
+
+
+@pytest.mark.parametrize(
+    ("flags", "options"),
+    [
+        ("", "--drain-time-s 1 --drain-strategy immediate"),
+        ("-gateway=terminating", "--drain-time-s 1 --drain-strategy immediate"),
+        ("-- --drain-time-s 9", "--drain-time-s 9 --drain-strategy immediate"),
+        ("-gateway=ingress", ""),
+    ],
+)
+def test_proxies_that_enforce_intentions_drain_quickly(
+    flags: str, options: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    given: list[str] = []
+    monkeypatch.setattr(connect_envoy, "exec_envoy", lambda *call: given.extend(call[2]))
+    run(
+        [
+            "-proxy-id=p",
+            "-no-central-config",
+            "-grpc-addr=:1",
+            "-envoy-binary=/bin/sh",
+            *flags.split(),
+        ]
+    )
+    assert given == options.split()
+    assert "--disable-hot-restart" in envoy_argv("/e", "/c", given)

@@ -21,7 +21,16 @@ _EXAMPLE = re.compile(r"^ +\$ ((?:.*\\\n)*.*)$", re.MULTILINE)
 _RUN_OTHERS = {"lock", "exec", "watch"}
 """Commands whose arguments are a command line of their own."""
 
-_NOT_ALONE = ("agent", "dev", "connect envoy", "lock", "watch", "snapshot inspect", "validate")
+_NOT_ALONE = (
+    "agent",
+    "dev",
+    "connect envoy",
+    "connect proxy",
+    "lock",
+    "watch",
+    "snapshot inspect",
+    "validate",
+)
 """Commands that go on running, wait for the agent, or need larger files. Other tests run them."""
 FILES = {
     **dict.fromkeys(("rules.hcl", "operators.hcl", "west.hcl"), 'operator = "read"'),

@@ -41,6 +41,7 @@ from proconsul.interfaces.http.options import (
     refuse_other_places,
     token_of,
 )
+from proconsul.interfaces.http.profiler import Profiler
 from proconsul.interfaces.http.query import (
     Ask,
     clean_path,
@@ -107,7 +108,7 @@ class HttpApi:
     def __init__(self, agent: Agent, config: HttpApiConfig, routes: Mapping[str, Route]) -> None:
         self.agent = agent
         self.config = config
-        self.is_profiled = False
+        self.profiler = Profiler()
         self.encodings = SharedEncodings(agent.turns)
         self._exact = {p: r for p, r in routes.items() if not p.endswith("/")}
         self._below = {p: r for p, r in routes.items() if p.endswith("/")}

@@ -1,0 +1,100 @@
+"""Profiles of this process for `go tool pprof`. The caller decides who may have them."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping
+
+from proconsul.drivers import profiling
+from proconsul.drivers.http import Response
+from proconsul.drivers.turns import Turns
+from proconsul.interfaces.http.answers import text_answer
+from proconsul.wire.pprof import Stack, profile_steps
+
+SECONDS, SECONDS_MAX = 30, 300
+_BINARY = b"Content-Type: application/octet-stream\r\n"
+_INDEX = """profile    CPU time by stack, of ?seconds=30
+heap       memory by type
+goroutine  the tasks of the event loop; as text with ?debug=1
+cmdline    how this agent was started
+"""
+
+
+class Profiler:
+    """Answers the requests below `/debug/pprof/`."""
+
+    def __init__(self) -> None:
+        self.is_busy = False
+        """True while a CPU profile is being taken."""
+
+    async def answer(self, name: str, option: Callable[[str], str], turns: Turns) -> Response:
+        """Returns the profile `name`. `option` returns a parameter of the URL, or ""."""
+        match name:
+            case "":
+                return text_answer(200, _INDEX)
+            case "cmdline":
+                return text_answer(200, "\0".join(sys.argv[:2]))  # the rest may hold secrets
+            case "profile":
+                return await self._cpu(option("seconds") or str(SECONDS), turns)
+            case "heap" | "allocs":
+                found = await asyncio.to_thread(profiling.heap_samples)
+                return await _profile(
+                    turns, (("inuse_objects", "count"), ("inuse_space", "bytes")), found
+                )
+            case "goroutine":
+                return await _tasks(option("debug"), turns)
+            case "symbol":
+                return text_answer(200, "num_symbols: 0\n")
+            case "trace":
+                # `consul debug` requests a trace with each profile, and gives up if that is refused.
+                return text_answer(
+                    200, "There are no execution traces of this agent: see its profile.\n"
+                )
+            case _:
+                return text_answer(404, "Unknown profile\n")
+
+    async def _cpu(self, raw: str, turns: Turns) -> Response:
+        """Runs a CPU profile, one at a time. It ends with the request, also if the client disconnects."""
+        if not raw.isdecimal() or not 0 < int(raw) <= SECONDS_MAX:
+            return text_answer(400, f"seconds must be a number from 1 to {SECONDS_MAX}")
+        if self.is_busy:
+            return text_answer(500, "Could not enable CPU profiling: cpu profiling already in use")
+        self.is_busy, stop, began = True, threading.Event(), time.monotonic_ns()
+        try:
+            found = await asyncio.to_thread(profiling.cpu_samples, int(raw), stop)
+        finally:
+            stop.set()
+            self.is_busy = False
+        kinds = (("samples", "count"), ("cpu", "nanoseconds"))
+        period_ns = int(profiling.PERIOD_S * 1e9)
+        return await _profile(turns, kinds, found, time.monotonic_ns() - began, period_ns)
+
+
+async def _tasks(debug: str, turns: Turns) -> Response:
+    found = profiling.tasks()
+    if debug in {"", "0"}:
+        stacks = Counter(stack for _, stack in found)
+        return await _profile(
+            turns, (("goroutine", "count"),), {s: (n,) for s, n in stacks.items()}
+        )
+    lines = [f"{len(found)} tasks"]
+    for name, stack in found:
+        lines += ["", name, *(f"\t{frame.function} {frame.file}:{frame.line}" for frame in stack)]
+    return text_answer(200, "\n".join(lines) + "\n")
+
+
+async def _profile(
+    turns: Turns,
+    kinds: tuple[tuple[str, str], ...],
+    samples: Mapping[Stack, tuple[int, ...]],
+    duration_ns: int = 0,
+    period: int = 1,
+) -> Response:
+    steps = profile_steps(
+        kinds, samples, unix_ns=time.time_ns(), duration_ns=duration_ns, period=period
+    )
+    return Response(200, await turns.run(steps), _BINARY)

@@ -1,0 +1,187 @@
+"""`connect proxy` with real agents, beside Envoy and Consul's own built-in proxy."""
+
+from __future__ import annotations
+
+import os
+import socket
+import ssl
+import urllib.request
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+from agent_support import OURS, THEIRS, Agents, needs_consul, ready, until
+from connect_commands_support import Machine, echo, echoes
+
+from proconsul.cli.main import main
+from proconsul.testing.certs import TestAuthority
+
+pytestmark = needs_consul
+
+
+class Mesh(NamedTuple):
+    """`web` and `db` have built-in proxies. Calls are denied by default, and `web` may call `db`."""
+
+    machine: Machine
+    application: int
+    db_public: int
+    web_to_db: int
+
+    def start(self, command: str, name: str) -> None:
+        """Runs a sidecar with a token that is good for nothing else."""
+        token = self.machine.agent.put(
+            "/v1/acl/token", {"ServiceIdentities": [{"ServiceName": name}]}
+        )
+        self.machine.run(command, "-sidecar-for", name, "-token", token["SecretID"])
+
+    def intention(self, verb: str, *arguments: str) -> None:
+        assert main(["intention", verb, f"-http-addr={self.machine.host}:8500", *arguments]) == 0
+
+    def web_to(self, name: str, **more: str) -> int:
+        """Gives the running proxy of `web` a second upstream, and returns its port."""
+        machine, port = self.machine, self.machine.port()
+        upstreams = [machine.upstream("db", self.web_to_db), machine.upstream(name, port, **more)]
+        machine.register("web", self.application, Upstreams=upstreams)
+        until(lambda: machine.dial(port))
+        return port
+
+    def secured(self, *certificate: Any) -> ssl.SSLSocket:
+        """Connects to the public listener of `db` directly."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        if certificate:
+            context.load_cert_chain(*certificate)
+        return self.machine.enter_context(context.wrap_socket(self.machine.dial(self.db_public)))
+
+
+@pytest.fixture(scope="module")
+def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
+    tokens = dict.fromkeys(("master", "default"), "root")
+    agent = Agents(tmp_path_factory.mktemp("agents")).server(
+        OURS, "s1", ports={"dns": -1, "grpc": 8502}, connect={"enabled": True},
+        acl={"enabled": True, "default_policy": "deny", "tokens": tokens},
+    )  # fmt: skip
+    with Machine(agent) as machine:
+        machine.callback(agent.stop)
+        ready(agent)
+        application = machine.application(echo)
+        mesh = Mesh(machine, application, machine.register("db", application), machine.port())
+        machine.register("web", application, Upstreams=[machine.upstream("db", mesh.web_to_db)])
+        mesh.start("proxy", "db")
+        mesh.start("proxy", "web")
+        mesh.intention("create", "web", "db")
+        machine.connected(mesh.web_to_db)
+        yield mesh
+
+
+def test_all_bytes_arrive_also_after_the_caller_has_closed_its_side(mesh: Mesh) -> None:
+    connection, data = mesh.machine.connected(mesh.web_to_db), os.urandom(20_000_000)
+    with ThreadPoolExecutor() as pool, connection.makefile("rb") as answers:
+        received = pool.submit(answers.read)
+        connection.sendall(data)
+        connection.shutdown(socket.SHUT_WR)
+        assert received.result() == data + b"bye"
+
+
+def test_callers_need_a_certificate_of_the_mesh(mesh: Mesh, tmp_path: Path) -> None:
+    foreign = TestAuthority(tmp_path).server("s1", "dc1")
+    assert not echoes(mesh.secured())
+    assert not echoes(mesh.secured(foreign.certificate, foreign.key))
+
+
+def test_envoy_calls_and_is_called_and_only_forbidden_connections_are_cut(mesh: Mesh) -> None:
+    machine, api_to_db = mesh.machine, mesh.machine.port()
+    machine.register("api", mesh.application, Upstreams=[machine.upstream("db", api_to_db)])
+    mesh.intention("create", "api", "db")
+    mesh.intention("create", "web", "api")
+    mesh.start("envoy", "api")
+    bystander = machine.connected(mesh.web_to_db)
+    from_envoy, to_envoy = machine.connected(api_to_db), machine.connected(mesh.web_to("api"))
+    mesh.intention("delete", "api", "db")
+    mesh.intention("delete", "web", "api")
+    until(lambda: not echoes(from_envoy) and not echoes(to_envoy))
+    assert not echoes(machine.dial(api_to_db))
+    assert echoes(bystander)
+
+
+def test_the_proxy_of_consul_calls_and_is_called_and_a_wildcard_has_exceptions(mesh: Mesh) -> None:
+    machine, port = mesh.machine, mesh.machine.port()
+    machine.register("old", mesh.application, Upstreams=[machine.upstream("db", port)])
+    machine.run("proxy", "-sidecar-for=old", program=THEIRS)
+    mesh.intention("create", "*", "*")
+    machine.connected(mesh.web_to("old"))
+    connection = machine.connected(port)
+    mesh.intention("create", "-deny", "old", "db")
+    until(lambda: not echoes(connection))
+    mesh.intention("delete", "*", "*")
+
+
+def test_an_upstream_may_be_a_prepared_query(mesh: Mesh) -> None:
+    mesh.machine.agent.ask("POST", "/v1/query", {"Name": "near", "Service": {"Service": "db"}})
+    mesh.machine.connected(mesh.web_to("near", DestinationType="prepared_query"))
+
+
+def test_an_instance_with_the_certificate_of_another_service_is_refused(mesh: Mesh) -> None:
+    machine = mesh.machine
+    native = {"Service": "bank", "Port": mesh.db_public, "Connect": {"Native": True}}
+    machine.agent.put(
+        "/v1/catalog/register", {"Node": "n", "Address": machine.host, "Service": native}
+    )
+    assert not echoes(machine.dial(mesh.web_to("bank")))
+
+
+def test_calls_outlast_the_agent_and_the_new_certificate_that_its_restart_brings(
+    mesh: Mesh,
+) -> None:
+    connection = mesh.machine.connected(mesh.web_to_db)
+    before = mesh.secured().getpeercert(binary_form=True)
+    mesh.machine.agent.stop()
+    assert echoes(mesh.machine.dial(mesh.web_to_db))
+    ready(mesh.machine.agent.start())
+    until(lambda: mesh.secured().getpeercert(binary_form=True) != before)
+    assert echoes(connection)
+    mesh.machine.connected(mesh.web_to_db)
+
+
+def test_flags_alone_connect_two_datacenters(tmp_path: Path) -> None:
+    agents = Agents(tmp_path)
+    common = {"connect": {"enabled": True}, "primary_datacenter": "dc1"}
+    first = agents.server(OURS, "s1", **common)
+    second = agents.server(OURS, "s2", datacenter="dc2", retry_join_wan=[first.address], **common)
+    with Machine(first) as here, Machine(second) as there:
+        here.callback(agents.close)
+        port, profiles = here.port(), f"{here.host}:{here.port()}"
+        callee = there.run(
+            "proxy", "-service=db", "-register", "-register-id=a",
+            f"-listen={there.host}:{there.port()}",
+            f"-service-addr={there.host}:{there.application(echo)}",
+        )  # fmt: skip
+        upstream = f"-upstream=db:{here.host}:{port}"
+        here.run("proxy", "-service=web", upstream, "-datacenter=dc2", "-pprof-addr", profiles)
+        here.connected(port)
+        with urllib.request.urlopen(f"http://{profiles}/debug/pprof/goroutine?debug=1") as tasks:
+            assert b"relay/answers" in tasks.read()
+        assert list(second.get("/v1/agent/services")) == ["db-proxy-a"]
+        callee.terminate()
+        assert callee.wait(30) == 0
+        assert not second.get("/v1/agent/services")
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ("", "-service or -proxy-id must be specified"),
+        ("-service=a -listen=:1", "-service-addr must be specified"),
+        ("-service=a -register", "-register may only be specified"),
+        ("-upstream=db", "should be name:addr"),
+        ("-upstream=db.node:1", "Upstream type must be"),
+        ("-upstream=db:70000", "a port from 1 to 65535"),
+    ],
+)
+def test_wrong_flags_are_named(
+    flags: str, message: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["connect", "proxy", *flags.split()]) == 1
+    assert message in capsys.readouterr().err
