@@ -244,7 +244,7 @@ class _Envoy:
         return from_template(template, bootstrap, usual) if template else usual
 
     def _ready_address(self) -> str:
-        """An ingress gateway has no other listener at its address, where its check connects."""
+        """An ingress gateway needs a listener at its registered address, because its check connects there."""
         if port := self._flags["envoy-ready-bind-port"]:
             return host_port((self._flags["envoy-ready-bind-address"], port))
         lan = self._flags["address"]

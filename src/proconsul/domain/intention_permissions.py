@@ -50,7 +50,7 @@ class IntentionPermission(GoStruct, frozen=True, gc=False):
 
 
 def precedence_of(source: tuple[str, str], destination: tuple[str, str]) -> int:
-    """Returns 1 to 9 for two (namespace, name). An exact destination counts more than an exact source."""
+    """Returns 1 to 9. Each side is (namespace, name). An exact destination outranks an exact source."""
     return 1 + 3 * _exact(*destination) + _exact(*source)
 
 

@@ -62,7 +62,7 @@ class DCSpecificRequest(QueryOptions, frozen=True, gc=False):
     node_meta_filters: dict[str, str] | None = None
     source: QuerySource = QuerySource()
     stored_intentions: bool | UnsetType = UNSET
-    """Asks `Intention.List` for rows and entries apart, as replication needs them. Consul ignores it."""
+    """Asks `Intention.List` for rows and entries separately, for replication. Consul ignores it."""
 
 
 class NodeSpecificRequest(QueryOptions, frozen=True, gc=False):

@@ -25,7 +25,7 @@ RBAC_FILTER = "envoy.filters.http.rbac"
 
 
 def http_filter(name: str, protocol: str, routes: str, *, is_guarded: bool = False) -> Any:
-    """Returns a filter that follows the resource `routes`. Its statistics are called after `name`.
+    """Returns a filter that follows the resource `routes`. Its statistics are named after `name`.
 
     A guarded filter denies every request that the RBAC rules in its routes do not allow.
     """

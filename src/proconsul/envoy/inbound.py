@@ -1,7 +1,7 @@
 """How a sidecar or a terminating gateway accepts calls for a service: mutual TLS, then intentions.
 
-Envoy closes the connections of a filter chain when that chain changes. This is how a connection ends that is
-not allowed any more. To spare the others, allowed sources have chains of their own. A caller selects its
+Envoy closes the connections of a filter chain when that chain changes. This ends connections that are
+no longer allowed. To spare the others, allowed sources have chains of their own. A caller selects its
 chain by a hint in the handshake (ALPN). The hint grants nothing, since each chain checks the certificate.
 docs/adr/0013 has the alternatives.
 """
@@ -32,7 +32,7 @@ class Inbound:
     """The calls for one service, and the cluster to which they go."""
 
     name: str
-    """For statistics."""
+    """The name in Envoy's statistics."""
     service: str
     protocol: str
     access: Access
@@ -72,7 +72,7 @@ def connection_guard(access: Access) -> Steps[Any]:
 
 
 def _guarded_routes(inbound: Inbound) -> Steps[Resource]:
-    """The rules stand in the routes, where a change applies to the next request of every connection."""
+    """The rules are in the routes, where a change applies to the next request of every connection."""
     host = single_route(inbound.cluster, inbound.request_timeout_s)
     guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": (yield from rules(inbound.access))})
     host.typed_per_filter_config[RBAC_FILTER].CopyFrom(packed(guard))
@@ -88,7 +88,7 @@ def _sources_by_hint(access: Access) -> dict[str, list[str]]:
 
 
 def _chain(inbound: Inbound, access: Access, filters: list[Any], *hints: str) -> Steps[Any]:
-    # The name changes with the rules, so that streams end, too, which are judged only when they begin.
+    # Streams are judged only when they begin. To end them too, the name changes with the rules.
     digest = hashlib.blake2b(packed((yield from rules(access))).value, digest_size=8).hexdigest()
     return listener_components_pb2.FilterChain(
         name="~".join((inbound.cluster, *hints, digest)),

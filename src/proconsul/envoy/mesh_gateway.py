@@ -55,7 +55,7 @@ class LocalService(Struct, frozen=True):
     endpoints: tuple[Endpoint, ...]
     subset: str = ""
     connect_timeout_s: float = 0.0
-    """That of its resolver; 0 for the gateway's."""
+    """The timeout of the service's resolver. If it is 0, the gateway's timeout applies."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ class MeshGatewaySnapshot:
     wan_federation: bool = False
     """Whether the servers are exposed: service meta `consul-wan-federation` = `1`."""
     connect_timeout_s: float = SERVICE_CONNECT_TIMEOUT_S
-    """For the calls of services. Those of servers have their own."""
+    """It applies to calls of services. Calls of servers have their own timeouts."""
     is_dns_logical: bool = False
 
 

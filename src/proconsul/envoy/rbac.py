@@ -2,7 +2,7 @@
 
 For each source, the intention with the highest precedence decides. If it has permissions, the first one that
 matches a request decides, and otherwise the default policy. This is the meaning that intentions have in
-Consul since 1.9. `inbound` decides where the rules stand.
+Consul since 1.9. `inbound` decides where the rules are placed.
 """
 
 from __future__ import annotations

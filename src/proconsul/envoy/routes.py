@@ -42,7 +42,7 @@ def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Steps
 
 
 def text_matcher(**patterns: str) -> dict[str, Any] | None:
-    """Returns Envoy's matcher for the one of `exact`, `prefix`, `suffix`, `contains`, `regex` that is set."""
+    """Returns a matcher for the field that is set: `exact`, `prefix`, `suffix`, `contains` or `regex`."""
     for kind, pattern in patterns.items():
         if pattern:
             return {"safe_regex": {"regex": pattern}} if kind == "regex" else {kind: pattern}

@@ -27,7 +27,7 @@ from proconsul.envoy.settings import Settings
 from proconsul.util.steps import Steps
 
 FAILOVER_TIMEOUT_S = 0.75
-"""The default time for TCP and TLS, two round trips, if there is somewhere else to go."""
+"""The default connect timeout if there is another endpoint. It covers two round trips, for TCP and TLS."""
 _LIMITS = {
     "max_connections": "max_connections",
     "max_pending_requests": "max_pending_requests",
@@ -50,7 +50,7 @@ class Target:
 
     @property
     def is_healthy(self) -> bool:
-        """True unless it is known that no endpoint is healthy."""
+        """True if an endpoint is healthy, or if the endpoints are not known yet."""
         return self.endpoints is None or any(endpoint.healthy for endpoint in self.endpoints)
 
 
@@ -105,7 +105,7 @@ def _stages(upstream: Upstream, resolver: DiscoveryResolver) -> list[list[Target
     """Returns the targets of each cluster, in the order in which they are tried.
 
     Targets are priorities of one cluster, unless each needs its own server name. Then the first healthy
-    one gets the cluster that has the usual name. Both is as in Consul.
+    one gets the cluster that has the usual name. Consul does the same.
     """
     targets = [upstream.targets[key] for key in failover_order(resolver)]
     if not any(target.is_routed_by_sni for target in targets):
@@ -159,7 +159,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[Target]) -> Part:
     )
     cluster.common_lb_config.healthy_panic_threshold.value = 0  # critical instances get no calls
     if wanted.protocol in clusters.HTTP2_PROTOCOLS and wanted.has_fallback:
-        # All calls share one connection, so that only a ping shows that the route is dead.
+        # All calls share one connection, so only a ping shows that the route is dead.
         pings = {"connection_idle_interval": {"seconds": 1}, "timeout": {"seconds": 2}}
         clusters.use_http2(cluster, connection_keepalive=pings)
     _set_ejection(cluster.outlier_detection, settings.block("passive_health_check"), wanted)

@@ -85,7 +85,7 @@ class ServerContext:
     def has_consul_servers(self) -> bool:
         """Returns True if Raft has a server of real Consul, with or without a vote.
 
-        A server that the gossip does not know counts as one, unless it already has `service-intentions`.
+        A server that gossip does not know counts as Consul, unless it already has `service-intentions`.
         """
         is_ours = {server.id: server.is_proconsul for server in self._lan_servers()}
         found = {is_ours.get(server.id) for server in self._raft.configuration()[0].servers}

@@ -23,7 +23,7 @@ class Counted:
         """True while notes are taken. Tasks that a request has started may outlive that."""
 
     def repeat(self, took_ms: float, times: int = 1) -> None:
-        """Counts everything again, for so many requests. Each timer gets the duration `took_ms`."""
+        """Counts everything again, for `times` requests. Each timer gets the duration `took_ms`."""
         for count, name, value, labels in self.counters:
             count(name, value, labels, times)
         for count, name, labels in self.timers:

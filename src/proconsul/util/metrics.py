@@ -46,7 +46,7 @@ class Aggregate:
         self.recent: deque[float] | None = deque(maxlen=RECENT_VALUES) if keep_recent else None
 
     def ingest(self, value: float, times: int = 1) -> None:
-        """Adds a value that occurred so many times. The quantiles take it once."""
+        """Adds a value as often as `times` says. The quantiles count it only once."""
         self.count += times
         self.sum += value * times
         self.squares += value * value * times

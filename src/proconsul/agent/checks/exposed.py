@@ -112,7 +112,7 @@ class ExposedChecks:
 
 
 def _target(how: CheckType) -> ExposePath | None:
-    """Returns what a check asks for, or None unless it is HTTP or gRPC without TLS, as the listeners are."""
+    """Returns the path and port of an HTTP or gRPC check without TLS, and None for other checks."""
     try:
         url = urlsplit(f"//{how.grpc}" if how.grpc else how.http)
         if how.grpc and url.port and not how.grpc_use_tls:

@@ -1,4 +1,4 @@
-"""Keeps routes from Envoy if it would reject them.
+"""Leaves out routes that Envoy would reject.
 
 Consul stores any text as a regular expression or as the name of a header. For a wrong one, Envoy rejects all
 routes of a listener. On an ingress gateway, these are the routes of all services on a port.

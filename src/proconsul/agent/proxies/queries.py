@@ -28,7 +28,7 @@ log = logging.getLogger("proconsul.proxycfg")
 WAIT_NS = 600_000_000_000
 RETRY_S_MIN, RETRY_S_MAX = 0.1, 2.0
 FAILURES_MAX = 3
-"""After so many in a row, the log tells of them."""
+"""A warning is logged after this many failures in a row."""
 PATIENCE_S = 1.0
 """How long a proxy waits for a first answer that it can do without."""
 
@@ -88,7 +88,7 @@ class Query:
         self.value: Any = None
         """The newest answer; None before the first."""
         self.index = 0
-        """That of the newest answer; 0 if the next request must not block."""
+        """The index of the newest answer; 0 if the next request must not block."""
         self.is_settled = False
         """True once proxies should not wait for the first answer any more."""
 
@@ -124,7 +124,7 @@ class Query:
             request, min_query_index=self.index, max_query_time_ns=WAIT_NS, allow_stale=allow_stale
         )
         answer = await self.call(method, blocking)
-        if not answer.index:  # servers answer so, at once, if the token may not see a service
+        if not answer.index:  # servers return 0 at once if the token may not see a service
             await asyncio.sleep(RETRY_S_MAX if self.index else 0)
         self.index = max(answer.index, 1)
         return answer

@@ -1,4 +1,4 @@
-"""Collects where the calls for an upstream go: to its instances, or to the mesh gateways before them."""
+"""Collects where the calls for an upstream go: to its instances, or to mesh gateways that lead to them."""
 
 from __future__ import annotations
 

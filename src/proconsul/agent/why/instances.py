@@ -1,4 +1,4 @@
-"""Judges the instances that a call meets: mesh gateways, the destination's proxies, and what is behind."""
+"""Judges the instances on a call's route: mesh gateways, the destination's proxies, and external services."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ _SECONDARY = "Check primary_datacenter and the replication token of the secondar
 
 
 def datacenter_hop(facts: Facts, datacenter: str) -> Hop:
-    """Judges the servers of another datacenter than the source's."""
+    """Judges the servers of a datacenter other than the source's."""
     hop, error = Hop("datacenter", datacenter), shortened(facts.roots(datacenter).error)
     if not error:
         return hop.works("Its servers answer.")

@@ -49,7 +49,7 @@ class Repeats:
         self._small: deque[tuple[HttpConnection, Response, bytes]] = deque()
         """Answers that are not sent yet, with their encodings."""
         self._large: deque[tuple[HttpConnection, Response, bytes]] = deque()
-        """The same without encodings. They have their own queue, so that they do not delay small ones."""
+        """Unsent answers without encodings. Their own queue keeps them from delaying small ones."""
         self._latest: HttpConnection | None = None
         self._is_scheduled = False
 

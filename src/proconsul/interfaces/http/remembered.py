@@ -56,7 +56,7 @@ class _Family(Struct, eq=False, weakref=True):
     """
 
     grounds: Grounds
-    """Those of the first member."""
+    """The grounds of the first member."""
     counted: Counted
     default_token: str
 

@@ -94,7 +94,7 @@ class _Type:
     answered: bool = False
     """Whether Envoy has had an answer. It waits 15 s for the first one, which may be empty."""
     complete: Mapping[str, Resource] | None = None
-    """A target of which nothing is owed. It saves comparing thousands of versions at every request."""
+    """A target with nothing left to send. It saves comparing thousands of versions at every request."""
 
     def owed(self, target: Mapping[str, Resource]) -> list[Resource]:
         """Returns new and changed resources, sorted by name."""

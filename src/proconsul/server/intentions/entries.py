@@ -1,4 +1,4 @@
-"""Writes `service-intentions` entries, and checks that they fit to the servers and to the state (ADR 14).
+"""Writes `service-intentions` entries, and checks that they suit the servers and the state (ADR 14).
 
 The leader makes these checks, not the state machine. A server of Consul 1.8 that reads the log later skips
 these entries, and must still come to the same result for every other command.
