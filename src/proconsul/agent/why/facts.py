@@ -42,7 +42,7 @@ class Fact(NamedTuple):
         return hop.unknown(
             "no-answer",
             f"The question to {hop.datacenter} failed: {shortened(self.error)}",
-            "Correct what the error names. `proconsul federation status` explains connections that fail.",
+            "`proconsul federation status` lists the datacenters, and explains connections that fail.",
         )
 
 

@@ -85,7 +85,7 @@ def _by_permissions(hop: Hop, name: str, grant: Sequence[IntentionPermission]) -
     remedy = "If a request gets 403 and should not, change the Permissions in the service-intentions entry."
     match mixed(Verdict.WORKS if rule.action == ixn.ALLOW else Verdict.FAILS for rule in effective):
         case Verdict.WORKS:
-            return hop.works(f"{name} allows every request.")
+            return hop.works(f"{name} and the default policy together deny no request.")
         case Verdict.FAILS:
             return hop.fails("denied", f"{name} allows no request.", remedy)
         case _:
