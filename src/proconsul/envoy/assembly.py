@@ -34,8 +34,11 @@ class Assembly:
         name: str,
         make: Callable[[*Arguments], Iterable[Resource | None]],
         *arguments: *Arguments,
-    ) -> Steps[None]:
-        """Adds the resources of `make(*arguments)`. Of two with the same type and name, the first stays."""
+    ) -> Steps[bool]:
+        """Adds the resources of `make(*arguments)`, and returns True if there are any.
+
+        Of two with the same type and name, the first stays.
+        """
         part = self._previous.pop((make, name), None)
         if part is None or part[0] != arguments:
             part = (arguments, [])
@@ -46,11 +49,12 @@ class Assembly:
                     yield
             except ValueError as error:  # protobuf raises it, too, for values that do not fit
                 self._problems.append(f"{name} is left out: {error}")
-                return
+                return False
         self._parts[make, name] = part
         for resource in part[1]:
             self._by_type.setdefault(resource.type_url, {}).setdefault(resource.name, resource)
         yield
+        return bool(part[1])
 
     def finish(self) -> ResourceSet:
         """Returns everything that was added since the last call."""

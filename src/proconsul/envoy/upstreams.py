@@ -137,12 +137,27 @@ def _add_stage(
         config=upstream.config,
         is_plain=upstream.is_plain,
     )
-    yield from assembly.add(name, _cluster, cluster, targets)
+    # Endpoints change often. If they are a part of their own, the cluster is not computed again.
+    are_separate = yield from assembly.add(name, _separate_endpoints, cluster, targets)
+    yield from assembly.add(name, _cluster, cluster, () if are_separate else targets)
+
+
+def _separate_endpoints(wanted: _Cluster, targets: Sequence[Target]) -> Part:
+    """Yields nothing if the endpoints are unknown or have host names, or for an escape hatch."""
+    is_known = any(target.endpoints is not None for target in targets)
+    if is_known and not Settings(wanted.config).text("envoy_cluster_json"):
+        endpoints, has_names = assignment(wanted.name, _priorities(targets))
+        if not has_names:
+            yield endpoints
+
+
+def _priorities(targets: Sequence[Target]) -> tuple[Priority, ...]:
+    return tuple(Priority(target.endpoints or (), target.datacenter) for target in targets)
 
 
 def _cluster(wanted: _Cluster, targets: Sequence[Target]) -> Part:
     settings = Settings(wanted.config)
-    priorities = tuple(Priority(target.endpoints or (), target.datacenter) for target in targets)
+    priorities = _priorities(targets)
     # Servers in Go refuse a handshake that offers no protocol that they know.
     alpn = (source_hint(wanted.source), *clusters.alpn_of(wanted.protocol))
     if wanted.is_plain and settings.text("envoy_cluster_json"):
