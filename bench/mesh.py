@@ -183,7 +183,12 @@ def _row(label: str, *cells: float | str) -> None:
 
 def main() -> None:
     """Runs the chosen parts, each with its own datacenters."""
-    parts = {"changes": changes, "memory": memory, "traffic": traffic, "growth": growth}
+    parts = {
+        "changes": changes,
+        "memory": memory,
+        "traffic": partial(asyncio.to_thread, traffic),
+        "growth": growth,
+    }
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", choices=parts)
     parser.add_argument("--servers", type=int, default=3, help="per datacenter, for `changes`")

@@ -144,7 +144,7 @@ def _turn(port: int) -> dict[str, float]:
     return figures
 
 
-async def traffic(stack: ExitStack, options: argparse.Namespace) -> None:
+def traffic(stack: ExitStack, options: argparse.Namespace) -> None:
     """Prints the medians of both chains over the rounds, and the median of their ratios."""
     caller, callee = (datacenter.client for datacenter in federation(stack, 1, 1))
     _start_application(stack)
