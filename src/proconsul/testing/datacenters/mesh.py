@@ -175,11 +175,18 @@ class Mesh:
         until(lambda: api.put("/v1/agent/service/register", definition), what, PATIENCE_S)
 
     def token(self, *services: str) -> str:
-        """Returns a new token with these service identities, or "" without ACLs. Raises OSError."""
+        """Returns a new token with these service identities, or "" without ACLs. Raises WorldError."""
         if self.world.spec.acl is None:
             return ""
         identities = [{"ServiceName": name} for name in services]
         token = json.loads(self.primary.put("/v1/acl/token", {"ServiceIdentities": identities}))
+
+        def is_replicated() -> None:
+            # An agent that gets the token too early remembers for 30 s that it does not exist.
+            for server in self.world.servers():
+                self.world.api(server).get(f"/v1/acl/token/{token['AccessorID']}", stale=1)
+
+        until(is_replicated, "all servers have the new token", PATIENCE_S)
         return str(token["SecretID"])
 
     def configure(self, kind: str, name: str, **fields: object) -> None:

@@ -1,0 +1,144 @@
+"""Consul's cases with gateways in one datacenter, whose ACLs deny by default."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from mesh_cases import (
+    HTTP,
+    VERSIONS,
+    Case,
+    answers,
+    connections,
+    has_endpoints,
+    one_datacenter,
+)
+
+from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
+from proconsul.testing.datacenters.mesh import Instance, Json, Mesh, upstream
+from proconsul.testing.worlds import AclSpec, Api, Worlds
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer]
+
+
+@pytest.fixture(scope="module")
+def mesh(worlds: Worlds) -> Iterator[Mesh]:
+    with one_datacenter(worlds, AclSpec()) as mesh:
+        yield mesh
+
+
+@pytest.fixture
+def case(mesh: Mesh) -> Iterator[Case]:
+    with Case(mesh) as case:
+        yield case
+
+
+def _listener(port: int, protocol: str, service: str, *hosts: str) -> Json:
+    return {"Port": port, "Protocol": protocol, "Services": [{"Name": service, "Hosts": hosts}]}
+
+
+def _ingress(case: Case, listeners: list[Json], *instances: Instance, **entry: object) -> None:
+    case.configure("ingress-gateway", case.gateway_name, Listeners=listeners, **entry)
+    gateway = case.gateway("ingress")
+    case.are_up(*instances)
+    for instance in instances:
+        has_endpoints(gateway, f"{instance.name}.default.primary", 1)
+
+
+def test_case_gateway_without_services(case: Case) -> None:
+    case.gateway("mesh", Port=4431)
+    case.connect(4431).close()
+
+
+def test_case_ingress_gateway_simple(case: Case) -> None:
+    _ingress(case, [_listener(9999, "tcp", case.s1)], case.service(case.s1))
+    answers(case.client(9999), case.s1)
+
+
+def test_case_ingress_gateway_grpc(case: Case) -> None:
+    case.configure("service-defaults", case.s1, Protocol="grpc")
+    _ingress(case, [_listener(9999, "grpc", case.s1, "localhost:9999")], case.grpc_service(case.s1))
+    case.grpc_ping(9999)
+
+
+def test_case_ingress_gateway_http(case: Case) -> None:
+    case.configure("proxy-defaults", "global", **HTTP)
+    routes = [
+        {
+            "Match": {"HTTP": {"PathPrefix": f"/{name}/"}},
+            "Destination": {"Service": name, "PrefixRewrite": "/"},
+        }
+        for name in (case.s1, case.s2)
+    ]
+    case.configure("service-router", "router", Routes=routes)
+    _ingress(
+        case, [_listener(9999, "http", "router")], case.service(case.s1), case.service(case.s2)
+    )
+    for name in (case.s1, case.s2):
+        answer = answers(case.client(9999), name, f"/{name}/debug", Host="router.ingress.consul")
+        assert answer["path"] == "/debug"
+
+
+def test_case_ingress_gateway_multiple_services(case: Case) -> None:
+    case.configure("proxy-defaults", "global", **HTTP)
+    listeners = [_listener(9999, "http", "*"), _listener(9998, "http", case.s1, "test.example.com")]
+    _ingress(case, listeners, case.service(case.s1), case.service(case.s2))
+    answers(case.client(9999), case.s1, Host=f"{case.s1}.ingress.consul")
+    answers(case.client(9999), case.s2, Host=f"{case.s2}.ingress.consul")
+    answers(case.client(9998), case.s1, Host="test.example.com")
+
+
+def test_case_ingress_gateway_tls(case: Case) -> None:
+    def answers_https(host: str, port: int) -> None:
+        context = case.tls_context()
+        client = Api(lambda _: context.wrap_socket(case.connect(port), server_hostname=host))
+        answers(client, case.s1, Host=f"{host}:{port}")
+
+    case.configure("proxy-defaults", "global", **HTTP)
+    listeners = [
+        _listener(9998, "http", case.s1),
+        _listener(9999, "http", case.s1, "test.example.com"),
+    ]
+    _ingress(case, listeners, case.service(case.s1), TLS={"Enabled": True})
+    assert "*.ingress.consul" in case.certified_names(9998)
+    answers_https(f"{case.s1}.ingress.consul", 9998)
+    assert "test.example.com" in case.certified_names(9999)
+    answers_https("test.example.com", 9999)
+
+
+def _terminates(case: Case, cluster: str, instance: str, **definition: object) -> EnvoyAdmin:
+    """Checks that s1 reaches an instance of s2 through a terminating gateway. Returns the gateway."""
+    case.configure("terminating-gateway", case.gateway_name, Services=[{"Name": case.s2}])
+    gateway = case.gateway("terminating", case.s2, Port=8443, **definition)
+    s1 = case.service(case.s1, upstream(case.s2))
+    case.are_up(s1)
+    has_endpoints(gateway, cluster, 1)
+    has_endpoints(s1.admin, cluster, 1)
+    answers(s1.upstreams[case.s2], instance)
+    assert connections(gateway, cluster) >= 1
+    return gateway
+
+
+def test_case_terminating_gateway_simple(case: Case) -> None:
+    case.external(case.s2, "outside")
+    _terminates(case, f"{case.s2}.default.primary", "outside")
+
+
+def test_case_terminating_gateway_hostnames(case: Case) -> None:
+    case.external(case.s2, "named", address="localhost")
+    _terminates(case, f"{case.s2}.default.primary", "named")
+
+
+def test_case_terminating_gateway_subsets(case: Case) -> None:
+    case.configure("proxy-defaults", "global", **HTTP)
+    case.configure("service-resolver", case.s2, DefaultSubset="v1", Subsets=VERSIONS)
+    for version in VERSIONS:
+        case.external(case.s2, version, Meta={"version": version})
+    gateway = _terminates(case, f"v1.{case.s2}.default.primary", "v1", Meta={"version": "v1"})
+    has_endpoints(gateway, f"v2.{case.s2}.default.primary", 1)
+
+
+def test_case_terminating_gateway_without_services(case: Case) -> None:
+    case.gateway("terminating", Port=4431)
+    case.connect(4431).close()
