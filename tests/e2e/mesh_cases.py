@@ -68,8 +68,7 @@ class Case(contextlib.ExitStack):
         """Starts an instance that has the addresses of its node."""
         host = self.host(datacenter)
         instance = self.mesh.service(host, name, *upstreams, Address="", **more)
-        self.callback(self.world.api(host).put, f"/v1/agent/service/deregister/{instance.id}")
-        self.callback(instance.kill)
+        self.callback(self.mesh.remove, instance)
         if upstreams:
             self._allow(name)
         return instance

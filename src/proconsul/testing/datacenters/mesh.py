@@ -154,6 +154,11 @@ class Mesh:
         clients = {destination: self.client(host, port) for destination, port in ports.items()}
         return Instance(name, instance, host, program, envoy, admin, public_port, ports, clients)
 
+    def remove(self, instance: Instance) -> None:
+        """Kills and deregisters an instance. Raises OSError."""
+        instance.kill()
+        self.world.api(instance.host).put(f"/v1/agent/service/deregister/{instance.id}")
+
     def application(self, host: Host, instance: str) -> tuple[Process, int]:
         """Starts an application that only its host can reach, unregistered. Returns it and its port."""
         port = self.port()

@@ -1,0 +1,196 @@
+"""A mesh whose callers prefer another datacenter, and the failures that it has to survive.
+
+Callers in `dc1` use the instances `home` in `dc2`, and fail over to the instances `spare`. There is a route
+for each protocol and each mode of gateways, so that one failure tests all four.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections.abc import Iterable, Iterator
+from functools import partial
+
+from mesh_cases import becomes
+
+from proconsul.testing.datacenters import proof
+from proconsul.testing.datacenters.mesh import PATIENCE_S, Instance, Mesh, call, upstream
+from proconsul.testing.datacenters.process import Process
+from proconsul.testing.worlds import Api, DatacenterSpec, Host, NetnsNetwork, Worlds, WorldSpec
+
+PROTOCOLS, MODES = ("tcp", "http"), ("local", "remote")
+ROUTES = tuple(itertools.product(PROTOCOLS, MODES))
+CALL_TIMEOUT_S = 2.0
+
+
+class Services:
+    """Each service has the name of its protocol. They run on the client of their datacenter."""
+
+    def __init__(self, mesh: Mesh, spare_datacenter: str) -> None:
+        assert isinstance(mesh.world.network, NetnsNetwork)
+        self.mesh, self.world, self.network = mesh, mesh.world, mesh.world.network
+        for name in PROTOCOLS:
+            mesh.configure("service-defaults", name, Protocol=name)
+            mesh.configure(
+                "service-resolver", name, Failover={"*": {"Datacenters": [spare_datacenter]}}
+            )
+        self.home, self.spare = self.start("home", "dc2"), self.start("spare", spare_datacenter)
+        self.callers = {}
+        for mode in MODES:
+            upstreams = [upstream(name, "dc2", mode) for name in PROTOCOLS]
+            self.callers[mode] = mesh.service(self.world.host("dc1-c1"), f"web-{mode}", *upstreams)
+
+    def start(self, label: str, datacenter: str) -> list[Instance]:
+        """Starts an instance of each service."""
+        host = self.world.clients(datacenter)[0]
+        return [self.mesh.service(host, name, instance=f"{label}-{name}") for name in PROTOCOLS]
+
+    def call(self, protocol: str, mode: str) -> str:
+        """Returns the label of the instance that answers, or the error."""
+        caller = self.callers[mode]
+        address = ("127.0.0.1", caller.upstream_ports[protocol])
+        client = Api(
+            lambda limit: self.network.connect(caller.host, address, limit), CALL_TIMEOUT_S
+        )
+        try:
+            return str(call(client, body="hello")["name"]).removesuffix(f"-{protocol}")
+        except OSError as error:
+            return repr(error)
+
+    def are_answered_by(self, label: str) -> None:
+        """Waits until these instances answer three calls in a row on every route."""
+
+        def others() -> dict[tuple[str, str], str]:
+            found = [(route, self.call(*route)) for route in sorted(ROUTES * 3)]
+            return {route: answer for route, answer in found if answer != label}
+
+        becomes(others, {})
+
+    def are_whole(self) -> None:
+        """Waits until the federation works, all checks pass, and calls go home."""
+        proof.whole(self.world, PATIENCE_S)
+        names, api = [dc.name for dc in self.world.spec.datacenters], self.mesh.primary
+        becomes(
+            lambda: [row for dc in names for row in api.get("/v1/health/state/critical", dc=dc)], []
+        )
+        self.are_answered_by("home")
+
+    def programs(self, kind: str) -> list[Process]:
+        """Returns all `servers`, `clients` or `envoys`."""
+        world = self.world
+        if kind != "envoys":
+            return [
+                world.agent(host) for host in world.hosts if host.is_server == (kind == "servers")
+            ]
+        sidecars = [
+            instance.envoy for instance in (*self.home, *self.spare, *self.callers.values())
+        ]
+        return [*sidecars, *map(world.envoy, world.gateways())]
+
+    def restart(self, order: Iterable[str]) -> None:
+        """Kills all programs of these kinds. Starts each kind when the one before it shows signs of life."""
+        groups = [self.programs(kind) for kind in order]
+        for process in itertools.chain(*groups):
+            process.kill()
+        for group in groups:
+            _start_and_wait(group)
+
+    @contextlib.contextmanager
+    def maintenance(self, instances: list[Instance]) -> Iterator[None]:
+        """Makes the catalog report that instances are critical. They keep running."""
+
+        def switch(enable: str) -> None:
+            for instance in instances:
+                api, path = (
+                    self.world.api(instance.host),
+                    f"/v1/agent/service/maintenance/{instance.id}",
+                )
+                becomes(partial(api.put, path, enable=enable), b"")
+
+        switch("true")
+        try:
+            yield
+        finally:
+            switch("false")
+
+    def follow_the_catalog(self) -> None:
+        """Checks that changes reach the proxies, which could also work with an old configuration."""
+        with self.maintenance(self.home):
+            self.are_answered_by("spare")
+        self.are_answered_by("home")
+
+
+@contextlib.contextmanager
+def running_services(
+    worlds: Worlds, spare_datacenter: str, check_interval: str
+) -> Iterator[Services]:
+    names = sorted({"dc1", "dc2", spare_datacenter})
+    with worlds(WorldSpec(tuple(DatacenterSpec(name, clients=1) for name in names))) as world:
+        proof.whole(world, PATIENCE_S)
+        yield Services(Mesh(world, check_interval), spare_datacenter)
+
+
+def _start_and_wait(processes: list[Process]) -> None:
+    sizes = {process.log: process.log.stat().st_size for process in processes}
+    for process in processes:
+        process.start()
+    becomes(lambda: [log for log, size in sizes.items() if log.stat().st_size == size], [])
+
+
+@contextlib.contextmanager
+def killed(*processes: Process) -> Iterator[None]:
+    for process in processes:
+        process.kill()
+    try:
+        yield
+    finally:
+        for process in processes:
+            process.start()
+
+
+@contextlib.contextmanager
+def _silent(services: Services, host: Host) -> Iterator[None]:
+    services.network.cut(host, "in", on=True)
+    try:
+        yield
+    finally:
+        services.network.cut(host, "in", on=False)
+
+
+Failure = contextlib.AbstractContextManager[None]
+
+
+def dead_gateway(services: Services) -> Failure:
+    return killed(services.world.envoy(services.world.host("dc2-g1")))
+
+
+def silent_gateway(services: Services) -> Failure:
+    return _silent(services, services.world.host("dc2-g1"))
+
+
+def dead_servers(services: Services) -> Failure:
+    return killed(*map(services.world.agent, services.world.servers("dc2")))
+
+
+def dead_instances(services: Services) -> Failure:
+    return killed(*(part for home in services.home for part in (home.envoy, home.application)))
+
+
+def silent_instances(services: Services) -> Failure:
+    return _silent(services, services.world.host("dc2-c1"))
+
+
+def dead_datacenter(services: Services) -> Failure:
+    running = [process for process in services.world.processes() if process.running]
+    return killed(*(process for process in running if process.name.startswith("dc2-")))
+
+
+@contextlib.contextmanager
+def partition(services: Services) -> Iterator[None]:
+    """Drops all packets between `dc2` and the others. To them, it looks like a loss of power."""
+    with contextlib.ExitStack() as repairs:
+        hosts = services.world.gateways("dc2") + services.world.servers("dc2")
+        for host, direction in itertools.product(hosts, ("in", "out")):
+            services.network.blackhole(host, direction, on=True)
+            repairs.callback(services.network.blackhole, host, direction, on=False)
+        yield

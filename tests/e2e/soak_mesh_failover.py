@@ -1,0 +1,156 @@
+"""Measures how fast calls fail over and go home, while calls arrive all the time. Run it on an idle machine.
+
+Checks have their usual interval of 10 s, so the catalog cannot help. The spare instances are in a third
+datacenter, behind gateways, too.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple
+
+import pytest
+from mesh_failures import (
+    ROUTES,
+    Failure,
+    Services,
+    dead_datacenter,
+    dead_gateway,
+    dead_instances,
+    dead_servers,
+    killed,
+    partition,
+    running_services,
+    silent_gateway,
+    silent_instances,
+)
+
+from proconsul.testing.worlds import Worlds
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
+
+CALL_INTERVAL_S = 0.05
+FAILOVER_S_MAX = 1.0
+HOME_S_MAX = 30.0
+
+
+class Call(NamedTuple):
+    began: float
+    ended: float
+    answer: str
+
+
+@pytest.fixture(scope="module")
+def services(worlds: Worlds) -> Iterator[Services]:
+    with running_services(worlds, spare_datacenter="dc3", check_interval="10s") as services:
+        yield services
+
+
+@pytest.fixture(autouse=True)
+def _whole_before(services: Services) -> None:
+    services.are_whole()
+
+
+@contextlib.contextmanager
+def _traffic(services: Services) -> Iterator[dict[tuple[str, str], list[Call]]]:
+    """Starts calls on all routes at a fixed rate, whether or not earlier ones have ended."""
+    calls: dict[tuple[str, str], list[Call]] = {route: [] for route in ROUTES}
+    stopped = threading.Event()
+
+    def call(route: tuple[str, str]) -> None:
+        began, answer = time.monotonic(), services.call(*route)
+        calls[route].append(Call(began, time.monotonic(), answer))
+
+    def keep_calling() -> None:
+        while not stopped.wait(CALL_INTERVAL_S):
+            for route in ROUTES:
+                pool.submit(call, route)
+
+    with ThreadPoolExecutor(200) as pool:
+        pool.submit(keep_calling)
+        try:
+            time.sleep(1)
+            yield calls
+        finally:
+            stopped.set()
+
+
+def _lost(calls: list[Call]) -> list[Call]:
+    return [call for call in calls if call.answer not in {"home", "spare"}]
+
+
+def _first(calls: list[Call], answer: str, since: float) -> float:
+    return min(call.ended for call in calls if call.answer == answer and call.ended > since) - since
+
+
+@pytest.mark.parametrize(
+    ("failure", "lasts_s"),
+    [
+        (dead_instances, 15),
+        (silent_instances, 15),
+        (dead_gateway, 15),
+        (silent_gateway, 15),
+        (dead_datacenter, 45),
+        (partition, 45),
+    ],
+)
+def test_calls_fail_over_within_a_second(
+    services: Services, failure: Callable[[Services], Failure], lasts_s: float
+) -> None:
+    with _traffic(services) as by_route:
+        failed = time.monotonic()
+        with failure(services):
+            time.sleep(lasts_s)
+            repaired = time.monotonic()
+        services.are_whole()
+        time.sleep(1)
+    for route, calls in by_route.items():
+        slowest_s = max(call.ended - call.began for call in calls if call.answer == "spare")
+        print(
+            f"[measured] {failure.__name__}, {' '.join(route)}:"
+            f" failover {_first(calls, 'spare', failed):.2f} s, slowest call {slowest_s:.2f} s,"
+            f" {len(_lost(calls))} of {len(calls)} lost, home {_first(calls, 'home', repaired):.1f} s"
+        )
+        print(
+            "[dbg]",
+            [
+                (round(c.began - failed, 2), round(c.ended - c.began, 2), c.answer[-50:])
+                for c in _lost(calls)[:3] + _lost(calls)[3:][-2:]
+            ],
+        )
+    for calls in by_route.values():
+        assert _first(calls, "spare", failed) < FAILOVER_S_MAX
+        assert [call for call in _lost(calls) if call.began > failed + FAILOVER_S_MAX] == []
+        assert _first(calls, "home", repaired) < HOME_S_MAX
+
+
+def dead_agents(services: Services) -> Failure:
+    return killed(*services.programs("servers"), *services.programs("clients"))
+
+
+@pytest.mark.parametrize("failure", [dead_servers, dead_agents])
+def test_no_call_is_lost_while_agents_die_and_return(
+    services: Services, failure: Callable[[Services], Failure]
+) -> None:
+    with _traffic(services) as by_route:
+        with failure(services):
+            time.sleep(20)
+        services.are_whole()
+        services.follow_the_catalog()
+    assert _lost(list(itertools.chain(*by_route.values()))) == []
+
+
+@pytest.mark.parametrize(
+    "order", list(itertools.permutations(("servers", "clients", "envoys"))), ids="-".join
+)
+def test_programs_restart_in_every_order(services: Services, order: tuple[str, ...]) -> None:
+    services.restart(order)
+    started = time.monotonic()
+    services.are_answered_by("home")
+    print(f"[measured] restart of {', '.join(order)}: home {time.monotonic() - started:.1f} s")
+    services.follow_the_catalog()

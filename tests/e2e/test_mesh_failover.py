@@ -1,0 +1,95 @@
+"""Calls fail over when parts of another datacenter fail, and go home afterwards.
+
+`soak_mesh_failover.py` measures how long this takes, and has the variants that last longer.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+
+import pytest
+from mesh_failures import (
+    Failure,
+    Services,
+    dead_datacenter,
+    dead_gateway,
+    dead_instances,
+    dead_servers,
+    killed,
+    partition,
+    running_services,
+    silent_gateway,
+)
+
+from proconsul.testing.worlds import Worlds
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(240)]
+
+
+@pytest.fixture(scope="module")
+def services(worlds: Worlds) -> Iterator[Services]:
+    with running_services(worlds, spare_datacenter="dc1", check_interval="1s") as services:
+        yield services
+
+
+@pytest.fixture(autouse=True)
+def _whole_before(services: Services) -> None:
+    services.are_whole()
+
+
+@pytest.mark.parametrize("failure", [dead_instances, dead_gateway, silent_gateway, dead_datacenter])
+def test_calls_fail_over_and_go_home(
+    services: Services, failure: Callable[[Services], Failure]
+) -> None:
+    with failure(services):
+        services.are_answered_by("spare")
+    services.are_answered_by("home")
+
+
+def test_a_datacenter_without_servers_gets_calls_as_long_as_its_instances_live(
+    services: Services,
+) -> None:
+    with dead_servers(services):
+        services.are_answered_by("home")
+        with killed(*(home.envoy for home in services.home)):
+            services.are_answered_by("spare")
+    services.are_answered_by("home")
+
+
+def test_endpoints_that_change_during_a_partition_are_used_on_both_sides(
+    services: Services,
+) -> None:
+    with services.maintenance(services.spare), contextlib.ExitStack() as changes:
+        with partition(services):
+            changes.enter_context(services.maintenance(services.home))
+            for instance in services.start("new-home", "dc2") + services.start("new-spare", "dc1"):
+                changes.callback(services.mesh.remove, instance)
+            services.are_answered_by("new-spare")
+        services.are_answered_by("new-home")
+
+
+def test_calls_go_on_without_any_agent(services: Services) -> None:
+    with killed(*services.programs("servers"), *services.programs("clients")):
+        services.are_answered_by("home")
+    services.are_whole()
+    services.follow_the_catalog()
+
+
+def test_a_caller_that_starts_while_its_upstream_datacenter_is_dead_fails_over(
+    services: Services,
+) -> None:
+    agent = services.world.agent(services.world.host("dc1-c1"))
+    with dead_datacenter(services):
+        for process in (agent, *(caller.envoy for caller in services.callers.values())):
+            process.kill()
+            process.start()
+        services.are_answered_by("spare")
+    services.are_answered_by("home")
+
+
+@pytest.mark.parametrize("order", ["envoys clients servers", "servers envoys clients"])
+def test_programs_restart_in_any_order(services: Services, order: str) -> None:
+    services.restart(order.split())
+    services.are_answered_by("home")
+    services.follow_the_catalog()
