@@ -25,7 +25,9 @@ from proconsul.util.address import is_ip
 SERVICE_ATTEMPTS_MAX = 4
 SERVER_ATTEMPTS_MAX = 6
 """Enough if two of three gateways are dead, or if the only one needs a second to restart."""
-CONNECT_BACKOFF_S = (0.05, 1.0)
+CONNECT_BACKOFF_S = (0.05, 0.1)
+"""The first and the longest pause. After a few failures, Envoy may give any TCP connection the longest."""
+SERVER_BACKOFF_S = (0.05, 1.0)
 CLIENT_HELLO_TIMEOUT_S = 5.0
 ACCEPTS_PER_EVENT_MAX = 16
 
@@ -89,9 +91,9 @@ def network_filter(name: str, settings: Any) -> Any:
     )
 
 
-def tcp_filter(statistics: str, cluster: str, attempts: int) -> Any:
+def tcp_filter(statistics: str, cluster: str, attempts: int, *, for_servers: bool = False) -> Any:
     """Returns the filter that passes connections on to a cluster."""
-    first, longest = map(duration, CONNECT_BACKOFF_S)
+    first, longest = map(duration, SERVER_BACKOFF_S if for_servers else CONNECT_BACKOFF_S)
     proxy = tcp_proxy_pb2.TcpProxy(
         stat_prefix=statistics,
         cluster=cluster,

@@ -157,7 +157,9 @@ def _listeners(binds: Sequence[Bind], routes: Sequence[_Route], local_names: str
         attempts = (
             listeners.SERVER_ATTEMPTS_MAX if route.for_servers else listeners.SERVICE_ATTEMPTS_MAX
         )
-        proxy = listeners.tcp_filter(f"mesh_gateway.{route.cluster}", route.cluster, attempts)
+        proxy = listeners.tcp_filter(
+            f"mesh_gateway.{route.cluster}", route.cluster, attempts, for_servers=route.for_servers
+        )
         chains.append(_chain(route.cluster, route.server_names, proxy))
         yield None
     yield from listeners.gateway_listeners(binds, "mesh_gateway", chains)
