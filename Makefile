@@ -11,7 +11,7 @@ BY_FILE := -n $(AGENT_JOBS) --dist loadfile --no-loadscope-reorder
 help:
 	@echo "make demo [ONCE=1]  federate two datacenters through Envoy gateways, and prove it"
 	@echo "make test           all tests and checks"
-	@echo "make soak           longer proofs than CI has time for, 20 minutes"
+	@echo "make soak           longer proofs than CI has time for, 25 minutes"
 	@echo "make setup          .venv with the locked dependencies (the others run it first)"
 	@echo "make fuzz SECONDS=n every decoder of bytes from outside, with random seeds"
 	@echo "make sim RUNS=n     Raft in n simulated worlds of faults; SEED=n is the first one's"
@@ -40,9 +40,10 @@ e2e: setup peers
 	$(PEERS_PYTEST) -p no:xdist -m alone tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
 
 # What CI has no time for: PostgreSQL under Patroni through failures of ours, what the tests of people's programs expect
-# tried on Consul itself, gossip of 500 members instead of 200, Raft in 5,000 simulated worlds, five minutes of fuzzing
+# tried on Consul itself, gossip of 500 members instead of 200, Raft in 5,000 simulated worlds, five minutes of fuzzing,
+# and how fast the mesh fails over
 soak: setup peers
-	$(PEERS_PYTEST) -p no:xdist tests/interop/soak_*.py $(ARGS)
+	$(PEERS_PYTEST) -p no:xdist -raP tests/interop/soak_*.py tests/e2e/soak_*.py $(ARGS)
 	PROCONSUL_PROGRAMS_ON=consul $(PEERS_PYTEST) -p no:xdist tests/interop/test_program_*.py
 	PROCONSUL_SIM_MEMBERS=500 $(BIN)/python -m pytest -p no:xdist -q tests/sim/test_gossip_sim.py
 	$(MAKE) sim fuzz

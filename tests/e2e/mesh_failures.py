@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from mesh_cases import becomes
@@ -60,11 +61,11 @@ class Services:
     def are_answered_by(self, label: str) -> None:
         """Waits until these instances answer three calls in a row on every route."""
 
-        def others() -> dict[tuple[str, str], str]:
-            found = [(route, self.call(*route)) for route in sorted(ROUTES * 3)]
-            return {route: answer for route, answer in found if answer != label}
+        def wait(route: tuple[str, str]) -> None:
+            becomes(lambda: {(*route, self.call(*route)) for _ in range(3)}, {(*route, label)})
 
-        becomes(others, {})
+        with ThreadPoolExecutor(len(ROUTES)) as pool:
+            list(pool.map(wait, ROUTES))
 
     def are_whole(self) -> None:
         """Waits until the federation works, all checks pass, and calls go home."""
@@ -149,12 +150,12 @@ def killed(*processes: Process) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _silent(services: Services, host: Host) -> Iterator[None]:
-    services.network.cut(host, "in", on=True)
-    try:
+def _dropped(drop: Callable[..., None], *hosts: Host) -> Iterator[None]:
+    with contextlib.ExitStack() as repairs:
+        for host, direction in itertools.product(hosts, ("in", "out")):
+            drop(host, direction, on=True)
+            repairs.callback(drop, host, direction, on=False)
         yield
-    finally:
-        services.network.cut(host, "in", on=False)
 
 
 Failure = contextlib.AbstractContextManager[None]
@@ -165,7 +166,7 @@ def dead_gateway(services: Services) -> Failure:
 
 
 def silent_gateway(services: Services) -> Failure:
-    return _silent(services, services.world.host("dc2-g1"))
+    return _dropped(services.network.blackhole, services.world.host("dc2-g1"))
 
 
 def dead_servers(services: Services) -> Failure:
@@ -177,7 +178,7 @@ def dead_instances(services: Services) -> Failure:
 
 
 def silent_instances(services: Services) -> Failure:
-    return _silent(services, services.world.host("dc2-c1"))
+    return _dropped(services.network.cut, services.world.host("dc2-c1"))
 
 
 def dead_datacenter(services: Services) -> Failure:
@@ -185,12 +186,7 @@ def dead_datacenter(services: Services) -> Failure:
     return killed(*(process for process in running if process.name.startswith("dc2-")))
 
 
-@contextlib.contextmanager
-def partition(services: Services) -> Iterator[None]:
+def partition(services: Services) -> Failure:
     """Drops all packets between `dc2` and the others. To them, it looks like a loss of power."""
-    with contextlib.ExitStack() as repairs:
-        hosts = services.world.gateways("dc2") + services.world.servers("dc2")
-        for host, direction in itertools.product(hosts, ("in", "out")):
-            services.network.blackhole(host, direction, on=True)
-            repairs.callback(services.network.blackhole, host, direction, on=False)
-        yield
+    hosts = services.world.gateways("dc2") + services.world.servers("dc2")
+    return _dropped(services.network.blackhole, *hosts)

@@ -36,7 +36,8 @@ pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
 
 CALL_INTERVAL_S = 0.05
 FAILOVER_S_MAX = 1.0
-HOME_S_MAX = 30.0
+HOME_S_MAX = 45.0
+"""Gossip looks for a host that it has declared dead only every 30 s."""
 
 
 class Call(NamedTuple):
@@ -84,6 +85,10 @@ def _lost(calls: list[Call]) -> list[Call]:
     return [call for call in calls if call.answer not in {"home", "spare"}]
 
 
+def _slowest_s(calls: list[Call]) -> float:
+    return max(call.ended - call.began for call in calls if call.answer == "spare")
+
+
 def _first(calls: list[Call], answer: str, since: float) -> float:
     return min(call.ended for call in calls if call.answer == answer and call.ended > since) - since
 
@@ -110,21 +115,15 @@ def test_calls_fail_over_within_a_second(
         services.are_whole()
         time.sleep(1)
     for route, calls in by_route.items():
-        slowest_s = max(call.ended - call.began for call in calls if call.answer == "spare")
         print(
             f"[measured] {failure.__name__}, {' '.join(route)}:"
-            f" failover {_first(calls, 'spare', failed):.2f} s, slowest call {slowest_s:.2f} s,"
+            f" failover {_first(calls, 'spare', failed):.2f} s, slowest call {_slowest_s(calls):.2f} s,"
             f" {len(_lost(calls))} of {len(calls)} lost, home {_first(calls, 'home', repaired):.1f} s"
-        )
-        print(
-            "[dbg]",
-            [
-                (round(c.began - failed, 2), round(c.ended - c.began, 2), c.answer[-50:])
-                for c in _lost(calls)[:3] + _lost(calls)[3:][-2:]
-            ],
         )
     for calls in by_route.values():
         assert _first(calls, "spare", failed) < FAILOVER_S_MAX
+        assert _slowest_s(calls) < FAILOVER_S_MAX
+        # A request on a connection that was already open may have been executed, and is not repeated.
         assert [call for call in _lost(calls) if call.began > failed + FAILOVER_S_MAX] == []
         assert _first(calls, "home", repaired) < HOME_S_MAX
 

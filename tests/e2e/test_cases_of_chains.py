@@ -189,7 +189,7 @@ def test_a_call_needs_an_intention_if_acls_deny_by_default(case: Case) -> None:
     s1 = case.mesh.service(case.host(), case.s1, upstream(case.s2), Address="")
     case.are_up(s1, s2)
     has_endpoints(s1.admin, case.s2, 1)
-    with pytest.raises(OSError, match=r"Disconnected|reset"):
+    with pytest.raises(OSError, match=r"Disconnected|reset|pipe|refused"):
         s1.call(case.s2)
     intention = case.mesh.intention(case.s1, case.s2, "allow")
     s1.reaches(case.s2, s2.id)

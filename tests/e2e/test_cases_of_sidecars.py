@@ -20,7 +20,7 @@ from mesh_cases import (
 
 from proconsul.testing.datacenters.mesh import PATIENCE_S, Instance, Json, Mesh, upstream
 from proconsul.testing.datacenters.waiting import Missing, until
-from proconsul.testing.worlds import Api, ApiError, Worlds
+from proconsul.testing.worlds import Api, Worlds
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 SO_RCVBUFFORCE = 33
@@ -93,10 +93,15 @@ def test_case_basic(case: Case) -> None:
 def test_case_badauthz(case: Case) -> None:
     case.mesh.intention(case.s1, case.s2, "deny")
     s1, s2 = _pair(case)
-    with pytest.raises(OSError, match=r"Disconnected|reset"):
-        s1.call(case.s2)
-    becomes(lambda: "without response" in str(s1.is_refused(case.s2)), True)
-    assert any(s2.admin.stats(r"rbac\.denied").values())
+
+    def is_denied() -> bool:
+        is_empty = "without response" in str(s1.is_refused(case.s2))
+        return is_empty and any(s2.admin.stats(r"rbac\.denied").values())
+
+    becomes(is_denied, True)
+    assert s2.admin.stats("local_app.upstream_cx_total") == {
+        "cluster.local_app.upstream_cx_total": 0
+    }
 
 
 def test_case_http(case: Case) -> None:
@@ -114,8 +119,7 @@ def test_case_http_badauthz(case: Case) -> None:
     """Consul 1.8 closes the connection, so that the caller sees 503. Later versions answer as we do."""
     case.mesh.intention(case.s1, case.s2, "deny")
     s1, _ = _http_pair(case)
-    with pytest.raises(ApiError, match="403: RBAC: access denied"):
-        s1.call(case.s2)
+    becomes(lambda: str(s1.is_refused(case.s2)), "HTTP 403: RBAC: access denied")
 
 
 def test_case_grpc(case: Case) -> None:
