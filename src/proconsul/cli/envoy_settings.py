@@ -27,6 +27,12 @@ _TARGET = r"(?:{}~)?(?:{}\.)??{}\.{}\.{}"
 _DOMAIN = r"\.{}\.{}"
 """Together they match the name of a cluster, with one place for each of `_NAME_PARTS`. Envoy matches every
 statistic of a new cluster by backtracking, so the usual form without a subset is tried first."""
+_GRPC = r"^cluster\.(?:[^.]+\.){5,6}consul\.grpc\."
+_GRPC_TAGS = (
+    {"tag_name": "envoy.grpc_bridge_service", "regex": _GRPC + r"(([^.]+)\.)"},
+    {"tag_name": "envoy.grpc_bridge_method", "regex": _GRPC + r".+\.(([^.]+)\.)\w+$"},
+)
+"""Today's Envoy finds these only in clusters without dots. The Envoys of Consul 1.8 found them in all."""
 
 
 def configured(bootstrap: Bootstrap, settings: Settings, ready: str = "") -> dict[str, Any]:
@@ -96,10 +102,12 @@ def _tags(settings: Settings, cluster: str) -> list[dict[str, str]]:
         name, equals, value = tag.partition("=")
         fixed[name.lower()] = value if equals else "1"
     fixed.setdefault("local_cluster", cluster)
-    return [
+    extracted = [
         {"tag_name": f"consul.{part}", "regex": rf"^cluster\.({pattern}\.consul\.)"}
         for part, pattern in patterns.items()
-    ] + [{"tag_name": name, "fixed_value": value} for name, value in fixed.items()]
+    ]
+    given = [{"tag_name": name, "fixed_value": value} for name, value in fixed.items()]
+    return [*extracted, *_GRPC_TAGS, *given]
 
 
 def _admin_listeners(settings: Settings, ready: str) -> Iterator[dict[str, Any]]:
