@@ -174,7 +174,7 @@ def test_case_cfg_router_features(case: Case) -> None:
     assert answers(client, "v2", "/prefix/rest")["path"] == "/rest"
     answers(client, "v2", "/debug")
     assert call(client, "/method")["name"] == "v2"
-    for path in ("/exact/more", "/prefix-alt/", "/debugg", "/method"):
+    for path in ("/exact/more", "/prefix-alt/", "/debug2", "/method"):
         assert answers(client, "v1", path)["path"] == path
     for number, (_, accepted, rejected) in enumerate(HEADERS):
         for version, value in (("v2", accepted), ("v1", rejected)):

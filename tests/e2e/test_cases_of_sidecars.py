@@ -99,8 +99,8 @@ def test_case_badauthz(case: Case) -> None:
         return is_empty and any(s2.admin.stats(r"rbac\.denied").values())
 
     becomes(is_denied, True)
-    assert s2.admin.stats("local_app.upstream_cx_total") == {
-        "cluster.local_app.upstream_cx_total": 0
+    assert s2.admin.stats("local_app.upstream_cx_tx_bytes_total") == {
+        "cluster.local_app.upstream_cx_tx_bytes_total": 0
     }
 
 

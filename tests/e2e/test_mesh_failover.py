@@ -38,22 +38,25 @@ def _whole_before(services: Services) -> None:
     services.are_whole()
 
 
+def test_calls_go_on_and_fail_over_without_servers_and_agents(services: Services) -> None:
+    """The proxies keep their last state. This test is the first, so that no earlier failure is part of it."""
+    services.follow_the_catalog()
+    with dead_servers(services):
+        services.are_answered_by("home")
+        with killed(*services.programs("servers"), *services.programs("clients")):
+            services.are_answered_by("home")
+            with dead_instances(services):
+                services.are_answered_by("spare")
+    services.are_whole()
+    services.follow_the_catalog()
+
+
 @pytest.mark.parametrize("failure", [dead_instances, dead_gateway, silent_gateway, dead_datacenter])
 def test_calls_fail_over_and_go_home(
     services: Services, failure: Callable[[Services], Failure]
 ) -> None:
     with failure(services):
         services.are_answered_by("spare")
-    services.are_answered_by("home")
-
-
-def test_a_datacenter_without_servers_gets_calls_as_long_as_its_instances_live(
-    services: Services,
-) -> None:
-    with dead_servers(services):
-        services.are_answered_by("home")
-        with killed(*(home.envoy for home in services.home)):
-            services.are_answered_by("spare")
     services.are_answered_by("home")
 
 
@@ -67,13 +70,6 @@ def test_endpoints_that_change_during_a_partition_are_used_on_both_sides(
                 changes.callback(services.mesh.remove, instance)
             services.are_answered_by("new-spare")
         services.are_answered_by("new-home")
-
-
-def test_calls_go_on_without_any_agent(services: Services) -> None:
-    with killed(*services.programs("servers"), *services.programs("clients")):
-        services.are_answered_by("home")
-    services.are_whole()
-    services.follow_the_catalog()
 
 
 def test_a_caller_that_starts_while_its_upstream_datacenter_is_dead_fails_over(
