@@ -6,6 +6,7 @@ import http.client
 import json
 import re
 import socket
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -14,6 +15,7 @@ from mesh_cases import (
     Case,
     answers,
     becomes,
+    eventually,
     has_endpoints,
     one_datacenter,
 )
@@ -24,6 +26,14 @@ from proconsul.testing.worlds import Api, Worlds
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 SO_RCVBUFFORCE = 33
+GREETER = """
+import contextlib, socket, sys
+listener, connections = socket.create_server(("127.0.0.1", int(sys.argv[1]))), []
+while True:
+    with contextlib.suppress(OSError):
+        connections.append(listener.accept()[0])
+        connections[-1].send(b"welcome")
+"""
 
 
 @pytest.fixture(scope="module")
@@ -96,12 +106,31 @@ def test_case_badauthz(case: Case) -> None:
 
     def is_denied() -> bool:
         is_empty = "without response" in str(s1.is_refused(case.s2))
-        return is_empty and any(s2.admin.stats(r"rbac\.denied").values())
+        return is_empty and any(s2.admin.stats("fail_verify_san").values())
 
     becomes(is_denied, True)
     assert s2.admin.stats("local_app.upstream_cx_tx_bytes_total") == {
         "cluster.local_app.upstream_cx_tx_bytes_total": 0
     }
+
+
+@pytest.mark.parametrize("others", ["allow", "deny"])
+def test_a_denied_caller_does_not_hear_a_service_that_speaks_first(case: Case, others: str) -> None:
+    denied, allowed, port = f"{case.s1}.x", case.s1, case.mesh.port()
+    for source, action in (("*", others), (denied, "deny"), (allowed, "allow")):
+        case.mesh.intention(source, case.s2, action)
+    argv = [sys.executable, "-c", GREETER, str(port)]
+    case.callback(case.world.run(case.host(), "greeter", argv).kill)
+    callers = {name: case.service(name, upstream(case.s2)) for name in (denied, allowed)}
+    case.are_up(case.service(case.s2, Port=port), *callers.values())
+
+    def hears(name: str) -> bytes:
+        has_endpoints(callers[name].admin, case.s2, 1)
+        with case.connect(callers[name].upstream_ports[case.s2]) as connection:
+            return connection.recv(100)
+
+    becomes(lambda: hears(allowed), b"welcome")
+    assert eventually(lambda: hears(denied)) == b""
 
 
 def test_case_http(case: Case) -> None:

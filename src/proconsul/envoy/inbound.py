@@ -22,7 +22,7 @@ from proconsul.envoy import tls
 from proconsul.envoy.http import RBAC_FILTER, http_filter, routes_resource, single_route
 from proconsul.envoy.listeners import network_filter, tcp_filter
 from proconsul.envoy.names import source_hint, stat_prefix
-from proconsul.envoy.rbac import Access, rules
+from proconsul.envoy.rbac import Access, allowed_identities, rules
 from proconsul.envoy.resources import Resource, packed
 from proconsul.util.steps import Steps
 
@@ -90,10 +90,14 @@ def _sources_by_hint(access: Access) -> dict[str, list[str]]:
 def _chain(inbound: Inbound, access: Access, filters: list[Any], *hints: str) -> Steps[Any]:
     # Streams are judged only when they begin. To end them too, the name changes with the rules.
     digest = hashlib.blake2b(packed((yield from rules(access))).value, digest_size=8).hexdigest()
+    # The filter judges the caller's first byte. A TCP service that speaks first would be heard before that.
+    identities = (
+        [] if inbound.protocol in HTTP_PROTOCOLS else (yield from allowed_identities(access))
+    )
     return listener_components_pb2.FilterChain(
         name="~".join((inbound.cluster, *hints, digest)),
         filter_chain_match={"server_names": inbound.server_names, "application_protocols": hints},
         filters=filters,
-        transport_socket=tls.accepting(inbound.service, is_mutual=True),
+        transport_socket=tls.accepting(inbound.service, is_mutual=True, identities=identities),
         transport_socket_connect_timeout={"seconds": 10},
     )

@@ -7,6 +7,7 @@ Consul since 1.9. `inbound` decides where the rules are placed.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -18,9 +19,13 @@ from proconsul.domain.intention_permissions import IntentionHTTPPermission
 from proconsul.domain.mesh_rules import Grant, grant_of
 from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
 from proconsul.envoy.routes import method_matcher, named_matcher, text_matcher
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, mapped
 
-_ANY_SERVICE = "spiffe://[^/]+/ns/default/dc/[^/]+/svc/[^/?#]+"
+DENIED_NAME_MAX = 256
+"""Only the filter denies longer names, since the patterns for a name grow with the square of its length."""
+PATTERNS_PER_MATCHER = 32
+_BEFORE_NAME = "spiffe://[^/]+/ns/default/dc/[^/]+/svc/"
+_ANY_SERVICE = f"{_BEFORE_NAME}[^/?#]+"
 """Agents have certificates from the same authority, and must not pass for services."""
 
 
@@ -59,14 +64,51 @@ def rules(access: Access) -> Steps[Any]:
     is_service = _principal(regex=_ANY_SERVICE)
     others = rbac_pb2.Principal(and_ids={"ids": [is_service]})
     for name, grant in sorted(access.sources.items()):
-        uri = ServiceId("", DEFAULT_NAMESPACE, "", name).uri
-        suffix = uri[uri.index("/svc/") :]
+        suffix = f"/svc/{_in_uri(name)}"
         is_named = _principal(suffix=suffix)
         others.and_ids.ids.add(not_id=is_named)
         source = rbac_pb2.Principal(and_ids={"ids": [is_named, is_service]})
         yield from _allow(allowed, suffix, source, grant)
     yield from _allow(allowed, "others", others, access.others)
     return allowed
+
+
+def allowed_identities(access: Access) -> Steps[list[Any]]:
+    """Returns at least one matcher of text. The SPIFFE ID of each service that may connect fits one."""
+    access = access.without_permissions()
+    names = yield from mapped(sorted(access.sources), _in_uri)
+    if not access.others:
+        return [{"suffix": f"/svc/{name}"} for name in names] or [{"exact": "nobody"}]
+    patterns = yield from _all_except([name for name in names if len(name) <= DENIED_NAME_MAX])
+    matchers = []
+    for first in range(0, len(patterns), PATTERNS_PER_MATCHER):
+        choice = "|".join(patterns[first : first + PATTERNS_PER_MATCHER])
+        matchers.append(text_matcher(regex=f"{_BEFORE_NAME}(?:{choice})"))
+        yield
+    return matchers
+
+
+def _all_except(names: list[str]) -> Steps[list[str]]:
+    """Returns regular expressions for all other names, since Envoy cannot negate one in a handshake.
+
+    Another name shares a prefix with `names`, and then ends too early or goes on with another character.
+    """
+    followers: dict[str, set[str]] = {"": {""}}  # "" follows a prefix that is denied itself
+    for name in names:
+        for end in range(len(name) + 1):
+            followers.setdefault(name[:end], set()).add(name[end : end + 1])
+        yield
+    patterns = []
+    for prefix, known in followers.items():
+        rest = f"[^/?#{re.escape(''.join(sorted(known)))}][^/?#]*"
+        patterns.append(re.escape(prefix) + (rest if "" in known else f"(?:{rest})?"))
+        yield
+    return patterns
+
+
+def _in_uri(name: str) -> str:
+    """Returns a service's name as its SPIFFE ID spells it."""
+    return ServiceId("", DEFAULT_NAMESPACE, "", name).uri.partition("/svc/")[2]
 
 
 def _principal(**pattern: str) -> Any:

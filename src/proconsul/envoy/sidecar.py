@@ -25,7 +25,7 @@ from proconsul.envoy.escape_hatches import parse_resource
 from proconsul.envoy.http import http_filter, routes_resource, single_route
 from proconsul.envoy.inbound import Inbound, connection_guard, inbound_chains
 from proconsul.envoy.listeners import Bind, inspecting_listener, new_listener, upstream_tcp_filter
-from proconsul.envoy.rbac import Access
+from proconsul.envoy.rbac import Access, allowed_identities
 from proconsul.envoy.resources import Resource, ResourceSet
 from proconsul.envoy.routes import virtual_host
 from proconsul.envoy.settings import Settings
@@ -88,10 +88,12 @@ def _public_listener(bind: Bind, inbound: Inbound, config: Mapping[str, Any] | N
     else:  # the operator's own listener gets mutual TLS and intentions, too
         listener = parse_resource(settings, "envoy_public_listener_json", listener_pb2.Listener())
         guard = yield from connection_guard(inbound.access)
+        identities = yield from allowed_identities(inbound.access)
+        socket = tls.accepting(inbound.service, is_mutual=True, identities=identities)
         has_default = listener.HasField("default_filter_chain")
         for chain in (*listener.filter_chains, *[listener.default_filter_chain] * has_default):
             chain.filters.insert(0, guard)
-            chain.transport_socket.CopyFrom(tls.accepting(inbound.service, is_mutual=True))
+            chain.transport_socket.CopyFrom(socket)
             yield None
     yield Resource.of(listener.name, listener)
 

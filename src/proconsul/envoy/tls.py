@@ -49,26 +49,25 @@ def secrets(trust: Trust, leaf: Leaf) -> Part:
     yield Resource.of(own.name, own)
 
 
-def accepting(service: str, *, is_mutual: bool, alpn: Sequence[str] = ()) -> Any:
-    """Returns the transport socket of a listener that shows the certificate of `service`."""
+def accepting(
+    service: str, *, is_mutual: bool, alpn: Sequence[str] = (), identities: Iterable[Any] = ()
+) -> Any:
+    """Returns the transport socket of a listener that shows the certificate of `service`.
+
+    If there are matchers in `identities`, the caller's SPIFFE ID has to fit one of them.
+    """
     context = tls_pb2.DownstreamTlsContext(common_tls_context=_common(service, alpn))
     if is_mutual:
         context.require_client_certificate.value = True
-        context.common_tls_context.validation_context_sds_secret_config.CopyFrom(_sds(ROOTS_SECRET))
+        _verify(context, identities)
     return _socket(context)
 
 
 def calling(service: str, sni: str, identities: Iterable[str], alpn: Sequence[str]) -> Any:
     """Returns the transport socket by which `service` calls one of the SPIFFE `identities`, or anybody."""
     context = tls_pb2.UpstreamTlsContext(common_tls_context=_common(service, alpn), sni=sni)
-    validation = context.common_tls_context.combined_validation_context
-    validation.validation_context_sds_secret_config.CopyFrom(_sds(ROOTS_SECRET))
-    validation.default_validation_context.SetInParent()
-    for uri in identities:
-        # The catalog finds a service regardless of case.
-        validation.default_validation_context.match_typed_subject_alt_names.add(
-            san_type="URI", matcher={"exact": uri, "ignore_case": True}
-        )
+    # The catalog finds a service regardless of case.
+    _verify(context, ({"exact": uri, "ignore_case": True} for uri in identities))
     return _socket(context)
 
 
@@ -87,6 +86,16 @@ def calling_external(link: GatewayService, alpn: Sequence[str]) -> Any:
             certificate_chain={"filename": link.cert_file}, private_key={"filename": link.key_file}
         )
     return _socket(context)
+
+
+def _verify(context: Any, identities: Iterable[Any]) -> None:
+    validation = context.common_tls_context.combined_validation_context
+    validation.validation_context_sds_secret_config.CopyFrom(_sds(ROOTS_SECRET))
+    validation.default_validation_context.SetInParent()
+    for matcher in identities:
+        validation.default_validation_context.match_typed_subject_alt_names.add(
+            san_type="URI", matcher=matcher
+        )
 
 
 def _common(service: str, alpn: Sequence[str]) -> Any:

@@ -42,7 +42,7 @@ class _Story:
 
         def check() -> str:
             self._web.is_refused("api", timeout_s)
-            if not any(self._remote.admin.stats(r"rbac\.denied").values()):
+            if not any(self._remote.admin.stats("fail_verify_san").values()):
                 raise Missing("the call has failed for another reason")
             return f"the sidecar of {self._remote.id} closes the connection"
 
