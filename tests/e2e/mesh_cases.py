@@ -79,7 +79,7 @@ class Case(contextlib.ExitStack):
         return [self.service(name), *tagged]
 
     def external(self, name: str, instance: str, address: str = "127.0.0.1", **more: Any) -> None:
-        """Starts an instance without a sidecar."""
+        """Starts an instance without an Envoy."""
         process, port = self.mesh.application(self.host(), instance)
         self.callback(process.kill)
         self.register({"Name": name, "ID": instance, "Address": address, "Port": port, **more})

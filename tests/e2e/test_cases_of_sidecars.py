@@ -177,7 +177,7 @@ def test_case_upstream_config(case: Case) -> None:
 
 def test_case_consul_exec(case: Case) -> None:
     """The command finds a sidecar that has only defaults, and becomes its Envoy."""
-    case.register({"Name": case.s1, "ID": case.s1, "Port": 8080, "Connect": {"SidecarService": {}}})
+    case.external(case.s1, case.s1, Connect={"SidecarService": {}})
     admin = case.envoy(case.s1, f"-sidecar-for={case.s1}")
     case.presents(21000, case.s1)
     assert admin.api.get("/server_info")["node"]["id"] == f"{case.s1}-sidecar-proxy"
