@@ -34,8 +34,9 @@ const steps = {
     const watch = consul.watch({ method: consul.kv.get, options: { key: "app/watched" } });
     watch.on("error", (error) => assert.fail(error));
     await once(watch, "change");
+    const changed = once(watch, "change"); // the change may arrive before the answer to the write
     await consul.kv.set("app/watched", "new");
-    const [entry] = await once(watch, "change");
+    const [entry] = await changed;
     assert.equal(entry.Value, "new");
     watch.end();
   },

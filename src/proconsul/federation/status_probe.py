@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, cast
 
@@ -90,19 +91,17 @@ class Prober:
 
     async def timed(self, call: Callable[[float], Awaitable[str]]) -> tuple[str, Outcome]:
         """Makes `call(deadline)`. Returns its answer ("" after a failure), and how long it took."""
-        loop = asyncio.get_running_loop()
         async with self._slots:
             until = self._until(PROBE_S)
-            started = loop.time()
+            started = time.perf_counter()
             try:
                 async with asyncio.timeout_at(until):
                     answer = await call(until)
             except (ProconsulError, TimeoutError) as error:
                 return "", Outcome(failure_of(error))
-            return answer, Outcome(None, loop.time() - started)
+            return answer, Outcome(None, time.perf_counter() - started)
 
     async def _ping(self, dial: Callable[[float], Awaitable[Stream]], datacenter: str) -> Outcome:
-        loop = asyncio.get_running_loop()
         async with self._slots:
             until = self._until(SILENT_S if self._is_silent(datacenter) else PROBE_S)
             stream: Stream | None = None
@@ -110,10 +109,10 @@ class Prober:
                 # Slightly later than `until`, because the dialer's own error says more than a timeout.
                 async with asyncio.timeout_at(until + 0.5):
                     stream = await dial(until)
-                    started = loop.time()
+                    started = time.perf_counter()
                     client = RpcClientStream(cast(PushStream, stream))
                     await client.call("Status.Ping", _EMPTY_MAP)
-                    return Outcome(None, loop.time() - started)
+                    return Outcome(None, time.perf_counter() - started)
             except (ProconsulError, TimeoutError) as error:
                 return Outcome(failure_of(error))
             finally:
