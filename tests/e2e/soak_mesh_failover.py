@@ -58,7 +58,9 @@ def _whole_before(services: Services) -> None:
 
 
 @contextlib.contextmanager
-def _traffic(services: Services) -> Iterator[dict[tuple[str, str], list[Call]]]:
+def _traffic(
+    services: Services, interval_s: float = CALL_INTERVAL_S
+) -> Iterator[dict[tuple[str, str], list[Call]]]:
     """Starts calls on all routes at a fixed rate, whether or not earlier ones have ended."""
     calls: dict[tuple[str, str], list[Call]] = {route: [] for route in ROUTES}
     stopped = threading.Event()
@@ -68,7 +70,7 @@ def _traffic(services: Services) -> Iterator[dict[tuple[str, str], list[Call]]]:
         calls[route].append(Call(began, time.monotonic(), answer))
 
     def keep_calling() -> None:
-        while not stopped.wait(CALL_INTERVAL_S):
+        while not stopped.wait(interval_s):
             for route in ROUTES:
                 pool.submit(call, route)
 
@@ -126,6 +128,18 @@ def test_calls_fail_over_within_a_second(
         # A request on a connection that was already open may have been executed, and is not repeated.
         assert [call for call in _lost(calls) if call.began > failed + FAILOVER_S_MAX] == []
         assert _first(calls, "home", repaired) < HOME_S_MAX
+
+
+def test_no_call_is_lost_when_the_catalog_confirms_a_failover(services: Services) -> None:
+    """Envoy gets new clusters then, and applies them one after the other."""
+    with dead_instances(services):
+        services.are_answered_by("spare")
+        with _traffic(services, interval_s=0.02) as by_route:
+            for _ in range(20):
+                with services.maintenance(services.home):
+                    time.sleep(0.1)
+                time.sleep(0.3)
+    assert _lost(list(itertools.chain(*by_route.values()))) == []
 
 
 def dead_agents(services: Services) -> Failure:

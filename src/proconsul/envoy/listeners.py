@@ -23,6 +23,8 @@ from proconsul.envoy.resources import Resource, packed
 from proconsul.util.address import is_ip
 
 SERVICE_ATTEMPTS_MAX = 4
+FAILOVER_ATTEMPTS_MAX = 8
+"""Attempts go to a dead target until Envoy's main thread has ejected it, and that thread may be busy."""
 SERVER_ATTEMPTS_MAX = 6
 """Enough if two of three gateways are dead, or if the only one needs a second to restart."""
 CONNECT_BACKOFF_S = (0.05, 0.1)
@@ -106,4 +108,12 @@ def tcp_filter(statistics: str, cluster: str, attempts: int, *, for_servers: boo
 def upstream_tcp_filter(name: str, chain: CompiledDiscoveryChain) -> Any:
     """Returns the filter that passes connections on to an upstream. Raises ValueError if it needs HTTP."""
     cluster = entry_cluster(chain, chain.start_node)
-    return tcp_filter(stat_prefix(f"upstream_{name}", "tcp"), cluster, SERVICE_ATTEMPTS_MAX)
+    return tcp_filter(stat_prefix(f"upstream_{name}", "tcp"), cluster, attempts_of(chain))
+
+
+def attempts_of(chain: CompiledDiscoveryChain) -> int:
+    """Returns how often a proxy tries to connect to an upstream for one call."""
+    fails_over = any(
+        node.resolver and node.resolver.failover for node in (chain.nodes or {}).values()
+    )
+    return FAILOVER_ATTEMPTS_MAX if fails_over else SERVICE_ATTEMPTS_MAX

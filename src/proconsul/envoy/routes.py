@@ -14,20 +14,20 @@ from proconsul.domain.config_entries.kinds import (
 )
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, DiscoveryRoute
 from proconsul.envoy.clusters import duration
-from proconsul.envoy.listeners import CONNECT_BACKOFF_S, SERVICE_ATTEMPTS_MAX
+from proconsul.envoy.listeners import CONNECT_BACKOFF_S, attempts_of
 from proconsul.envoy.names import entry_cluster
 from proconsul.util.steps import Steps
 
 
 def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Steps[Any]:
     """Returns the routes of requests for a service."""
-    nodes = chain.nodes or {}
+    nodes, attempts = chain.nodes or {}, attempts_of(chain)
     host = route_components_pb2.VirtualHost(name=chain.service_name, domains=domains)
     for route in nodes[chain.start_node].routes or [DiscoveryRoute(next_node=chain.start_node)]:
         definition = route.definition or ServiceRoute()
         match = (definition.match and definition.match.http) or ServiceRouteHTTPMatch()
         action = host.routes.add(match=_match(match)).route
-        _set_options(action, definition.destination or ServiceRouteDestination())
+        _set_options(action, definition.destination or ServiceRouteDestination(), attempts)
         splits = nodes[route.next_node].splits
         if not splits:
             action.cluster = entry_cluster(chain, route.next_node)
@@ -80,14 +80,14 @@ def _match(wanted: ServiceRouteHTTPMatch) -> Any:
     return match
 
 
-def _set_options(action: Any, destination: ServiceRouteDestination) -> None:
+def _set_options(action: Any, destination: ServiceRouteDestination, attempts: int) -> None:
     action.prefix_rewrite = destination.prefix_rewrite
     if destination.request_timeout_ns:  # a negative one means no limit
         action.timeout.CopyFrom(duration(max(destination.request_timeout_ns, 0) / 1e9))
     # A request that has reached no instance can always be sent again, and failover depends on that.
     retries = action.retry_policy
     retries.retry_on = "connect-failure,refused-stream"
-    retries.num_retries.value = destination.num_retries or SERVICE_ATTEMPTS_MAX - 1
+    retries.num_retries.value = destination.num_retries or attempts - 1
     retries.retry_back_off.base_interval.CopyFrom(duration(CONNECT_BACKOFF_S[0]))
     if destination.retry_on_status_codes:
         retries.retry_on += ",retriable-status-codes"

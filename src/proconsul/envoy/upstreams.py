@@ -95,22 +95,26 @@ def add_clusters(assembly: Assembly, source: str, upstream: Upstream) -> Steps[N
         stages = _stages(upstream, node.resolver)
         first = target_cluster(chain, node.resolver.target)
         names = [first, *(f"failover-target~{number}~{first}" for number in range(1, len(stages)))]
+        # As in Consul, the first healthy target gets the usual name. It keeps its own cluster, too, because
+        # Envoy replaces clusters one by one, and calls would find no endpoint in between.
+        best = next((number for number, stage in enumerate(stages) if stage[0].is_healthy), 0)
         for number, name in enumerate(names):
-            yield from _add_stage(assembly, name, source, upstream, node.resolver, stages[number:])
+            remaining = stages[number or best :]
+            yield from _add_stage(assembly, name, source, upstream, node.resolver, remaining)
         if (entry := entry_cluster(chain, key)) != first:
-            yield from assembly.add(entry, _aggregate, entry, names)
+            order = [first, *names[best + 1 :], *names[1 : best + 1]]
+            yield from assembly.add(entry, _aggregate, entry, order)
 
 
 def _stages(upstream: Upstream, resolver: DiscoveryResolver) -> list[list[Target]]:
     """Returns the targets of each cluster, in the order in which they are tried.
 
-    Targets are priorities of one cluster, unless each needs its own server name. Then the first healthy
-    one gets the cluster that has the usual name. Consul does the same.
+    Targets are priorities of one cluster, unless each needs its own server name.
     """
     targets = [upstream.targets[key] for key in failover_order(resolver)]
     if not any(target.is_routed_by_sni for target in targets):
         return [targets]
-    return [[target] for target in sorted(targets, key=lambda target: not target.is_healthy)]
+    return [[target] for target in targets]
 
 
 def _add_stage(
@@ -123,7 +127,7 @@ def _add_stage(
 ) -> Steps[None]:
     """Adds the cluster for the first of `stages`."""
     targets = stages[0]
-    has_fallback = len(stages) > 1 and stages[1][0].is_healthy
+    has_fallback = any(stage[0].is_healthy for stage in stages[1:])
     has_choice = has_fallback or sum(len(target.endpoints or ()) for target in targets) > 1
     is_hurried = has_choice and resolver.connect_timeout_ns == CONNECT_TIMEOUT_NS
     cluster = _Cluster(

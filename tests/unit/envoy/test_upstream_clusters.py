@@ -52,5 +52,9 @@ def test_the_first_healthy_target_gets_the_usual_name() -> None:
     assert b"abroad" in clusters(is_healthy=False)[FIRST].transport_socket.typed_config.value
 
 
+def test_the_cluster_that_carries_calls_stays_when_the_first_target_becomes_critical() -> None:
+    assert clusters(is_healthy=False)[SECOND] == clusters()[SECOND]
+
+
 def test_targets_without_gateways_share_a_cluster() -> None:
     assert set(clusters(by_gateway=False)) == {FIRST, f"failover~{FIRST}"}
