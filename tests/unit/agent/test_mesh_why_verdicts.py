@@ -270,5 +270,5 @@ def test_rights_may_end_at_the_own_datacenter(mesh: TwoDatacenters) -> None:
 
 
 def test_envoys_types_are_not_loaded() -> None:
-    code = "import sys, proconsul.interfaces.http.mesh_why; assert 'google.protobuf' not in sys.modules"
+    code = "import sys, proconsul.agent.why.collector; assert 'google.protobuf' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)

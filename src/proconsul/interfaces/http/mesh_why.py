@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import UTC, datetime
 
-from proconsul.agent.why.collector import explain
-from proconsul.agent.why.facts import Call, Facts
 from proconsul.drivers.http import Response
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
@@ -15,8 +14,17 @@ NAME_CHARS_MAX = 256
 """The report repeats the names in every path."""
 
 
+def _load() -> None:
+    """Imports code that most agents never need. It takes 10 MB and would hold the loop."""
+    import proconsul.agent.why.collector  # noqa: F401 - only loaded here
+
+
 async def why(api: HttpApi, ask: Ask) -> Response:
     """GET /v1/internal/mesh/why?source=&destination=[&dc=][&upstream-dc=]"""
+    await asyncio.to_thread(_load)
+    from proconsul.agent.why.collector import explain
+    from proconsul.agent.why.facts import Call, Facts
+
     datacenter = ask.first("dc") or api.config.datacenter
     call = Call(ask.first("source"), ask.first("destination"), datacenter, ask.first("upstream-dc"))
     if not call.source or not call.destination:

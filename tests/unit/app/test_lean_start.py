@@ -1,0 +1,12 @@
+"""An agent runs on every machine, so it loads large libraries only when it needs them."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+
+def test_an_agent_starts_without_the_libraries_for_certificates_and_envoy() -> None:
+    code = "import sys, proconsul.cli.agent, proconsul.app.agent; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert {"cryptography", "grpc", "google.protobuf"}.intersection(loaded) == set()
