@@ -17,6 +17,7 @@ from urllib.parse import quote, urlencode
 
 from proconsul.cli.command import CommandError
 from proconsul.config.goflags import Parsed, parse_bool
+from proconsul.util.defaults import HTTP_PORT
 
 if TYPE_CHECKING:
     import ssl
@@ -25,7 +26,7 @@ Query = Mapping[str, Any]
 """URL parameters. A list gives the same parameter several times."""
 
 _READ_BYTES = 256 * 1024
-DEFAULT_ADDRESS = "127.0.0.1:8500"
+DEFAULT_ADDRESS = f"127.0.0.1:{HTTP_PORT}"
 
 
 class ApiError(CommandError):

@@ -42,9 +42,9 @@ from proconsul.cli.proxy_lookup import (
 from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag
 from proconsul.envoy.settings import Settings
 from proconsul.util.address import host_port
+from proconsul.util.defaults import GRPC_PORT
 from proconsul.util.errors import ProconsulError
 
-GRPC_PORT = 8502
 GATEWAY_KINDS = {
     "terminating": "terminating-gateway",
     "mesh": "mesh-gateway",

@@ -102,7 +102,7 @@ def default_source() -> Source:
         },
         "ports": {
             "dns": 8600,
-            "http": 8500,
+            "http": defaults.HTTP_PORT,
             "https": -1,
             "grpc": -1,
             "grpc_tls": -1,
@@ -136,6 +136,6 @@ def dev_source() -> Source:
         "gossip_wan": dict(gossip),
         "connect": {"enabled": True},
         "performance": {"raft_multiplier": 1},
-        "ports": {"grpc": 8502},
+        "ports": {"grpc": defaults.GRPC_PORT},
     }
     return Source("the defaults of -dev", tree)

@@ -30,6 +30,7 @@ from proconsul.interfaces.xds.requests import request_steps
 from proconsul.interfaces.xds.subscriptions import Refusal, Request, Response, Subscriptions
 from proconsul.rpc.table import Cost
 from proconsul.util import defaults
+from proconsul.util.defaults import GRPC_PORT
 from proconsul.util.errors import ProconsulError, WireError
 
 log = logging.getLogger("proconsul.envoy")
@@ -57,7 +58,7 @@ Certificate = Callable[[], tuple[bytes, bytes]]
 class XdsConfig:
     """`binds` are `host:port`, `[v6]:port` or `unix:/path`; port 0 takes a free one."""
 
-    binds: Sequence[str] = ("127.0.0.1:8502",)
+    binds: Sequence[str] = (f"127.0.0.1:{GRPC_PORT}",)
     tls_binds: Sequence[str] = ()
     """Addresses for TLS. Every handshake asks for `certificate`."""
     certificate: Certificate | None = None
