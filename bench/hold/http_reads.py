@@ -20,6 +20,8 @@ _LISTS = (
     "/v1/coordinate/nodes", "/v1/session/list", "/v1/query", "/v1/connect/intentions",
     "/v1/discovery-chain/web", "/v1/internal/ui/gateway-services-nodes/web",
     "/v1/internal/mesh/why?source=web&destination=web",
+    "/v1/internal/federation/services", "/v1/internal/federation/calls", "/v1/internal/certificates",
+    "/v1/internal/federation/what-if?datacenter=dc1", "/v1/internal/acl/rights",
 )  # fmt: skip
 """Every read that walks a table."""
 _AGENT = (

@@ -9,7 +9,8 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -23,6 +24,7 @@ from proconsul.agent.events import UserEvents
 from proconsul.agent.membership import Membership
 from proconsul.agent.mesh.certificates import CertificateWatch
 from proconsul.agent.mesh.connect import AgentConnect
+from proconsul.agent.mesh.holdings import Holdings
 from proconsul.agent.mesh.leaf import LeafManager
 from proconsul.agent.self_view import program_stats, self_view
 from proconsul.agent.services.configured import ConfiguredDefinitions
@@ -33,7 +35,7 @@ from proconsul.agent.sync.anti_entropy import AntiEntropy
 from proconsul.agent.sync.catalog_writer import NodeIdentity
 from proconsul.agent.tokens import KIND_BY_URL, AgentTokens, Kind
 from proconsul.cluster.tags import NEW_LEADER_EVENT
-from proconsul.core.gossip.serf import MemberEvent, MemberEventKind, UserEvent
+from proconsul.core.gossip.serf import MemberEvent, MemberEventKind, QueryEvent, UserEvent
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
 from proconsul.drivers.clock import SystemClock
 from proconsul.drivers.gossip.pool import PoolEvent
@@ -41,6 +43,9 @@ from proconsul.drivers.scope import TaskScope
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.util.errors import ProconsulError
 from proconsul.util.metrics import Metrics
+
+if TYPE_CHECKING:
+    from proconsul.agent.estate.service_list import ServiceLists
 
 log = logging.getLogger("proconsul.agent")
 
@@ -126,6 +131,16 @@ class Agent:
         self.connect = AgentConnect(identity, self.cache, leaves, self.access.authorizer, core.rpc)
         self.certificates = CertificateWatch(self.metrics)
         self.certificates.uses += core.certificates()
+        self._holdings = Holdings(
+            identity.node_name, core, self.certificates.uses, leaves, self._scope
+        )
+
+    @cached_property
+    def service_lists(self) -> ServiceLists:
+        """The services of all datacenters. Most agents are never asked for them."""
+        from proconsul.agent.estate.service_list import ServiceLists
+
+        return ServiceLists(self.settings.identity.datacenter, self.rpc, self.turns, self._scope)
 
     def reconfigure(self, settings: AgentSettings) -> None:
         """Applies those of the settings that a reload may change."""
@@ -211,6 +226,8 @@ class Agent:
             asyncio.get_running_loop().call_later(delay, self.anti_entropy.trigger_full)
         if isinstance(event, UserEvent):
             self.events.heard(event)
+        if isinstance(event, QueryEvent):
+            self._holdings.heard(event)
         if not isinstance(event, MemberEvent):
             return
         joined = event.kind is MemberEventKind.JOIN

@@ -46,6 +46,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "catalog datacenters": (".catalog:DATACENTERS", "Lists all known datacenters"),
     "catalog nodes": (".catalog:NODES", "Lists all nodes in the given datacenter"),
     "catalog services": (".catalog:SERVICES", "Lists all registered services in a datacenter"),
+    "certificates": (".certificates:COMMAND", "Lists what expires in all datacenters"),
     "connect ca get-config": (
         ".connect_ca:GET",
         "Display the current Connect Certificate Authority (CA) configuration",
@@ -64,6 +65,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
         ".federation_status:COMMAND",
         "Shows the way to each datacenter, or where it fails",
     ),
+    "federation what-if": (".federation_what_if:COMMAND", "Predicts the effects of a loss"),
     "event": (".event:EVENT", "Fire a new event"),
     "force-leave": (
         ".membership:FORCE_LEAVE",

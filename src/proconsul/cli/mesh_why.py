@@ -15,6 +15,7 @@ from proconsul.cli.command import (
     connect,
     out,
 )
+from proconsul.cli.reports import printable
 from proconsul.config.goflags import FlagError, Parsed, bool_flag, parse, string_flag
 
 _VERDICTS = {
@@ -56,7 +57,7 @@ def render(report: dict[str, Any]) -> Iterator[str]:
     yield f"From {report['Source']} in {report['Datacenter']} to {report['Destination']}"
     for path in report["Paths"]:
         yield ""
-        yield _printable(f"{path['Target']}{_ROLES.get(path['Role'], '')}:")
+        yield printable(f"{path['Target']}{_ROLES.get(path['Role'], '')}:")
         rows = [["  Hop", "Datacenter", "Verdict", "Reason"]]
         for hop in path["Hops"]:
             verdict = hop["Verdict"].upper() if hop["Cause"] else hop["Verdict"]
@@ -64,17 +65,12 @@ def render(report: dict[str, Any]) -> Iterator[str]:
             rows += [["", "", "", f"  {line}"] for line in hop["Details"]]
             if hop["Remedy"] and hop != report["Problem"]:
                 rows.append(["", "", "", f"what to do: {hop['Remedy']}"])
-        yield columnize([[*map(_printable, row)] for row in rows])
+        yield columnize([[*map(printable, row)] for row in rows])
     yield ""
     yield _VERDICTS[report["Verdict"]][1]
     if hop := report["Problem"]:
-        yield _printable(f"  {hop['Hop']} in {hop['Datacenter']} ({hop['Cause']}): {hop['Reason']}")
-        yield _printable(f"  what to do: {hop['Remedy']}")
-
-
-def _printable(text: str) -> str:
-    """Names and the output of checks come from others, and must not control the terminal."""
-    return "".join(char if char.isprintable() else "?" for char in text)
+        yield printable(f"  {hop['Hop']} in {hop['Datacenter']} ({hop['Cause']}): {hop['Reason']}")
+        yield printable(f"  what to do: {hop['Remedy']}")
 
 
 COMMAND: Command = Command(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec import field
 
 from proconsul.domain.acl.types import REDACTED
@@ -23,6 +25,12 @@ class QueryDatacenterOptions(GoStruct, frozen=True, gc=False):
 
     nearest_n: Int64 = 0
     datacenters: list[str] | None = None
+
+    def among(self, nearest: Sequence[str]) -> list[str]:
+        """Returns the datacenters to try, in order. `nearest` has all others, the nearest first."""
+        chosen = nearest[: max(self.nearest_n, 0)]
+        named = [dc for dc in self.datacenters or () if dc in nearest and dc not in chosen]
+        return [*chosen, *named]
 
 
 class QueryDNSOptions(GoStruct, frozen=True, gc=False):

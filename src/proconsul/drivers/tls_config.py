@@ -141,6 +141,11 @@ class TlsContexts:
         return self._loaded.cert_pem
 
     @property
+    def authority_pems(self) -> tuple[str, ...]:
+        """The CAs from files that are in use, without those from AutoEncrypt."""
+        return self._loaded.ca_pems[len(self.config.ca_pems) :]
+
+    @property
     def agent_cas(self) -> list[str]:
         """The CAs of the agents' certificates in PEM. Raises `ConfigError`."""
         return _authorities(self._configured)

@@ -24,6 +24,7 @@ from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.discovery_chain import types as dc
+from proconsul.domain.held_certificates import Census
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, Method, Route
 
 
@@ -86,6 +87,7 @@ _METHODS = (
     _read("Internal.NodeInfo", o.NodeSpecificRequest, c.IndexedNodeDump),
     _read("Internal.NodeDump", o.DCSpecificRequest, c.IndexedNodeDump),
     _read("Internal.ServiceDump", o.ServiceDumpRequest, c.ServiceDump),
+    _read("Internal.Certificates", o.DCSpecificRequest, Census, _DC),
     _write("Coordinate.Update", co.CoordinateUpdateRequest, Empty),
     _read("Coordinate.ListNodes", o.DCSpecificRequest, co.IndexedCoordinates),
     _read("Coordinate.ListDatacenters", Empty | None, list[co.DatacenterMap] | None, _HERE),

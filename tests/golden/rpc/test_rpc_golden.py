@@ -25,7 +25,13 @@ VECTORS = [
     json.loads(line) for line in (Path(__file__).parent / "vectors.jsonl").read_text().splitlines()
 ]
 MAP_HEADS = {bytes((head,)) for head in (*range(0x80, 0x90), 0xDE, 0xDF)}
-ELSEWHERE = {"AutoEncrypt.Sign", "ACL.Bootstrap", "Operator.TransferLeader", "Operator.Usage"}
+ELSEWHERE = {
+    "AutoEncrypt.Sign",
+    "ACL.Bootstrap",
+    "Operator.TransferLeader",
+    "Operator.Usage",
+    "Internal.Certificates",
+}
 """Methods without vectors; README.md says why."""
 LATER = {
     "request.BootstrapSecret: only ours",

@@ -138,6 +138,13 @@ class LeafManager:
             entry.used_at = clock()
         return cert
 
+    def of_services(self) -> list[tuple[IssuedCert, str]]:
+        """Returns the present leaves of services, each with the ID of the key that signed it."""
+        entries = self._entries.values()
+        return [
+            (entry.cert, entry.signer) for entry in entries if entry.cert and entry.cert.service
+        ]
+
     def seed(self, request: LeafRequest, cert: IssuedCert, authorities: list[str]) -> None:
         """Begin with a leaf that AutoEncrypt brought, key included.
 

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import ipaddress
 import logging
 import time
@@ -67,6 +68,8 @@ BODY_BYTES_MAX = 1 << 20
 """The largest body, except for keys, transactions and snapshots, which have their own limits."""
 VETTED_BYTES_MIN = 64 * 1024
 """Larger bodies are decoded only for tokens that may write anything at all."""
+SURVEYS_MAX = 2
+"""How many requests may hold the catalogs of all datacenters in memory at once."""
 _SPOOLED = b"/v1/snapshot"
 _TRANSACTION = b"/v1/txn"
 _OWN_LIMITS = frozenset({"/v1/kv/", "/v1/txn", "/v1/snapshot"})
@@ -110,6 +113,7 @@ class HttpApi:
         self.config = config
         self.profiler = Profiler()
         self.encodings = SharedEncodings(agent.turns)
+        self.surveys = asyncio.Semaphore(SURVEYS_MAX)
         self._exact = {p: r for p, r in routes.items() if not p.endswith("/")}
         self._below = {p: r for p, r in routes.items() if p.endswith("/")}
         self._head = b"".join(

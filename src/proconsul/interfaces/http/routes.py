@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+from importlib import import_module
+
 from proconsul.agent.agent import Agent
+from proconsul.drivers.http import Response
 from proconsul.interfaces.http import (
     acl,
     acl_legacy,
+    acl_rights,
     acl_tokens,
     agent,
     agent_services,
@@ -28,6 +33,7 @@ from proconsul.interfaces.http import (
     ui,
 )
 from proconsul.interfaces.http.api import Handler, HttpApi, Route
+from proconsul.interfaces.http.query import Ask
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.rpc.table import Cost
 
@@ -75,6 +81,7 @@ ACL_ROUTES: tuple[Entry, ...] = tuple(
         ("/v1/acl/auth-methods", ROWS, GET, acl.methods),
         ("/v1/acl/auth-method", POINT, PUT, acl.no_logins),
         ("/v1/acl/auth-method/", POINT, ROW, acl.method),
+        ("/v1/internal/acl/rights", ROWS, GET, acl_rights.rights),
         ("/v1/internal/acl/authorize", ROWS, POST, acl_tokens.authorize),
     )
 )
@@ -168,6 +175,10 @@ def routes() -> dict[str, Route]:
         ("/v1/internal/federation-state/", POINT, GET, federation.state),
         ("/v1/internal/federation-status", EVERYBODY, GET, federation.status),
         ("/v1/internal/mesh/why", ROWS, GET, mesh_why.why),
+        ("/v1/internal/federation/services", ROWS, GET, ui.services_everywhere),
+        ("/v1/internal/federation/calls", ROWS, GET, _of_estate("calls")),
+        ("/v1/internal/federation/what-if", ROWS, GET, _of_estate("what_if")),
+        ("/v1/internal/certificates", ROWS, GET, _of_estate("certificates")),
         ("/v1/kv/", ROWS, ("GET", "PUT", "DELETE"), kv.kv),
         ("/v1/query", ROWS, ("GET", "POST"), prepared_query.general),
         ("/v1/query/", ROWS, ANY, prepared_query.specific),
@@ -184,6 +195,17 @@ def routes() -> dict[str, Route]:
         ("/debug/pprof/", ROWS, GET, pprof.pprof),
     )
     return {entry[0]: Route(*entry) for entry in table}
+
+
+def _of_estate(name: str) -> Handler:
+    """Returns a handler of the module `estate`. Importing that takes long, so a thread does it on demand."""
+
+    async def handler(api: HttpApi, ask: Ask) -> Response:
+        module = await asyncio.to_thread(import_module, "proconsul.interfaces.http.estate")
+        response: Response = await getattr(module, name)(api, ask)
+        return response
+
+    return handler
 
 
 def build_api(agent: Agent, config: HttpApiConfig) -> HttpApi:

@@ -5,6 +5,7 @@ Any server may answer these requests while there is no leader.
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial
@@ -34,8 +35,9 @@ from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.long_json import Rows, each
-from proconsul.interfaces.http.options import query_options
+from proconsul.interfaces.http.options import query_options, wait_options
 from proconsul.interfaces.http.query import Ask
+from proconsul.rpc.blocking import BlockingLimits, wait_s
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
 
@@ -78,6 +80,20 @@ async def services(api: HttpApi, ask: Ask) -> Response:
     out: IndexedCheckServiceNodes = await _asked(api, "Internal.ServiceDump", request)
     rows = await api.agent.turns.run(_summarised(out.nodes or (), {}))
     return await api.long_json(ask, rows, api.meta(out))
+
+
+async def services_everywhere(api: HttpApi, ask: Ask) -> Response:
+    """GET /v1/internal/federation/services, which Consul does not have (docs/all-datacenters.md)."""
+    wait_ns, seen = wait_options(ask)
+    waiting_s = wait_s(wait_ns, BlockingLimits(), random.SystemRandom())
+    token = api.token(ask) if api.config.acls_enabled else ""
+    authorizer = await api.agent.access.authorizer(token)
+    listing = await api.agent.service_lists.get(token, authorizer, seen, waiting_s)
+    # The token may have lost rights during the wait.
+    if (present := await api.agent.access.authorizer(token)) is not authorizer:
+        listing = await api.agent.service_lists.get(token, present, 0, 0)
+    tree = {"Datacenters": listing.datacenters, "Services": Rows(listing.services, list)}
+    return await api.long_json(ask, tree, b"X-Consul-Index: %d\r\n" % listing.version)
 
 
 async def gateway_services(api: HttpApi, ask: Ask) -> Response:

@@ -17,6 +17,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
 from proconsul.server.operator.autopilot import Autopilot
+from proconsul.server.operator.census import CertificateCensus
 from proconsul.server.operator.gossip_ops import GossipOps
 from proconsul.server.operator.status import RaftViews, Status
 from proconsul.server.reads import RequestError, read
@@ -154,6 +155,7 @@ def operator(
         Endpoint(METHODS["Operator.ServerHealth"], Cost.POINT, operator.health),
         Endpoint(METHODS["Operator.Usage"], Cost.ROWS, operator.usage),
         *Status(views).endpoints(),
+        *CertificateCensus(gossip.lan, context.turns).endpoints(),
         *GossipOps(context, gossip.lan, gossip.wan, network.router.datacenters).endpoints(),
     ]
     return Subject(endpoints, operator.prepare, duties={"autopilot": autopilot.run})

@@ -179,9 +179,7 @@ class Execution:
 
     def _others(self, failover: q.QueryDatacenterOptions) -> Sequence[str]:
         nearest = [dc for dc in self._datacenters() if dc != self._context.datacenter]
-        chosen = nearest[: max(failover.nearest_n, 0)]
-        named = [dc for dc in failover.datacenters or () if dc in nearest and dc not in chosen]
-        return [*chosen, *named]
+        return failover.among(nearest)
 
 
 async def _in_a_task() -> None:

@@ -25,7 +25,7 @@ def selected(store: Store, query: PreparedQuery, *, connect: bool) -> Steps[list
     found = yield from store.catalog.check_service_nodes(
         wanted.service, connect=wanted.connect or connect
     )
-    return (yield from chosen(found.value, lambda row: _is_wanted(wanted, row)))
+    return (yield from chosen(found.value, lambda row: is_wanted(wanted, row)))
 
 
 def shuffled(rows: list[T], rng: Rng) -> Steps[list[T]]:
@@ -39,7 +39,8 @@ def shuffled(rows: list[T], rng: Rng) -> Steps[list[T]]:
     return [row for _, row in drawn]
 
 
-def _is_wanted(wanted: ServiceQuery, row: CheckServiceNode) -> bool:
+def is_wanted(wanted: ServiceQuery, row: CheckServiceNode) -> bool:
+    """Returns True if the instance is healthy enough for the query, and has its tags and metadata."""
     ignored = wanted.ignore_check_ids or ()
     for check in row.checks or ():
         if check.check_id in ignored:

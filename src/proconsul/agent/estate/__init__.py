@@ -1,0 +1,1 @@
+"""Answers questions about all datacenters together. docs/all-datacenters.md describes them."""

@@ -1,0 +1,71 @@
+"""Condenses the catalogs of all datacenters to one row per service, without I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from proconsul.domain import catalog
+from proconsul.domain.base import GoStruct
+from proconsul.util.steps import Steps, mapped, ordered
+
+_SEVERITY = {catalog.WARNING: 1, catalog.CRITICAL: 2}
+
+
+class ServiceRow(GoStruct, frozen=True):
+    """A service. `instances` counts those that are passing, warning and critical, by datacenter."""
+
+    name: str
+    kind: str
+    in_mesh: bool
+    tags: tuple[str, ...]
+    instances: dict[str, tuple[int, ...]]
+
+
+def summarised(
+    datacenter: str, instances: Sequence[catalog.CheckServiceNode]
+) -> Steps[dict[str, ServiceRow]]:
+    """Returns the rows of one datacenter by name. A sidecar counts as a part of its instance."""
+    severities, sidecars = {}, dict[tuple[str, str], int]()
+    for row in instances:
+        states = (_SEVERITY.get(check.status, 0) for check in row.checks or ())
+        severities[row.node.node, row.service.id] = max(states, default=0)
+        yield
+    groups: dict[str, list[catalog.CheckServiceNode]] = {}
+    for row in instances:
+        owner = row.node.node, row.service.proxy.destination_service_id
+        if row.service.kind == catalog.CONNECT_PROXY and owner in severities:
+            sidecars[owner] = severities[row.node.node, row.service.id]
+        else:
+            groups.setdefault(row.service.service, []).append(row)
+        yield
+    rows = {}
+    for name, group in groups.items():
+        counts, tags, in_mesh = [0, 0, 0], set[str](), False
+        for row in group:
+            key = row.node.node, row.service.id
+            counts[max(severities[key], sidecars.get(key, 0))] += 1
+            tags.update(row.service.tags or ())
+            in_mesh |= key in sidecars or row.service.connect.native or bool(row.service.kind)
+            yield
+        kind = group[0].service.kind
+        rows[name] = ServiceRow(name, kind, in_mesh, (*sorted(tags),), {datacenter: (*counts,)})
+    return rows
+
+
+def differ(old: Mapping[str, ServiceRow], new: Mapping[str, ServiceRow]) -> Steps[bool]:
+    """Returns `old != new`, in steps."""
+    same = yield from mapped(new.values(), lambda row: old.get(row.name) == row)
+    return len(old) != len(new) or not all(same)
+
+
+def merged(datacenters: Sequence[Mapping[str, ServiceRow]]) -> Steps[list[ServiceRow]]:
+    """Returns the rows of several datacenters as one list, sorted by name."""
+    rows: dict[str, ServiceRow] = {}
+    for services in datacenters:
+        for name, row in services.items():
+            if (known := rows.setdefault(name, row)) is not row:
+                tags = tuple(sorted({*known.tags, *row.tags}))
+                in_mesh, instances = known.in_mesh or row.in_mesh, known.instances | row.instances
+                rows[name] = ServiceRow(name, known.kind, in_mesh, tags, instances)
+            yield
+    return (yield from ordered(list(rows.values()), lambda row: row.name))

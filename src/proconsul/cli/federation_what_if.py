@@ -1,0 +1,103 @@
+"""`federation what-if`: what would happen if datacenters, servers or gateways were gone."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, UsageError, connect, out
+from proconsul.cli.reports import findings, table
+from proconsul.config.goflags import Parsed, bool_flag, strings_flag
+
+_VERDICTS = {
+    "unaffected": (0, "Nothing would change."),
+    "degraded": (0, "All services would still be served."),
+    "outage": (1, "There would be an outage."),
+    "unknown": (2, "No outage was found, but not everything is known."),
+}
+"""The exit status and the sentence for each verdict."""
+
+
+def _predict(parsed: Parsed) -> int:
+    if any(word.startswith("-") for word in parsed.args):
+        raise UsageError("Put the options before the names of the datacenters")
+    loss = {"datacenter": parsed.args, "server": parsed["server"], "gateway": parsed["gateway"]}
+    if not (query := {kind: names for kind, names in loss.items() if names}):
+        raise UsageError("Name a datacenter, or use -server or -gateway")
+    try:
+        report = connect(parsed).get("/v1/internal/federation/what-if", query)
+    except CommandError as error:
+        raise CommandError(f"Error predicting the loss: {error}") from None
+    out(json.dumps(report, indent=4) if parsed["json"] else "\n\n".join(_sections(report)))
+    return _VERDICTS[report["Verdict"]][0]
+
+
+def _sections(report: dict[str, Any]) -> Iterator[str]:
+    yield from table(
+        ["Datacenter", "Quorum", "Voters left", "Needed"], map(_quorum, report["Quorums"])
+    )
+    yield from table(
+        ["Service", "Datacenter", "Outcome", "Instances left", "Fails over to", "Remains in"],
+        map(_service, report["Services"]),
+    )
+    yield from table(
+        ["Callers", "Datacenter", "Destination", "Outcome", "Now", "Then"],
+        map(_route, report["Routes"]),
+    )
+    yield from findings(report["Consequences"] + report["Gaps"])
+    yield _VERDICTS[report["Verdict"]][1]
+
+
+def _quorum(row: dict[str, Any]) -> list[str]:
+    left = f"{row['After']} of {row['Voters']}"
+    return [row["Datacenter"], "lost" if row["Lost"] else "holds", left, str(row["Needed"])]
+
+
+def _service(row: dict[str, Any]) -> list[str]:
+    left, places = f"{row['After']} of {row['Before']}", ", ".join(map(_place, row["FailsOverTo"]))
+    return [
+        row["Name"],
+        row["Datacenter"],
+        row["Outcome"],
+        left,
+        places,
+        ", ".join(row["RemainsIn"]),
+    ]
+
+
+def _route(row: dict[str, Any]) -> list[str]:
+    callers = ", ".join(row["Callers"]) or "(DNS and HTTP)"
+    destination = row["Destination"] + (" (query)" if row["Via"] == "query" else "")
+    now, then = _place(row["Before"]), _place(row["After"])
+    return [callers, row["Datacenter"], destination, row["Outcome"], now, then]
+
+
+def _place(place: dict[str, Any] | None) -> str:
+    if place is None:
+        return ""
+    name = ".".join(filter(None, (place["Subset"], place["Service"])))
+    return f"{name} in {place['Datacenter']} ({place['Healthy'] or '?'})"
+
+
+COMMAND: Command = Command(
+    usage="""
+Usage: proconsul federation what-if [options] [DATACENTER ...]
+
+  Predicts what happens if datacenters, servers or gateways are gone: which services fail
+  over, which have nowhere to go, and which quorums are lost. Nothing is changed. The exit
+  status is 1 if there would be an outage, 2 if that is not known, and else 0.
+
+      $ proconsul federation what-if dc1
+      $ proconsul federation what-if -server dc1/s1 -gateway dc2/g1""",
+    run=_predict,
+    failed=2,
+    flags=(
+        strings_flag("server", "A server that is gone, as DATACENTER/NODE. May be repeated."),
+        strings_flag(
+            "gateway", "A gateway that is gone, as DATACENTER/NODE[/ID]. May be repeated."
+        ),
+        bool_flag("json", "Print the report as JSON."),
+        *CLIENT_FLAGS,
+    ),
+)

@@ -1,0 +1,83 @@
+"""Descriptions of the certificates that agents hold. They contain no keys. Consul has nothing like them.
+
+Client agents accept no RPC, so a server asks by a query in the gossip pool. Only a few certificates fit
+into one answer, so the query's payload is the number of a page, as one byte.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from typing import Annotated
+
+import msgspec
+
+from proconsul.domain.base import GoStruct
+
+QUERY = "proconsul:certificates"
+PAGE_BYTES_MAX = 800
+"""Serf allows 1024 bytes for an answer, including its header and the name of the node."""
+
+AGENT_CA, SERVER, CLIENT, LISTENER = "agent-ca", "server", "client", "listener"
+MESH_ROOT, MESH_INTERMEDIATE = "mesh-root", "mesh-intermediate"
+LEAF, AUTO_ENCRYPT, TOKEN = "leaf", "auto-encrypt", "token"
+KINDS = AGENT_CA, SERVER, CLIENT, LISTENER, AUTO_ENCRYPT, MESH_ROOT, MESH_INTERMEDIATE, LEAF, TOKEN
+UNSUPPORTED, INCOMPLETE = "unsupported", "incomplete"
+
+UnixSeconds = Annotated[int, msgspec.Meta(ge=-62_135_596_800, le=253_402_300_799)]
+"""The years 1 to 9999, which `datetime` can hold."""
+
+
+class HeldCertificate(msgspec.Struct, frozen=True, array_like=True):
+    """One certificate. `key` and `signer_key` are the `short_id`s of the IDs of public keys."""
+
+    id: str
+    kind: str
+    name: str
+    begins_s: UnixSeconds
+    ends_s: UnixSeconds
+    serial: str = ""
+    issuer: str = ""
+    key: str = ""
+    signer_key: str = ""
+
+
+class Page(msgspec.Struct, frozen=True, array_like=True):
+    """One answer of an agent, which holds `total` certificates on so many `pages`."""
+
+    pages: int
+    total: int
+    certificates: list[HeldCertificate]
+
+
+class AgentCertificates(GoStruct, frozen=True):
+    """All answers of one agent. `problem` is empty, `UNSUPPORTED` or `INCOMPLETE`."""
+
+    node: str
+    certificates: list[HeldCertificate]
+    problem: str = ""
+
+
+class Census(GoStruct, frozen=True):
+    """The answer of `Internal.Certificates`."""
+
+    agents: list[AgentCertificates] | None = None
+
+
+def short_id(text: str) -> str:
+    """Returns twelve digits that stand for a long ID; "" for an empty one."""
+    return hashlib.blake2b(text.encode(), digest_size=6).hexdigest() if text else ""
+
+
+def encode_page(certificates: Sequence[HeldCertificate], number: int) -> bytes:
+    """Divides the certificates into pages that fit into an answer, and returns one. The first is 0."""
+    pages, used = [list[HeldCertificate]()], 0
+    for row in certificates:
+        size = len(msgspec.msgpack.encode(row))
+        if used + size > PAGE_BYTES_MAX:
+            pages.append([])
+            used = 0
+        pages[-1].append(row)
+        used += size
+    rows = pages[number] if number < len(pages) else []
+    return msgspec.msgpack.encode(Page(len(pages), len(certificates), rows))

@@ -1,0 +1,47 @@
+"""Describes certificates for the list of all that expires. It verifies no signatures."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+
+from proconsul.domain.held_certificates import AGENT_CA, HeldCertificate, short_id
+from proconsul.pki.certificates import (
+    CertificateError,
+    authorities_of,
+    load_certificate,
+    subject_key_id,
+)
+
+NAME_CHARS_MAX = 80
+_BLOCK = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
+
+
+def described(pem: str, kind: str) -> list[HeldCertificate]:
+    """Describes the readable certificates in `pem`. The first is of `kind`, and the others are its CAs."""
+    found: list[HeldCertificate] = []
+    for block in _BLOCK.findall(pem):
+        with suppress(CertificateError):
+            certificate = load_certificate(block)
+            found.append(
+                HeldCertificate(
+                    id=short_id(certificate.fingerprint(hashes.SHA256()).hex()),
+                    kind=AGENT_CA if found else kind,
+                    name=_name(certificate.subject),
+                    begins_s=int(certificate.not_valid_before_utc.timestamp()),
+                    ends_s=int(certificate.not_valid_after_utc.timestamp()),
+                    serial=f"{certificate.serial_number:x}",
+                    issuer=_name(certificate.issuer),
+                    key=short_id((subject_key_id(certificate) or b"").hex(":")),
+                    signer_key=short_id(authorities_of(block)[0]),
+                )
+            )
+    return found
+
+
+def _name(name: x509.Name) -> str:
+    common = name.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+    return (str(common[0].value) if common else name.rfc4514_string())[:NAME_CHARS_MAX]

@@ -1,0 +1,104 @@
+"""`Internal.Certificates`: asks all agents of the datacenter for the certificates that they hold."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+import msgspec
+
+from proconsul.core.gossip.serf import MemberStatus, QueryParams
+from proconsul.domain import held_certificates as held
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.drivers.gossip.pool import GossipPool
+from proconsul.drivers.turns import Turns
+from proconsul.rpc.methods import METHODS
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.util.steps import Steps, mapped
+
+PAGES_MAX = 10
+PAGE_S = 2.0
+ALL_PAGES_S = 8.0
+KEPT_S_MIN = 2.0
+AGENTS_PER_S = 50
+"""Answers are kept for so long that no more agents than these are asked per second, on average."""
+
+
+class CertificateCensus:
+    """All callers share one round of queries."""
+
+    def __init__(self, lan: GossipPool, turns: Turns) -> None:
+        self._lan, self._turns = lan, turns
+        self._asking = asyncio.Lock()
+        self._agents: list[held.AgentCertificates] = []
+        self._kept_until = 0.0
+
+    async def certificates(self, _request: DCSpecificRequest, call: Call) -> held.Census:
+        """Returns the agents and leaves that the caller may see."""
+        if not call.authorizer.operator_read():
+            raise PermissionDeniedError('the token needs operator = "read"')
+        await asyncio.sleep(0)  # `Forwarder.try_call` gives up here, before anything is sent
+        clock = asyncio.get_running_loop().time
+        async with self._asking:
+            if clock() >= self._kept_until:
+                self._agents = await self._ask_all()
+                self._kept_until = clock() + max(KEPT_S_MIN, len(self._agents) / AGENTS_PER_S)
+        return await self._turns.run(_visible(self._agents, call.authorizer))
+
+    async def _ask_all(self) -> list[held.AgentCertificates]:
+        members = [each for each in self._lan.members() if each.status is not MemberStatus.LEFT]
+        ours = [member for member in members if "proconsul" in member.tags]
+        pages: dict[str, list[held.Page]] = {member.name: [] for member in ours}
+        expected = sum(member.status is MemberStatus.ALIVE for member in ours)
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + ALL_PAGES_S
+        for number in range(PAGES_MAX):
+            result = await self._lan.query(
+                held.QUERY, bytes([number]), QueryParams(timeout_s=PAGE_S), enough=expected
+            )
+            expected = len(result.responses)
+            most = await self._turns.run(_sort_in(result.responses, pages))
+            if number + 1 >= most or clock() > deadline:
+                break
+        names = sorted(member.name for member in members)
+        return await self._turns.run(mapped(names, lambda name: _joined(name, pages.get(name))))
+
+    def endpoints(self) -> list[Endpoint]:
+        """The part of `Internal` that is about certificates."""
+        return [Endpoint(METHODS["Internal.Certificates"], Cost.EVERYBODY, self.certificates)]
+
+
+def _sort_in(responses: dict[str, bytes], pages: dict[str, list[held.Page]]) -> Steps[int]:
+    """Adds the answers to `pages`. Returns the largest number of pages that an agent has."""
+    most = 0
+    for node, data in responses.items():
+        with suppress(msgspec.DecodeError, ValueError, RecursionError):  # it counts as no answer
+            page = msgspec.msgpack.decode(data, type=held.Page)
+            pages.setdefault(node, []).append(page)
+            most = max(most, page.pages)
+        yield
+    return most
+
+
+def _joined(node: str, pages: list[held.Page] | None) -> held.AgentCertificates:
+    if pages is None:
+        return held.AgentCertificates(node, [], held.UNSUPPORTED)
+    rows = list(dict.fromkeys(row for page in pages for row in page.certificates))
+    is_complete = bool(pages) and len(rows) >= pages[-1].total
+    return held.AgentCertificates(node, rows, "" if is_complete else held.INCOMPLETE)
+
+
+def _visible(agents: list[held.AgentCertificates], authorizer: Authorizer) -> Steps[held.Census]:
+    shown = []
+    for agent in agents:
+        if authorizer.node_read(agent.node):
+            rows = [
+                row
+                for row in agent.certificates
+                if row.kind != held.LEAF or authorizer.service_read(row.name)
+            ]
+            shown.append(held.AgentCertificates(agent.node, rows, agent.problem))
+        yield
+    return held.Census(shown)
