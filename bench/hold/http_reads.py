@@ -30,6 +30,7 @@ _AGENT = (
     "/v1/operator/raft/configuration", "/v1/operator/keyring", "/v1/internal/federation-status",
     "/v1/connect/ca/roots", "/v1/connect/ca/configuration", "/v1/agent/connect/ca/leaf/web",
     "/v1/acl/tokens", "/v1/acl/policies", "/v1/snapshot", "/v1/catalog/datacenters",
+    "/v1/internal/federation/matrix", "/v1/internal/federation/servers",
     "/v1/event/list", "/v1/config/service-defaults",
 )  # fmt: skip
 """The other reads, of servers and agents."""

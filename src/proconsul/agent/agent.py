@@ -46,6 +46,7 @@ from proconsul.util.metrics import Metrics
 
 if TYPE_CHECKING:
     from proconsul.agent.estate.service_list import ServiceLists
+    from proconsul.agent.survey.viewers import Viewers
 
 log = logging.getLogger("proconsul.agent")
 
@@ -258,6 +259,13 @@ class Agent:
         await self.access.require_federation_read(token)
         report = await self.core.federation_status()
         return {**report, "Certificates": self.certificates.report()}
+
+    @cached_property
+    def viewers(self) -> Viewers:
+        """What each token has seen of all datacenters. Most agents never load this code."""
+        from proconsul.agent.survey.viewers import Viewers
+
+        return Viewers(self.settings.identity.datacenter, self.rpc, self._scope.spawn, self.turns)
 
     async def reload(self, token: str) -> None:
         """Read the configuration again. Raises `ProconsulError`."""

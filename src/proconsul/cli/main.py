@@ -61,6 +61,8 @@ COMMANDS: dict[str, tuple[str, str]] = {
         "Runs a world of federated datacenters on this machine",
     ),
     "exec": (".exec:EXEC", "Executes a command on Consul nodes"),
+    "federation matrix": (".federation_matrix:MATRIX", "Shows which datacenter reaches which"),
+    "federation test": (".federation_matrix:TEST", "Tests one path hop by hop"),
     "federation status": (
         ".federation_status:COMMAND",
         "Shows the way to each datacenter, or where it fails",

@@ -25,7 +25,11 @@ _VERDICTS = {
     "depends": (3, "It depends on the call whether it works."),
 }
 """The exit status and the sentence for each verdict."""
-_ROLES = {"skipped": " (calls fail over to a later path)", "standby": " (only for failover)"}
+_ROLES = {
+    "skipped": " (calls fail over to a later path)",
+    "standby": " (only for failover)",
+    "extra": " (does not count for the verdict)",
+}
 
 
 def _explain(parsed: Parsed) -> int:
@@ -55,6 +59,11 @@ def _explain(parsed: Parsed) -> int:
 def render(report: dict[str, Any]) -> Iterator[str]:
     """Yields the lines of the report in its readable form."""
     yield f"From {report['Source']} in {report['Datacenter']} to {report['Destination']}"
+    yield from render_paths(report)
+
+
+def render_paths(report: dict[str, Any]) -> Iterator[str]:
+    """Yields the lines about all paths, and the verdict."""
     for path in report["Paths"]:
         yield ""
         yield printable(f"{path['Target']}{_ROLES.get(path['Role'], '')}:")

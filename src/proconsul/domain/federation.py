@@ -66,3 +66,23 @@ class FederationStateResponse(QueryMeta, frozen=True, gc=False):
 
 class IndexedFederationStates(QueryMeta, frozen=True, gc=False):
     states: list[FederationState] | None = None
+
+
+CANNOT_REPORT = "Consul does not make this report"
+UNKNOWN_SERVER = "no such server is alive"
+"""Parts of errors that cross RPC as text, and that the asking agent recognises."""
+
+
+class ServerReportRequest(QueryOptions, frozen=True, gc=False):
+    """Asks the server `node` of a datacenter, or any of its servers. Consul does not have this request."""
+
+    datacenter: str = ""
+    node: str = ""
+    forwarded: bool = False
+    """True once a server has passed it on, which happens at most once."""
+
+
+class ServerReport(GoStruct, frozen=True, gc=False):
+    """A report in JSON, which is encoded once for all callers. `federation.reports` has the types."""
+
+    document: str = ""

@@ -23,7 +23,8 @@ The report is the JSON of `GET /v1/internal/federation-status` and of `federatio
       UnusableGateways[] registered, but not used: Address, Reason
 
 An <outcome> is Reachable and RoundTripMS. If it failed, it also has Hop, Cause, Reason and Remedy, and for
-certificates NeededName and OfferedNames. Times are in RFC 3339.
+certificates NeededName and OfferedNames. A server or gateway that answered has Peer: Address, and for TLS
+ServerName, Names and ALPN. Times are in RFC 3339.
 """
 
 from __future__ import annotations

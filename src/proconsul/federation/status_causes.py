@@ -6,6 +6,7 @@ alone does not show the cause. `federation.status` then makes further probes.
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterator
 from enum import Enum
 from typing import Any
@@ -34,6 +35,7 @@ class Cause(Enum):
 
     UNKNOWN_DATACENTER = "unknown-datacenter"
     NO_GATEWAY = "no-gateway"
+    UNRESOLVED = "name-not-resolved"
     GATEWAY_REFUSED = "gateway-refused"
     GATEWAY_SILENT = "gateway-silent"
     GATEWAY_ROUTES_NOTHING = "gateway-routes-nothing"
@@ -120,6 +122,9 @@ def failure_of(error: BaseException) -> Failure:
 
 
 def _of_connect(error: ConnectError, reason: str, gateway: str) -> Failure:
+    if isinstance(error.__cause__, socket.gaierror):
+        remedy = "correct the gateway's address, its record in DNS, or the resolver of this server"
+        return Failure(Hop.DIAL, Cause.UNRESOLVED, reason, remedy, gateway)
     if error.refused:
         return Failure(
             Hop.DIAL,

@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any, cast
 from msgspec import Struct
 
 from proconsul.domain.server_names import server_name
-from proconsul.drivers.stream import PushStream
+from proconsul.drivers.stream import PeerInfo, PushStream
 from proconsul.federation.locator import Gateway
 from proconsul.federation.status_causes import Failure, failure_of
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
+from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ class Outcome(Struct, frozen=True):
 
     failure: Failure | None = None
     round_trip_s: float | None = None
+    peer: PeerInfo | None = None
 
     @property
     def is_ok(self) -> bool:
@@ -51,6 +53,13 @@ class Outcome(Struct, frozen=True):
         }
         if self.failure is not None:
             out |= self.failure.as_json()
+        if (peer := self.peer) is not None:
+            out["Peer"] = {
+                "Address": host_port(peer.address),
+                "ServerName": peer.server_name or "",
+                "Names": list(peer.dns_names),
+                "ALPN": peer.alpn or "",
+            }
         return out
 
 
@@ -112,7 +121,7 @@ class Prober:
                     started = time.perf_counter()
                     client = RpcClientStream(cast(PushStream, stream))
                     await client.call("Status.Ping", _EMPTY_MAP)
-                    return Outcome(None, time.perf_counter() - started)
+                    return Outcome(None, time.perf_counter() - started, stream.peer)
             except (ProconsulError, TimeoutError) as error:
                 return Outcome(failure_of(error))
             finally:

@@ -21,8 +21,8 @@ def replication_json(status: ReplicationStatus | None) -> dict[str, Any] | None:
     failure = failure_of(ProconsulError(status.last_error)) if status.last_error else None
     return {
         "Running": status.running,
-        "LastSuccess": _time(status.last_success),
-        "LastFailure": _time(status.last_failure),
+        "LastSuccess": rfc3339(status.last_success),
+        "LastFailure": rfc3339(status.last_failure),
         "LastError": status.last_error,
         "Remedy": failure.remedy if failure is not None and failure.cause is Cause.ACL else "",
         "FailuresInARow": status.failures_in_a_row,
@@ -32,7 +32,8 @@ def replication_json(status: ReplicationStatus | None) -> dict[str, Any] | None:
     }
 
 
-def _time(seconds: float) -> str | None:
+def rfc3339(seconds: float) -> str | None:
+    """Formats Unix seconds. Returns None for 0, which means never."""
     if not seconds:
         return None
     return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds").replace("+00:00", "Z")

@@ -105,6 +105,9 @@ _METHODS = (
         o.DCSpecificRequest,
         c.DatacenterIndexedCheckServiceNodes,
     ),
+    # The server that receives these passes them on to the one that the request names.
+    _read("Internal.FederationSurvey", f.ServerReportRequest, f.ServerReport, _HERE),
+    _read("Internal.ServerDetails", f.ServerReportRequest, f.ServerReport, _HERE),
     _read("Operator.RaftGetConfiguration", o.DCSpecificRequest, op.RaftConfigurationResponse),
     _write("Operator.RaftRemovePeerByAddress", op.RaftRemovePeerRequest, Empty),
     _write("Operator.RaftRemovePeerByID", op.RaftRemovePeerRequest, Empty),

@@ -7,6 +7,7 @@ from typing import TypeAlias
 
 from msgspec import Struct, field
 
+from proconsul.federation.replicator import Replicator
 from proconsul.rpc.table import Endpoint
 
 Work: TypeAlias = Callable[[], Awaitable[None]]
@@ -22,3 +23,5 @@ class Subject(Struct, frozen=True):
     """The loops that run only while this server leads."""
     loops: Mapping[str, Work] = field(default_factory=dict)
     """The loops that run on every server."""
+    replicators: Mapping[str, Replicator] = field(default_factory=dict)
+    """The replicators among the duties, by the kind of data that reports show."""

@@ -18,6 +18,7 @@ from proconsul.server.intentions.endpoints import intentions
 from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.queries.endpoints import prepared_queries
+from proconsul.server.reports.endpoints import Relay, reports
 from proconsul.server.sessions.endpoints import sessions
 from proconsul.server.subject import Subject
 
@@ -29,7 +30,7 @@ def subjects(server: Server) -> list[Subject]:
     """Returns all subjects, in the order in which a new leader prepares them."""
     context, network, wan = server.context, server.network, server.wan
     datacenters = partial(nearest_datacenters, network.router, wan)
-    return [
+    found = [
         access_control(context, server.acl),
         operator(context, server.raft, server.views, network),
         certificate_authority(context, server.tls),
@@ -41,3 +42,6 @@ def subjects(server: Server) -> list[Subject]:
         prepared_queries(context, server.acl, datacenters),
         federation_states(context, server.federation_port),
     ]
+    replicators = {kind: loop for subject in found for kind, loop in subject.replicators.items()}
+    relay, port = Relay(context, network.router, server.routes), server.federation_port
+    return [*found, reports(context, relay, port, replicators, server.raft, server.views)]

@@ -26,6 +26,8 @@ VECTORS = [
 ]
 MAP_HEADS = {bytes((head,)) for head in (*range(0x80, 0x90), 0xDE, 0xDF)}
 ELSEWHERE = {
+    "Internal.FederationSurvey",
+    "Internal.ServerDetails",
     "AutoEncrypt.Sign",
     "ACL.Bootstrap",
     "Operator.TransferLeader",

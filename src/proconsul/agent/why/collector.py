@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from collections.abc import Callable
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -14,6 +15,9 @@ from proconsul.agent.why.report import Report
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import Turns
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import Steps
+
+T = TypeVar("T")
 
 ANSWER_TIMEOUT_S = 2.0
 ROUNDS_MAX = 7
@@ -21,7 +25,14 @@ ROUNDS_MAX = 7
 
 
 async def explain(facts: Facts, token: str, rpc: Rpc, turns: Turns) -> Report:
-    """Completes the facts and returns the report. The questions of one round are asked together."""
+    """Completes the facts and returns the report."""
+    return await collect(judge, facts, token, rpc, turns)
+
+
+async def collect(
+    decide: Callable[[Facts], Steps[T]], facts: Facts, token: str, rpc: Rpc, turns: Turns
+) -> T:
+    """Repeats `decide` until it lacks no facts. The questions of one round are asked together."""
 
     async def ask(key: str, method: str, request: Any) -> None:
         try:
@@ -34,7 +45,7 @@ async def explain(facts: Facts, token: str, rpc: Rpc, turns: Turns) -> Report:
             fact = Fact(error=str(error) or type(error).__name__)
         facts.known[key] = fact
 
-    report = await turns.run(judge(facts))
+    report = await turns.run(decide(facts))
     for _ in range(ROUNDS_MAX):
         missing, facts.missing = facts.missing, {}
         if not missing:
@@ -45,5 +56,5 @@ async def explain(facts: Facts, token: str, rpc: Rpc, turns: Turns) -> Report:
                 tasks.append(scope.spawn(method, ask(key, method, request)))
                 await asyncio.sleep(0)  # a server answers its own agent without a pause
             await asyncio.wait(tasks)
-        report = await turns.run(judge(facts))
+        report = await turns.run(decide(facts))
     return report

@@ -149,6 +149,18 @@ def external_hop(facts: Facts, target: DiscoveryTarget) -> Steps[Hop]:
     return hop if healthy else _tried_anyway(hop)
 
 
+def instances_hop(facts: Facts, service: str, datacenter: str) -> Steps[Hop]:
+    """Judges what a lookup of a service finds, whether or not it is in the mesh."""
+    hop, found = Hop("instances", datacenter), facts.instances(service, datacenter, connect=False)
+    if found.error:
+        return found.unanswered(hop)
+    if not (rows := found.answer.nodes):
+        reason = f"{service} is not registered in {datacenter}."
+        return facts.absent(hop, "not-registered", reason, "Register it, or name its datacenter.")
+    hop, healthy = yield from _counted(hop, rows, f"instances of {service}")
+    return hop if healthy else facts.absent(hop, "unhealthy", hop.reason, _REPAIR)
+
+
 def _tried_anyway(hop: Hop) -> Hop:
     """Unlike sidecars, gateways use unhealthy endpoints if they have no others (Envoy's panic mode)."""
     return hop.unknown(

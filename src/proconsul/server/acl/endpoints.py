@@ -36,4 +36,9 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
 def access_control(context: ServerContext, resolver: TokenResolver) -> Subject:
     """All of `ACL`, the rows that every ACL system has, and the duties of the leader."""
     system = AclSystem(context, resolver)
-    return Subject(endpoints(system), partial(leader.initialize, system), leader.duties(system))
+    return Subject(
+        endpoints(system),
+        partial(leader.initialize, system),
+        leader.duties(system),
+        replicators=system.replication.by_kind if system.replication is not None else {},
+    )

@@ -150,6 +150,7 @@ class AclReplication:
             )
             for kind in kinds
         }
+        self.by_kind = {f"acl-{kind.plural}": self.loops[kind.noun] for kind in kinds}
 
     def status(self) -> ACLReplicationStatus:
         """What `/v1/acl/replication` shows; times are whole seconds."""

@@ -228,4 +228,5 @@ def config_entries(context: ServerContext) -> Subject:
         ],
         prepare=partial(bootstrap_config_entries, context),
         duties={"config-entry-replication": copying.run} if copying is not None else {},
+        replicators={"config-entries": copying} if copying is not None else {},
     )

@@ -109,4 +109,5 @@ def federation_states(context: ServerContext, port: FederationPort) -> Subject:
         Endpoint(METHODS["FederationState.List"], Cost.ROWS, states.list),
         Endpoint(METHODS["FederationState.ListMeshGateways"], Cost.ROWS, states.list_mesh_gateways),
     ]
-    return Subject(endpoints, duties=duties)
+    replicators = {"federation-states": port.replicator} if port.replicator is not None else {}
+    return Subject(endpoints, duties=duties, replicators=replicators)

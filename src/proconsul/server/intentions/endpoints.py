@@ -233,4 +233,5 @@ def intentions(context: ServerContext) -> Subject:
             Endpoint(METHODS["Intention.Check"], Cost.ROWS, endpoints.check),
         ],
         duties={"intention-replication": copying.run} if copying is not None else {},
+        replicators={"intentions": copying} if copying is not None else {},
     )

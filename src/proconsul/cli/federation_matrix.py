@@ -1,0 +1,167 @@
+"""`federation matrix` and `federation test`: all routes between datacenters, and one of them hop by hop."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+from proconsul.cli import mesh_why
+from proconsul.cli.command import (
+    CLIENT_FLAGS,
+    Command,
+    CommandError,
+    UsageError,
+    columnize,
+    connect,
+    out,
+)
+from proconsul.cli.reports import printable
+from proconsul.config.goflags import FlagError, Parsed, bool_flag, parse
+
+_EXIT_STATUS = {"works": 0, "fails": 1, "unknown": 2, "degraded": 3, "depends": 3}
+_FLAGS = (bool_flag("json", "Print the report as JSON."), *CLIENT_FLAGS)
+_Row = dict[str, Any]
+
+
+def _matrix(parsed: Parsed) -> int:
+    if parsed.args:
+        raise UsageError("The matrix shows all datacenters, and takes no arguments")
+    try:
+        report = connect(parsed).get("/v1/internal/federation/matrix")
+    except CommandError as error:
+        raise CommandError(f"Error querying the matrix: {error}") from None
+    out(json.dumps(report, indent=4) if parsed["json"] else "\n\n".join(_paragraphs(report)))
+    return _EXIT_STATUS[report["State"]]
+
+
+def _test(parsed: Parsed) -> int:
+    try:
+        trailing = parse(_FLAGS, parsed.args[2:])
+    except FlagError as error:
+        raise UsageError(str(error)) from None
+    parsed.given.update(trailing.given)
+    if len(parsed.args) < 2 or trailing.args:
+        raise UsageError("Name two ends: the source and the destination")
+    query = {"from": parsed.args[0], "to": parsed.args[1]}
+    try:
+        report = connect(parsed).get("/v1/internal/federation/test", query)
+    except CommandError as error:
+        raise CommandError(f"Error testing the path: {error}") from None
+    lines = [f"From {query['from']} to {query['to']}", *mesh_why.render_paths(report)]
+    out(json.dumps(report, indent=4) if parsed["json"] else "\n".join(lines))
+    return _EXIT_STATUS[report["Verdict"]]
+
+
+def _paragraphs(report: _Row) -> Iterator[str]:
+    datacenters = report["Datacenters"]
+    yield _table(
+        ["Datacenter", "State", "Leader", "Servers", "Gateways", "View"],
+        [_summary(row, report["PrimaryDatacenter"]) for row in datacenters],
+    )
+    names = [row["Name"] for row in datacenters]
+    if cells := {(link["From"], link["To"]): _cell(link) for link in report["Links"]}:
+        grid = [[source, *(cells.get((source, to), "-") for to in names)] for source in names]
+        yield _table(["From \\ To", *names], grid)
+    replicas = [
+        [row["Name"], kind["Kind"], _state(kind), _lag(kind), kind["LastSuccess"] or "never"]
+        for row in datacenters
+        for kind in row["Replication"]
+    ]
+    if replicas:
+        yield _table(["Replica", "Kind", "State", "Lag", "Last success"], replicas)
+    yield from _problems(report)
+    if report["Omitted"]:
+        yield f"{report['Omitted']} more datacenters are not shown."
+
+
+def _table(head: list[str], rows: list[list[str]]) -> str:
+    return columnize([[*map(printable, row)] for row in (head, *rows)])
+
+
+def _summary(row: _Row, primary: str) -> list[str]:
+    is_old = row["View"] in {"unreachable", "pending"} and row["AgeSeconds"] is not None
+    return [
+        row["Name"] + (" (primary)" if row["Name"] == primary else ""),
+        _state(row),
+        row["Leader"] or "-",
+        _count(row["Servers"]),
+        _count(row["Gateways"]),
+        row["View"] + (f", last seen {row['AgeSeconds']} s ago" if is_old else ""),
+    ]
+
+
+def _state(row: _Row) -> str:
+    return str(row["State"].upper() if row["State"] in {"fails", "degraded"} else row["State"])
+
+
+def _count(members: list[_Row]) -> str:
+    states = [member["State"] for member in members]
+    words = {"works": "up", "fails": "DOWN", "unknown": "unknown"}
+    counts = [f"{states.count(state)} {word}" for state, word in words.items() if state in states]
+    return ", ".join(counts) or "-"
+
+
+def _cell(link: _Row) -> str:
+    if link["State"] == "fails":
+        return f"FAILS ({link['Problem']['Hop']})"
+    if link["State"] == "unknown":
+        return "unknown"
+    return f"{link['RoundTripMS']:.1f} ms" + (" DEGRADED" if link["Problem"] else "")
+
+
+def _lag(kind: _Row) -> str:
+    if kind["LagRows"] is None:
+        return "-"
+    return f"{kind['LagRows']} rows, {kind['LagIndexes']} indexes"
+
+
+def _problems(report: _Row) -> Iterator[str]:
+    """Yields each problem once, with everything that it affects."""
+    rows = [(f"{link['From']} to {link['To']}", link) for link in report["Links"]]
+    for datacenter in report["Datacenters"]:
+        name = datacenter["Name"]
+        rows.append((name, datacenter))
+        rows += [(f"server {row['Node']} in {name}", row) for row in datacenter["Servers"]]
+        rows += [(f"gateway {row['Address']} in {name}", row) for row in datacenter["Gateways"]]
+        rows += [(f"replication in {name}", row) for row in datacenter["Replication"]]
+    affected: dict[tuple[str, str], dict[str, None]] = {}
+    for label, row in rows:
+        if problem := row["Problem"]:
+            text = f"{problem['Cause']}: {problem['Reason']}"
+            affected.setdefault((text, problem["Remedy"]), {})[label] = None
+    for (text, remedy), labels in affected.items():
+        lines = [f"{', '.join(labels)}:", f"  {text}", f"  what to do: {remedy or 'Ask again.'}"]
+        yield "\n".join(map(printable, lines))
+
+
+MATRIX = Command(
+    usage="""
+Usage: proconsul federation matrix [options]
+
+  Shows all datacenters with their servers, gateways and replication, and for each pair
+  in each direction the round-trip time or the hop that fails. The exit status is 0 if
+  all works, 1 if something fails, 2 if that is not known, and 3 if it is degraded.
+
+      $ proconsul federation matrix
+      $ proconsul federation matrix -json""",
+    run=_matrix,
+    failed=2,
+    flags=_FLAGS,
+)
+
+TEST = Command(
+    usage="""
+Usage: proconsul federation test [options] SOURCE DESTINATION
+
+  Tests a path hop by hop, from where the traffic would start. Each end is a datacenter,
+  server:NODE[@DATACENTER] or service:NAME[@DATACENTER]. The exit status is 0 if calls
+  work, 1 if they fail, 2 if that is not known, and 3 if only some of them work.
+
+      $ proconsul federation test dc1 dc2
+      $ proconsul federation test server:s1@dc2 server:s3@dc1
+      $ proconsul federation test service:web service:api@dc2""",
+    run=_test,
+    failed=2,
+    flags=_FLAGS,
+)

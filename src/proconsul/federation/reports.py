@@ -1,0 +1,130 @@
+"""What a server reports to agents: its survey of the federation, and details about itself.
+
+`Status` reads the JSON of `federation.status`. Agents and servers may differ in version, so a new field
+needs a default. The answers of the HTTP API are made from these types in `agent/survey`.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct, field
+
+from proconsul.domain.operator import RaftServer
+
+
+class Record(Struct, frozen=True, rename="pascal"):
+    """A part of a report, whose JSON has Consul's style of names."""
+
+
+class Peer(Record, frozen=True):
+    """The other end of a connection that worked. `address` may be a gateway's."""
+
+    address: str
+    server_name: str = ""
+    """The name that was sent as SNI; empty exactly if the connection has no TLS."""
+    names: tuple[str, ...] = ()
+    alpn: str = field(default="", name="ALPN")
+
+
+class Probe(Record, frozen=True):
+    """The outcome of a call to a datacenter, to one server, or through one gateway."""
+
+    reachable: bool
+    round_trip_ms: float | None = field(default=None, name="RoundTripMS")
+    peer: Peer | None = None
+    address: str = ""
+    gateway: str = ""
+    hop: str = ""
+    cause: str = ""
+    reason: str = ""
+    remedy: str = ""
+    needed_name: str = ""
+    offered_names: tuple[str, ...] = ()
+
+
+class ServerProbe(Probe, frozen=True):
+    node: str = ""
+
+
+class GatewayProbe(Probe, frozen=True):
+    source: str = "catalog"
+
+
+class DatacenterProbe(Probe, frozen=True):
+    datacenter: str = ""
+    servers: tuple[ServerProbe, ...] = ()
+    gateways: tuple[GatewayProbe, ...] = ()
+    remote_gateways: tuple[Probe, ...] = ()
+
+    def local_gateways(self) -> list[GatewayProbe]:
+        """Returns the probes through the source's own gateways. It need not have a route to the others."""
+        return [gateway for gateway in self.gateways if gateway.source == "catalog"]
+
+
+class Status(Record, frozen=True):
+    node: str
+    primary_datacenter: str
+    datacenters: tuple[DatacenterProbe, ...]
+
+    def towards(self, datacenter: str) -> DatacenterProbe | None:
+        """Returns None if the server does not know the datacenter."""
+        return next((row for row in self.datacenters if row.datacenter == datacenter), None)
+
+
+class RegisteredGateway(Record, frozen=True):
+    node: str
+    service_id: str
+    address: str
+    wan_address: str
+    failing_check: str = ""
+
+
+class ReplicaProgress(Record, frozen=True):
+    kind: str
+    running: bool
+    index: int = 0
+    lag_rows: int = 0
+    lag_indexes: int = 0
+    last_success: str | None = None
+    last_error: str = ""
+
+
+class Survey(Record, frozen=True):
+    """The answer of `Internal.FederationSurvey`. `gateways` are by datacenter."""
+
+    status: Status
+    gateways: dict[str, list[RegisteredGateway]]
+    replicas: tuple[ReplicaProgress, ...] = ()
+
+
+class RaftProgress(Record, frozen=True):
+    state: str
+    term: int
+    last_index: int
+    commit_index: int
+    applied_index: int
+    snapshot_index: int
+
+
+class Disk(Record, frozen=True):
+    """The file system of Raft's directory, and the space that this directory takes."""
+
+    total_bytes: int
+    free_bytes: int
+    raft_bytes: int
+
+
+class Series(Record, frozen=True):
+    name: str
+    unit: str
+    points: list[tuple[int, float]]
+    """Unix seconds and values, the oldest first."""
+
+
+class ServerDetails(Record, frozen=True):
+    """The answer of `Internal.ServerDetails`."""
+
+    version: str
+    peers: list[RaftServer]
+    raft: RaftProgress
+    disk: Disk | None = None
+    metrics: tuple[Series, ...] = ()

@@ -1,0 +1,117 @@
+"""`Internal.FederationSurvey` and `Internal.ServerDetails`, which Consul does not have.
+
+The caller may name the server that has to answer. These calls therefore do not use `rpc.forward`, which picks
+any server, and might pick one of Consul. The name only selects among the servers that gossip knows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from functools import partial
+
+from proconsul.cluster.router import Router
+from proconsul.domain.base import decode, encode
+from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.federation import (
+    CANNOT_REPORT,
+    UNKNOWN_SERVER,
+    ServerReport,
+    ServerReportRequest,
+)
+from proconsul.drivers.raft.node import RaftNode
+from proconsul.drivers.shared_result import SharedResult
+from proconsul.federation.replicator import Replicator
+from proconsul.federation.status import STATUS_S
+from proconsul.rpc.dialer import Destination, HopError
+from proconsul.rpc.forward import CROSS_DC_SERVERS_MAX
+from proconsul.rpc.methods import METHODS
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.context import ServerContext
+from proconsul.server.federation_states.port import FederationPort
+from proconsul.server.operator.status import RaftViews
+from proconsul.server.routes import ServerRoutes
+from proconsul.server.subject import Subject
+
+FRESH_S = 1.0
+PROBES_PER_S_MAX = 25
+"""Each probe is a TLS handshake, so a large federation is surveyed less often."""
+
+
+class Relay:
+    """Answers with this server's report, or fetches that of the requested server."""
+
+    def __init__(self, context: ServerContext, router: Router, routes: ServerRoutes) -> None:
+        self._identity, self._router, self._routes = context.config.identity, router, routes
+
+    async def answer(
+        self, method: str, own: SharedResult[ServerReport], request: ServerReportRequest, call: Call
+    ) -> ServerReport:
+        here, node = self._identity.datacenter, self._identity.node_name
+        if not call.authorizer.operator_read():
+            raise PermissionDeniedError(f'the token needs operator = "read" in {here}')
+        if request.datacenter == here and request.node in {"", node}:
+            return await own.get()
+        if request.forwarded:
+            raise DomainError(f"{UNKNOWN_SERVER}: {node} in {here} now has its address")
+        deadline = asyncio.get_running_loop().time() + STATUS_S + 1
+        *first, last = self._candidates(request)
+        for server in first:
+            try:
+                return await self._ask(server, method, request.token, deadline)
+            except HopError:
+                self._routes.failed_server(server)
+        return await self._ask(last, method, request.token, deadline)
+
+    def _candidates(self, request: ServerReportRequest) -> list[Destination]:
+        """Returns at least one server, or raises `ProconsulError`."""
+        if (silence := self._routes.outages.error(request.datacenter)) is not None:
+            raise silence
+        known = self._router.servers(request.datacenter)
+        named = [server for server in known if request.node in {"", server.node}]
+        if not named:
+            raise DomainError(f"{UNKNOWN_SERVER} in {request.datacenter}")
+        able = [server.destination for server in named if server.is_proconsul]
+        if not able:
+            raise DomainError(f"{named[0].node} runs Consul {named[0].build}, and {CANNOT_REPORT}")
+        return able[:CROSS_DC_SERVERS_MAX]
+
+    async def _ask(self, to: Destination, method: str, token: str, deadline: float) -> ServerReport:
+        request = ServerReportRequest(
+            datacenter=to.datacenter, node=to.node, forwarded=True, token=token
+        )
+        return decode(await self._routes.send(to, method, encode(request), deadline), ServerReport)
+
+
+def reports(
+    context: ServerContext,
+    relay: Relay,
+    port: FederationPort,
+    replicators: Mapping[str, Replicator],
+    raft: RaftNode,
+    views: RaftViews,
+) -> Subject:
+    """Both calls. The code that makes the reports is loaded when the first one is wanted."""
+
+    async def make_survey() -> ServerReport:
+        from proconsul.server.reports import documents
+
+        found = await documents.survey(port, replicators)
+        probes = sum(len(row.servers) + len(row.gateways) for row in found.status.datacenters)
+        survey.fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX)
+        return documents.encoded(found)
+
+    async def make_details() -> ServerReport:
+        from proconsul.server.reports import documents
+
+        return documents.encoded(await documents.details(context, raft, views))
+
+    survey = SharedResult("federation-survey", make_survey, context.spawn, FRESH_S)
+    details = SharedResult("server-details", make_details, context.spawn, FRESH_S)
+    shared = {"Internal.FederationSurvey": survey, "Internal.ServerDetails": details}
+    return Subject(
+        [
+            Endpoint(METHODS[method], Cost.EVERYBODY, partial(relay.answer, method, own))
+            for method, own in shared.items()
+        ]
+    )

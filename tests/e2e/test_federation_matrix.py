@@ -1,0 +1,198 @@
+"""The matrix, the path test and the overview of servers, asked of a client, with Envoy and real Consul."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+from e2e_support import command
+
+from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.testing.worlds import (
+    AclSpec,
+    Api,
+    ApiError,
+    DatacenterSpec,
+    Software,
+    World,
+    Worlds,
+    WorldSpec,
+)
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer]
+
+API = "/v1/internal/federation"
+PATIENCE_S = 90.0
+
+
+@pytest.fixture(scope="module")
+def world(worlds: Worlds) -> Iterator[World]:
+    consul = DatacenterSpec("dc3", software=Software.CONSUL)
+    with worlds(WorldSpec((DatacenterSpec("dc1"), DatacenterSpec("dc2"), consul))) as world:
+        yield world
+
+
+@pytest.fixture(scope="module")
+def guarded(worlds: Worlds) -> Iterator[World]:
+    """Two datacenters with ACLs and without gateways. Consul would take a minute to start with ACLs."""
+    datacenters = tuple(DatacenterSpec(dc, gateways=0, routed=True) for dc in ("dc1", "dc2"))
+    with worlds(WorldSpec(datacenters, acl=AclSpec())) as world:
+        yield world
+
+
+@pytest.fixture
+def client(world: World) -> Api:
+    return world.api(world.host("dc1-g1"), 40.0)
+
+
+def eventually(check: Callable[[], None]) -> None:
+    """Repeats assertions until they hold, because any probe may time out on a busy machine."""
+
+    def attempt() -> None:
+        try:
+            check()
+        except (AssertionError, LookupError) as error:
+            raise Missing(repr(error)) from error
+
+    until(attempt, check.__name__, PATIENCE_S, 0.2)
+
+
+def links(matrix: Any) -> dict[str, str]:
+    return {f"{link['From']}>{link['To']}": link["State"] for link in matrix["Links"]}
+
+
+def path(agent: Api, source: str, to: str) -> Any:
+    return agent.get(f"{API}/test", **{"from": source, "to": to})
+
+
+def hops(report: Any) -> list[str]:
+    return [hop["Hop"] for hop in report["Paths"][0]["Hops"]]
+
+
+def test_direct_connections_have_no_sni_and_no_alpn(guarded: World) -> None:
+    agent = guarded.api(guarded.host("dc1-s1"), 40.0)
+
+    @eventually
+    def both_directions_work() -> None:
+        matrix = agent.get(f"{API}/matrix")
+        assert links(matrix) == {"dc1>dc2": "works", "dc2>dc1": "works"}
+        assert matrix["Datacenters"][1]["Replication"][0]["Kind"] == "acl-policies"
+        assert " ".join(hops(path(agent, "dc2", "dc1"))) == "source dns tcp tls rpc rights"
+
+
+def test_every_link_is_measured_except_those_from_consul(world: World, client: Api) -> None:
+    @eventually
+    def all_is_seen() -> None:
+        matrix = client.get(f"{API}/matrix")
+        assert links(matrix) == {
+            "dc1>dc2": "works", "dc1>dc3": "works", "dc2>dc1": "works", "dc2>dc3": "works",
+            "dc3>dc1": "unknown", "dc3>dc2": "unknown",
+        }  # fmt: skip
+        _, second, third = matrix["Datacenters"]
+        assert (third["View"], third["Leader"]) == ("limited", world.host("dc3-s1").name)
+        lags = {kind["Kind"]: kind["LagRows"] for kind in second["Replication"]}
+        for kind in ("federation-states", "config-entries", "intentions"):
+            assert lags[kind] == 0
+
+
+def test_a_path_is_tested_from_the_server_where_it_starts(world: World, client: Api) -> None:
+    @eventually
+    def all_hops_work() -> None:
+        report = path(client, f"server:{world.host('dc2-s1').name}@dc2", "service:consul@dc3")
+        assert report["Verdict"] == "works"
+        assert " ".join(hops(report)) == "source dns tcp sni tls alpn rpc rights instances"
+        _, _, tcp, _, tls, *_ = report["Paths"][0]["Hops"]
+        assert f"gateway at {world.host('dc2-g1').lan}:" in tcp["Reason"]
+        assert "offered name: server.dc3.consul" in tls["Details"]
+
+
+@pytest.mark.parametrize(
+    ("source", "to", "verdict", "cause"),
+    [
+        ("dc3", "dc1", "unknown", "cannot-probe"),
+        ("dc9", "dc1", "fails", "unknown-datacenter"),
+        ("server:127.0.0.1:22", "dc2", "fails", "unknown-server"),
+        ("dc1", "server:127.0.0.1:22@dc2", "fails", "unknown-server"),
+        ("service:web", "service:api@dc2", "fails", "not-registered"),
+    ],
+)
+def test_an_end_that_cannot_be_tested_is_explained(
+    client: Api, source: str, to: str, verdict: str, cause: str
+) -> None:
+    @eventually
+    def it_is_explained() -> None:
+        report = path(client, source, to)
+        assert report["Verdict"] == verdict
+        assert report["Problem"]["Cause"] == cause
+
+
+def test_servers_of_both_programs_have_an_overview(client: Api) -> None:
+    @eventually
+    def both_are_shown() -> None:
+        ours, theirs = (client.get(f"{API}/servers", dc=dc)["Servers"][0] for dc in ("dc2", "dc3"))
+        assert ours["Problem"] is None
+        assert ours["Raft"]["State"] == "Leader"
+        assert ours["Disk"]["RaftBytes"] > 0
+        assert (theirs["Version"], theirs["State"], theirs["Disk"]) == (
+            "Consul 1.8.7",
+            "works",
+            None,
+        )
+
+
+@pytest.mark.parametrize("report", ["matrix", "servers", "test?from=dc1&to=dc2"])
+def test_a_refusal_names_the_rule(guarded: World, report: str) -> None:
+    with pytest.raises(ApiError, match=r'HTTP 403.*operator = "read"'):
+        guarded.api(guarded.host("dc1-s1"), 40.0, token="").get(f"{API}/{report}")
+
+
+def test_a_datacenter_does_not_report_to_a_token_without_rights_there(guarded: World) -> None:
+    server = guarded.host("dc1-s1")
+    primary = guarded.api(server, 40.0)
+    policy = {"Name": "local", "Rules": 'operator = "read"', "Datacenters": ["dc1"]}
+    primary.put("/v1/acl/policy", policy)
+    token = json.loads(primary.put("/v1/acl/token", {"Policies": [{"Name": "local"}]}))["SecretID"]
+
+    @eventually
+    def only_dc1_reports() -> None:
+        rows = guarded.api(server, 40.0, token).get(f"{API}/matrix")["Datacenters"]
+        assert [row["View"] for row in rows] == ["live", "denied"]
+
+
+@pytest.fixture
+def fragile(worlds: Worlds) -> Iterator[World]:
+    with worlds(WorldSpec((DatacenterSpec("dc1"), DatacenterSpec("dc2")))) as world:
+        yield world
+
+
+def test_a_blocking_query_sees_a_gateway_die(fragile: World) -> None:
+    world, client = fragile, fragile.api(fragile.host("dc1-g1"), 40.0)
+    index = "1"
+
+    def second_datacenter() -> Any:
+        nonlocal index
+        status, headers, body = client.request("GET", f"{API}/matrix?index={index}&wait=10s")
+        assert status == 200
+        index = {name.lower(): value for name, value in headers.items()}["x-consul-index"]
+        return json.loads(body)["Datacenters"][1]
+
+    @eventually
+    def it_works() -> None:
+        row = second_datacenter()
+        assert (row["View"], row["Leader"]) == ("live", world.host("dc2-s1").name)
+
+    world.envoy(world.host("dc2-g1")).kill()
+
+    @eventually
+    def the_gateway_fails() -> None:
+        assert second_datacenter()["Gateways"][0]["State"] == "fails"
+
+    @eventually
+    def the_commands_explain_it() -> None:
+        for words in (["matrix"], ["test", "dc1", "dc2"]):
+            host = world.host("dc1-g1")
+            status, text = command(world, host, "federation", *words)
+            assert status == 1
+            assert "remote-gateway-unreachable" in text
