@@ -55,6 +55,25 @@ def _others(world: World) -> list[tuple[Host, Host]]:
     return [(one, two), (two, one)]
 
 
+def test_reports_about_all_datacenters_include_that_of_consul(world: World) -> None:
+    ours, theirs = world.api(real.server_of(world, OURS)), real.server_of(world, THEIRS)
+    there = theirs.datacenter.name
+
+    def check() -> None:
+        services = ours.get("/v1/internal/federation/services")
+        loss = ours.get("/v1/internal/federation/what-if", server=f"{there}/{theirs.name}")
+        gaps = loss["Gaps"] + ours.get("/v1/internal/certificates")["Gaps"]
+        found = (
+            [datacenter["Status"] for datacenter in services["Datacenters"]],
+            loss["Verdict"],
+            [gap["Cause"] for gap in gaps if gap["Datacenter"] == there],
+        )
+        if found != (["ok", "ok"], "outage", ["unsupported"]):
+            raise Missing(f"{found}, {gaps}")
+
+    until(check, "only the certificates of Consul's agents are missing", PROBED_S)
+
+
 # Gossip
 
 

@@ -96,6 +96,29 @@ def test_a_client_of_the_other_kind(
     assert not [x for x in client.complaints() if "rpc" in x.lower()], client.complaints()
 
 
+def test_the_list_of_certificates_follows_a_rotation(agents: Agents) -> None:
+    server, ca_file = _server(agents, OURS)
+    _may_be(server, "c0")
+    settings = {"auto_encrypt": {"tls": True}, "ports": {"https": 8501, "dns": -1}}
+    ready(agents.client(OURS, "c0", server, ca_file=ca_file, acl=_acl(AGENT), **settings))
+
+    def listed() -> list[str]:
+        rows = server.get("/v1/internal/certificates")["Certificates"]
+        return sorted(row["Kind"] for row in rows if row["Status"] != "retired")
+
+    def rotation() -> Any:
+        return server.get("/v1/internal/certificates")["Rotation"][0]
+
+    until(lambda: listed() == ["agent-ca", "auto-encrypt", "mesh-root", "server"])
+    until(lambda: rotation()["Renewed"] == 1)
+    old = rotation()["ActiveRoot"]
+    config = server.get("/v1/connect/ca/configuration")
+    config["Config"]["PrivateKey"] = new_key()
+    server.put("/v1/connect/ca/configuration", config)
+    until(lambda: rotation()["ActiveRoot"] != old)
+    assert listed().count("mesh-root") == 1
+
+
 def test_who_may_not_be_a_node_gets_no_certificate(agents: Agents) -> None:
     """Until the rights are given: the client asks again."""
     server, ca_file = _server(agents, OURS)

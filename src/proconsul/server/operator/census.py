@@ -7,6 +7,7 @@ from contextlib import suppress
 
 import msgspec
 
+from proconsul.cluster.router import Router
 from proconsul.core.gossip.serf import MemberStatus, QueryParams
 from proconsul.domain import held_certificates as held
 from proconsul.domain.acl.authorizer import Authorizer
@@ -15,7 +16,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.drivers.gossip.pool import GossipPool
 from proconsul.drivers.turns import Turns
 from proconsul.rpc.methods import METHODS
-from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.rpc.table import Call, Cost, Endpoint, UnknownMethod
 from proconsul.util.steps import Steps, mapped
 
 PAGES_MAX = 10
@@ -65,9 +66,21 @@ class CertificateCensus:
         names = sorted(member.name for member in members)
         return await self._turns.run(mapped(names, lambda name: _joined(name, pages.get(name))))
 
-    def endpoints(self) -> list[Endpoint]:
+    def endpoints(self, router: Router) -> list[Endpoint]:
         """The part of `Internal` that is about certificates."""
-        return [Endpoint(METHODS["Internal.Certificates"], Cost.EVERYBODY, self.certificates)]
+
+        def spare_consul(request: DCSpecificRequest) -> DCSpecificRequest:
+            """Answers in place of a datacenter of Consul, which would log an error for each call."""
+            servers = router.servers(request.datacenter)
+            if servers and not any(server.is_proconsul for server in servers):
+                raise UnknownMethod("rpc: can't find method Internal.Certificates")
+            return request
+
+        return [
+            Endpoint(
+                METHODS["Internal.Certificates"], Cost.EVERYBODY, self.certificates, spare_consul
+            )
+        ]
 
 
 def _sort_in(responses: dict[str, bytes], pages: dict[str, list[held.Page]]) -> Steps[int]:
