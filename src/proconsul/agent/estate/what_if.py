@@ -71,7 +71,9 @@ def what_if(estate: Estate, loss: Loss) -> Steps[Prediction]:
     effects = yield from consequences(estate, now, then)
     gaps = estate.gaps + comparison.routes.gaps
     worst = {rows[0].outcome for rows in (routes, services) if rows}
-    if NOWHERE in worst or any(q.lost and q.datacenter not in loss.datacenters for q in quorums):
+    remaining = estate.datacenters.keys() - loss.datacenters
+    loses_quorum = any(quorum.lost and quorum.datacenter in remaining for quorum in quorums)
+    if NOWHERE in worst or loses_quorum or not remaining:
         verdict = "outage"
     elif gaps or UNKNOWN in worst:
         verdict = UNKNOWN
