@@ -19,7 +19,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from proconsul.testing.datacenters import application
+from proconsul.testing.datacenters import application, waiting
 from proconsul.testing.datacenters.api import Api, ApiError
 from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
 from proconsul.testing.datacenters.process import Process
@@ -27,7 +27,7 @@ from proconsul.testing.datacenters.spec import Host
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.datacenters.world import World
 
-PATIENCE_S = 60.0
+PATIENCE_S = waiting.PATIENCE_S
 _FIRST_PORT = 22000
 Json = Mapping[str, Any]
 

@@ -50,7 +50,7 @@ def why_not() -> str:
     for tool in ("ip", "iptables", "iptables-restore", "iptables-save"):
         if shutil.which(tool) is None:
             return f"{tool} is not installed"
-    name = f"pc{os.getpid()}-try{threading.get_ident() % 1000}"
+    name = f"pc{os.getpid()}-try{threading.get_native_id()}"
     try:
         run(["ip", "netns", "add", name])
         try:

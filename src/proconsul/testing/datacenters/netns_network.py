@@ -163,11 +163,12 @@ class NetnsNetwork:
         lines, isolated = [], True
         for name, router in self._routers.items():
             counts = self._counts(router)
-            stray = counts[netns_rules.ELSEWHERE] + counts[netns_rules.INTO_SERVERS]
+            elsewhere = counts[netns_rules.ELSEWHERE] + counts[netns_rules.TO_OTHER_GATEWAYS]
+            stray = elsewhere + counts[netns_rules.INTO_SERVERS]
             isolated = isolated and stray == 0
             lines.append(
                 f"router of {name}: {counts[netns_rules.TO_GATEWAYS]} packets from servers to the"
-                f" primary's gateways, {counts[netns_rules.ELSEWHERE]} to anything else,"
+                f" primary's gateways, {elsewhere} to anything else,"
                 f" {counts[netns_rules.INTO_SERVERS]} stray ones to servers"
             )
         crossed = self._counts(self._prefix + "-wan")[netns_rules.NOT_GATEWAY]

@@ -11,9 +11,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 
-from proconsul.testing.datacenters.spec import Host
+from proconsul.testing.datacenters.spec import GATEWAY_PORT, Host
 
 TO_GATEWAYS = "server-to-primary-gateway"
+TO_OTHER_GATEWAYS = "server-to-other-gateway"
 ELSEWHERE = "server-to-elsewhere"
 INTO_SERVERS = "into-servers"
 NOT_GATEWAY = "not-gateway"
@@ -34,18 +35,22 @@ def router_rules(hosts: Sequence[Host], primary_gateways: Sequence[Host], wan_ad
     for host in hosts:
         if host.is_server and not host.routed:
             forward += server_rules(host)
+    # Late packets of closed connections are not translated, and would be counted as strays in the WAN.
+    forward.append("-A FORWARD -m conntrack --ctstate INVALID -j DROP")
     forward += ["-A FORWARD -i lan -o wan -j ACCEPT", "-A FORWARD -i wan -o lan -j ACCEPT"]
     secondary = any(not host.is_primary for host in hosts)
     for gateway in primary_gateways if secondary else ():
         forward += primary_gateway_rules(gateway)
     return _tables(nat, [
         *forward,
+        f"-A from-servers -p tcp --dport {GATEWAY_PORT} -j {TO_OTHER_GATEWAYS}",
         f"-A from-servers -j {ELSEWHERE}",
+        f"-A {TO_OTHER_GATEWAYS} -j DROP",
         f"-A {TO_GATEWAYS} -j ACCEPT",
         f"-A {ELSEWHERE} -j DROP",
         f"-A to-servers -j {INTO_SERVERS}",
         f"-A {INTO_SERVERS} -j DROP",
-    ], ["from-servers", "to-servers", TO_GATEWAYS, ELSEWHERE, INTO_SERVERS])  # fmt: skip
+    ], ["from-servers", "to-servers", TO_GATEWAYS, TO_OTHER_GATEWAYS, ELSEWHERE, INTO_SERVERS])  # fmt: skip
 
 
 def server_rules(server: Host) -> list[str]:
@@ -87,7 +92,7 @@ def counted(save: str) -> dict[str, int]:
     return {
         chain: int(packets)
         for packets, chain in _COUNT.findall(save)
-        if chain in {TO_GATEWAYS, ELSEWHERE, INTO_SERVERS, NOT_GATEWAY}
+        if chain in {TO_GATEWAYS, TO_OTHER_GATEWAYS, ELSEWHERE, INTO_SERVERS, NOT_GATEWAY}
     }
 
 

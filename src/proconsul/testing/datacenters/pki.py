@@ -14,7 +14,7 @@ from pathlib import Path
 from proconsul.drivers import certs
 from proconsul.testing.datacenters.api import Api
 from proconsul.testing.datacenters.spec import AclSpec, Host
-from proconsul.testing.datacenters.waiting import until
+from proconsul.testing.datacenters.waiting import PATIENCE_S, until
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +92,7 @@ intentions.
 """
 
 
-def make_tokens(api: Api, acl: AclSpec, timeout_s: float = 30.0) -> None:
+def make_tokens(api: Api, acl: AclSpec, timeout_s: float = PATIENCE_S) -> None:
     """Creates the tokens and their policies as soon as the primary has a leader.
 
     `api` is that of an agent in the primary. Raises WorldError.
@@ -107,6 +107,8 @@ def make_tokens(api: Api, acl: AclSpec, timeout_s: float = 30.0) -> None:
             if name not in known:
                 api.put("/v1/acl/policy", {"Name": name, "Rules": rules})
             token = {"SecretID": secret, "Description": name, "Policies": [{"Name": name}]}
-            api.put("/v1/acl/token", token)
+            # An attempt that timed out may have created it, and a secret cannot be used twice.
+            if name not in {row["Description"] for row in api.get("/v1/acl/tokens")}:
+                api.put("/v1/acl/token", token)
 
         until(make, f"the {name} token", timeout_s)

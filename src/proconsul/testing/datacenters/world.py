@@ -28,7 +28,7 @@ from proconsul.testing.datacenters.process import Process, end_all
 from proconsul.testing.datacenters.programs import Programs
 from proconsul.testing.datacenters.spec import Host, Role, Software, WorldError, WorldSpec
 from proconsul.testing.datacenters.static_envoy import registration, write_static
-from proconsul.testing.datacenters.waiting import until
+from proconsul.testing.datacenters.waiting import PATIENCE_S, until
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,7 +183,7 @@ class World:
         if host.is_server:
             self._tell_watch()
 
-    def start_envoy(self, host: Host, timeout_s: float = 30.0) -> None:
+    def start_envoy(self, host: Host, timeout_s: float = PATIENCE_S) -> None:
         """(Re)starts the gateway as soon as the host's agent answers."""
         until(lambda: self._agent_answers(host), f"the agent of {host.name} answers", timeout_s)
         if host.software is Software.CONSUL:
@@ -251,7 +251,7 @@ class World:
             self.start_agent(host)
         for host in hosts:
             if host.is_gateway:
-                self.start_envoy(host, 90.0 if self.spec.acl else 30.0)
+                self.start_envoy(host)
 
     def _add(self, datacenter: str, role: Role, *, start: bool) -> Host:
         found = next(d for d in self.spec.datacenters if d.name == datacenter)
