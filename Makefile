@@ -11,7 +11,7 @@ BY_FILE := -n $(AGENT_JOBS) --dist loadfile --no-loadscope-reorder
 help:
 	@echo "make demo [ONCE=1]  federate two datacenters through Envoy gateways, and prove it"
 	@echo "make test           all tests and checks"
-	@echo "make soak           longer proofs than CI has time for, 25 minutes"
+	@echo "make soak           longer proofs than CI has time for, 40 minutes"
 	@echo "make setup          .venv with the locked dependencies (the others run it first)"
 	@echo "make fuzz SECONDS=n every decoder of bytes from outside, with random seeds"
 	@echo "make sim RUNS=n     Raft in n simulated worlds of faults; SEED=n is the first one's"
@@ -36,14 +36,16 @@ interop: setup peers
 
 # What measures time has the cores for itself, afterwards. Status 5: ARGS name no test of that kind
 e2e: setup peers
-	$(PEERS_PYTEST) $(BY_FILE) -m "not alone" tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
+	$(PEERS_PYTEST) $(BY_FILE) --timeout=300 -m "not alone" tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
 	$(PEERS_PYTEST) -p no:xdist -m alone tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
 
 # What CI has no time for: PostgreSQL under Patroni through failures of ours, what the tests of people's programs expect
 # tried on Consul itself, gossip of 500 members instead of 200, Raft in 5,000 simulated worlds, five minutes of fuzzing,
-# and how fast the mesh fails over
+# how fast the mesh fails over, and the times in which federations and quorums heal
 soak: setup peers
 	$(PEERS_PYTEST) -p no:xdist -raP tests/interop/soak_*.py tests/e2e/soak_*.py $(ARGS)
+	PROCONSUL_QUIET_MACHINE=1 $(PEERS_PYTEST) -p no:xdist $(patsubst %,tests/e2e/test_%.py,restarts blackhole \
+	  replaced_gateways gateways_change quorum_faults migration federation_migration mixed_estates)
 	PROCONSUL_PROGRAMS_ON=consul $(PEERS_PYTEST) -p no:xdist tests/interop/test_program_*.py
 	PROCONSUL_SIM_MEMBERS=500 $(BIN)/python -m pytest -p no:xdist -q tests/sim/test_gossip_sim.py
 	$(MAKE) sim fuzz

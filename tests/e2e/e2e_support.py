@@ -17,15 +17,18 @@ from proconsul.domain.federation import FederationState, FederationStateRequest
 from proconsul.testing.datacenters import netns, netns_rules
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import GATEWAY_PORT, Host
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing, until
 from proconsul.testing.datacenters.world import World
 from proconsul.wire.netrpc import encode_request, response_decoder
 
 T = TypeVar("T")
 
-HEALED_S = 30.0
+QUIET_MACHINE = bool(os.environ.get("PROCONSUL_QUIET_MACHINE"))
+"""`make soak` sets this. Tests then also assert times, and accept no errors that a busy machine can cause."""
+
+HEALED_S = 30.0 if QUIET_MACHINE else PATIENCE_S
 """What the federation may take to be whole again."""
-LEAVE_S = 30.0
+LEAVE_S = PATIENCE_S
 """A leave is answered once it is done, the drain included."""
 RPC_PORT = 8300
 
@@ -36,6 +39,18 @@ def measured(what: str, condition: Callable[[], T], timeout_s: float = HEALED_S)
     result = until(condition, what, timeout_s)
     print(f"[measured] {what}: {time.monotonic() - started:.2f} s")
     return result
+
+
+def settles(check: Callable[[], T]) -> T:
+    """Waits until the assertions about eventually consistent state in `check` hold. Raises WorldError."""
+
+    def condition() -> T:
+        try:
+            return check()
+        except AssertionError as error:
+            raise Missing(str(error)) from error
+
+    return until(condition, check.__name__, interval_s=0.2)
 
 
 def proven(what: str, prove: Callable[[World, float], object], world: World) -> float:
@@ -55,6 +70,30 @@ def first_servers(world: World) -> list[Host]:
 def pairs(world: World) -> Iterator[tuple[Host, Host]]:
     """First servers of every two different datacenters, in both orders."""
     return itertools.permutations(first_servers(world), 2)
+
+
+def leader_of(world: World, datacenter: str) -> Host:
+    """Waits until the datacenter has a leader, and returns it."""
+    servers = {f"{server.lan}:{RPC_PORT}": server for server in world.servers(datacenter)}
+
+    def has_leader() -> Host:
+        address = world.api(world.servers(datacenter)[0]).get("/v1/status/leader")
+        assert address in servers, f"the leader is {address!r}"
+        return servers[address]
+
+    return settles(has_leader)
+
+
+def gateways_pass(world: World) -> None:
+    """Waits until every server sees all gateways pass. A federation can be whole before that."""
+
+    def all_pass() -> None:
+        for server, datacenter in itertools.product(world.servers(), world.spec.datacenters):
+            api, name = world.api(server), datacenter.name
+            found = api.get("/v1/health/service/mesh-gateway", dc=name, passing=1)
+            assert len(found) == datacenter.gateways, f"{server.label} sees {len(found)} in {name}"
+
+    settles(all_pass)
 
 
 def envoy_endpoints(world: World, gateway: Host, cluster: str) -> set[str]:
@@ -117,7 +156,7 @@ def counter(world: World, host: Host, name: str, labels: Mapping[str, str] | Non
 
 def federation_status(world: World, host: Host) -> dict[str, Any]:
     """As the command `federation status -json` gets it."""
-    report: dict[str, Any] = world.api(host, 15.0).get("/v1/internal/federation-status")
+    report: dict[str, Any] = world.api(host, PATIENCE_S).get("/v1/internal/federation-status")
     return report
 
 
@@ -126,13 +165,33 @@ def status_command(world: World, host: Host, *flags: str) -> tuple[int, str]:
     return command(world, host, "federation", "status", *flags)
 
 
+def status_shows(world: World, host: Host, code: int, *words: str) -> None:
+    """Waits until `federation status` ends with this exit status and prints these words."""
+    flags = [f"-token={world.spec.acl.master}"] if world.spec.acl else []
+
+    def status_is_right() -> None:
+        found, text = status_command(world, host, *flags)
+        assert found == code, text
+        assert all(word in text for word in words), text
+
+    settles(status_is_right)
+
+
+def failing_row(world: World, host: Host, datacenter: str) -> dict[str, Any]:
+    """Returns a row of `federation status -json`. Raises Missing unless it reports a failure."""
+    code, text = status_command(world, host, "-json")
+    if code != 1 or not text.startswith("{"):
+        raise Missing(f"exit status {code}: {text[:300]}")
+    return status_row(json.loads(text), datacenter)
+
+
 def command(world: World, host: Host, *words: str) -> tuple[int, str]:
     """Exit status and output of a command against the host's agent."""
     done = subprocess.run(
         [*world.programs.proconsul(), *words],
         capture_output=True,
         text=True,
-        timeout=30,
+        timeout=PATIENCE_S,
         check=False,
         env={**os.environ, "CONSUL_HTTP_ADDR": world.url(host)},
     )
@@ -162,7 +221,7 @@ def server_rpc(world: World, server: Host, method: str, body: bytes) -> bytes:
     context = ssl.create_default_context(cafile=str(keys.ca))
     context.load_cert_chain(keys.certificate, keys.key)
     context.set_alpn_protocols(["consul/rpc-single"])
-    raw = world.network.connect(server, (server.lan, RPC_PORT), 5.0)
+    raw = world.network.connect(server, (server.lan, RPC_PORT), PATIENCE_S)
     name = f"server.{server.datacenter.name}.consul"
     with raw, context.wrap_socket(raw, server_hostname=name) as stream:
         stream.sendall(encode_request(method, 1, body))
@@ -186,13 +245,14 @@ def apply_federation_state(world: World, server: Host, op: str, datacenter: str)
 
 
 def nothing_exchanged(world: World) -> None:
-    """Nothing arrived from one datacenter's servers at another's.
+    """No server tried to reach a server of another datacenter directly.
 
     `proof.isolated` is stricter, but `federation status` also asks the gateways of other datacenters
     directly when it looks for what fails, and their routers count and drop that.
     """
     assert isinstance(world.network, NetnsNetwork)
     counters = world.network.counters()
-    strays = {name: counts.get(netns_rules.INTO_SERVERS, 0) for name, counts in counters.items()}
-    assert not any(strays.values()), strays
-    assert counters["wan"][netns_rules.NOT_GATEWAY] == 0
+    forbidden = (netns_rules.ELSEWHERE, netns_rules.INTO_SERVERS, netns_rules.NOT_GATEWAY)
+    assert not any(counts.get(chain) for counts in counters.values() for chain in forbidden), (
+        counters
+    )

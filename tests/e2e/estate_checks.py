@@ -12,14 +12,12 @@ from typing import Any
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
-from e2e_support import first_servers, pairs
+from e2e_support import first_servers, pairs, settles
 
 from proconsul.testing.datacenters.api import Api, ApiError
 from proconsul.testing.datacenters.spec import Host
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing, until
 from proconsul.testing.datacenters.world import World
-
-WHOLE_S = 60.0
 
 
 def everywhere(world: World, read: Callable[[Api], Any], wanted: Any, what: str) -> None:
@@ -31,7 +29,7 @@ def everywhere(world: World, read: Callable[[Api], Any], wanted: Any, what: str)
             if found != wanted:
                 raise Missing(f"{server.label} has {found}, not {wanted}")
 
-        until(check, f"{what} at {server.label}", WHOLE_S)
+        until(check, f"{what} at {server.label}", PATIENCE_S)
 
 
 def _field(name: str, path: str, **params: object) -> Callable[[Api], Any]:
@@ -53,6 +51,17 @@ def config_entries_and_intentions_reach_all(world: World) -> None:
         everywhere(world, _field("Allowed", path, **asked), False, path)
 
 
+def acls_are_ready(world: World) -> None:
+    """Waits until no server is in the legacy mode of ACLs, in which Consul's servers start."""
+
+    def nobody_is_legacy() -> None:
+        for server in world.servers():
+            members = world.api(server).get("/v1/agent/members", wan=1)
+            assert {member["Tags"].get("acls") for member in members} == {"1"}, members
+
+    settles(nobody_is_legacy)
+
+
 def _may(world: World, here: Host, there: Host, key: str, token: str) -> bool:
     """Whether the token may write a key of another datacenter."""
     try:
@@ -72,9 +81,9 @@ def acls_reach_all_and_hold(world: World) -> None:
         api.put("/v1/acl/role", {"Name": f"r{number}", "Policies": [{"Name": f"p{number}"}]})
         api.put("/v1/acl/token", {"SecretID": secret, "Roles": [{"Name": f"r{number}"}]})
         for here, there in pairs(world):
-            until(partial(_permitted, world, here, there, key, secret), "the token", WHOLE_S)
-            assert not _may(world, here, there, "other", secret)
-            assert not _may(world, here, there, key, ""), "anonymous"
+            until(partial(_permitted, world, here, there, key, secret), "the token", PATIENCE_S)
+            assert not until(partial(_may, world, here, there, "other", secret), "an answer")
+            assert not until(partial(_may, world, here, there, key, ""), "an answer"), "anonymous"
 
 
 def _permitted(world: World, here: Host, there: Host, key: str, token: str) -> None:
@@ -100,11 +109,13 @@ def replicated(world: World, server: Host) -> None:
 
 def acl_replication_tells_the_truth(world: World) -> None:
     for server in first_servers(world):
-        until(partial(replicated, world, server), f"{server.label} says so", WHOLE_S)
+        until(partial(replicated, world, server), f"{server.label} says so", PATIENCE_S)
 
 
 def active_root(api: Api) -> Mapping[str, Any]:
     roots = api.get("/v1/connect/ca/roots")
+    if not roots["ActiveRootID"]:
+        raise Missing("there is no active root yet")
     return next(r for r in roots["Roots"] if r["ID"] == roots["ActiveRootID"])
 
 
@@ -144,7 +155,7 @@ def roots_agree_and_leaves_chain_to_them(world: World) -> None:
     active = active_id(world.api(first_servers(world)[0]))
     everywhere(world, active_id, active, "the active root")
     for server in first_servers(world):
-        until(partial(leaf_chains, world, server, "web"), "a leaf that chains", WHOLE_S)
+        until(partial(leaf_chains, world, server, "web"), "a leaf that chains", PATIENCE_S)
 
 
 CHECKS: tuple[Callable[[World], None], ...] = (

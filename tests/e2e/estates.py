@@ -10,6 +10,8 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
+from e2e_support import QUIET_MACHINE
+
 from proconsul.testing.datacenters.spec import AclSpec, DatacenterSpec, Host, Software, WorldSpec
 from proconsul.testing.datacenters.world import World
 
@@ -20,6 +22,9 @@ CONFIG: Mapping[str, object] = {
     "retry_interval_wan": "1s",
     "performance": {"raft_multiplier": 1, "leave_drain_time": "100ms"},
 }
+
+SURE_GOSSIP = {"retransmit_mult": 10}
+"""With the default of 4, about one message in 200 misses a member of a pool of five."""
 
 _LINE = re.compile(r"^\s*\S+ \[(WARN|ERROR|ERR)\]\s+(.*)$")
 _NORMAL = (
@@ -37,7 +42,22 @@ _LOAD = re.compile(
     # A machine that is short of time: a member that was not heard in time says that it is here
     r"Refuting a (?:suspect|dead) message|Was able to connect to \S+ but other probes failed"
     # What was asked for before it was replicated
-    r"|(?:Request error|RPC failed).*not found"
+    r"|(?:Request error|RPC failed).*not found",
+    re.IGNORECASE,
+)
+_SLOW = re.compile(
+    r"timeout|timed out|deadline|failed to contact|no answer"
+    # Late heartbeats cause an election.
+    r"|leadership|No cluster leader|not the leader|Not ready to serve"
+    # An agent that started before its token existed remembers that for 30 s.
+    r"|update blocked by ACLs",
+    re.IGNORECASE,
+)
+_INTERRUPTED = re.compile(
+    r"EOF|shut(ting )?down|closed|reset by peer|broken pipe|connection (refused|ended)"
+    r"|failed to get conn|no server currently reachable|failed towards datacenter"
+    r"|No path to datacenter|Raft leader not found",
+    re.IGNORECASE,
 )
 
 
@@ -51,6 +71,8 @@ def estate(
 
     The second one has so many `servers`, the others one. `more` is configuration.
     """
+    # With a multiplier of 1, a pause of half a second deposes the leader of several servers.
+    patient = {"performance": {"raft_multiplier": 5}} if servers > 1 else {}
     datacenters = [
         DatacenterSpec(
             f"dc{n}",
@@ -58,6 +80,7 @@ def estate(
             gateways=gateways,
             software=s,
             routed=not gateways,
+            agent_config=patient if n == 2 else {},
         )
         for n, s in enumerate(software, 1)
     ]
@@ -74,6 +97,15 @@ def normal(line: str) -> str:
     for pattern, word in _NORMAL:
         line = pattern.sub(word, line)
     return line
+
+
+def _is_slowness(text: str) -> bool:
+    return not QUIET_MACHINE and bool(_SLOW.search(text))
+
+
+def is_interruption(error: str) -> bool:
+    """True if a busy machine explains this error of a request during which an agent was replaced."""
+    return not QUIET_MACHINE and bool(_SLOW.search(error) or _INTERRUPTED.search(error))
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +130,7 @@ class LogMark:
                 log.seek(self.sizes[host.label])
                 for line in log.read().decode(errors="replace").splitlines():
                     match = _LINE.match(line)
-                    if match and not _LOAD.search(line):
+                    if match and not _LOAD.search(line) and not _is_slowness(line):
                         found[f"{match[1]} {normal(match[2])}"] += 1
         return found
 

@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
+from proconsul.testing.datacenters import waiting
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import Host, Software
 from proconsul.testing.datacenters.traffic import Answer, NotSentError, Traffic
@@ -29,7 +30,6 @@ PATIENCE_S = 2.0
 """Then a client gives up, and does not know."""
 CLIENTS = 4
 PAUSE_S = 0.03
-SETTLED_S = 30.0
 ACCEPTED_S = 0.5
 _REFUSED = ("No cluster leader", "Not ready to serve consistent reads", "node is not the leader")
 """Errors of both programs that say that nothing was done."""
@@ -74,7 +74,7 @@ class Load:
 
         Real Consul's servers keep a connection that swallows everything for up to 40 s.
         """
-        deadline = asyncio.get_running_loop().time() + SETTLED_S
+        deadline = asyncio.get_running_loop().time() + waiting.PATIENCE_S
         while True:
             servers = [h for h in self.world.servers() if self.world.agent(h).running]
             try:

@@ -2,29 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import subprocess
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from e2e_support import gateways_pass
+from estates import CONFIG, LogMark, run_by
+
 from proconsul.testing.datacenters.spec import DatacenterSpec, Host, Software, WorldSpec
+from proconsul.testing.datacenters.waiting import PATIENCE_S
 from proconsul.testing.datacenters.world import World
 
 OURS, THEIRS = Software.PROCONSUL, Software.CONSUL
 
-_CONFIG: Mapping[str, object] = {
-    # Consul tries its first join of the WAN before its gateways are up, then waits this long
-    "retry_interval_wan": "1s",
-    "performance": {"raft_multiplier": 1, "leave_drain_time": "100ms"},
-}
-_COMPLAINT = re.compile(r"\[(?:WARN|ERROR|ERR)\]")
-_HARMLESS = re.compile(
-    # A member that was away for a moment says that it is here
-    r"Refuting a (?:suspect|dead) message"
-    # What every Consul with bootstrap_expect 1 says
-    r"|BootstrapExpect is set to 1|bootstrap = true"
-)
 _UNKNOWN = re.compile(
     r"can't find (?:service|method) \S+|unrecognized RPC byte|unknown (?:command|type)"
 )
@@ -33,7 +25,7 @@ _UNKNOWN = re.compile(
 def spec_of(*software: Software) -> WorldSpec:
     """One server and one gateway a datacenter; the first is the primary."""
     datacenters = [DatacenterSpec(f"dc{n}", software=s) for n, s in enumerate(software, 1)]
-    return WorldSpec(tuple(datacenters), agent_config=_CONFIG)
+    return WorldSpec(tuple(datacenters), agent_config=CONFIG)
 
 
 def server_of(world: World, software: Software) -> Host:
@@ -47,7 +39,7 @@ def command(world: World, host: Host, software: Software, *argv: str) -> str:
         world.network.command(host, [*binary, *argv]),
         capture_output=True,
         text=True,
-        timeout=20,
+        timeout=PATIENCE_S,
         check=False,
     )
     if done.returncode != 0:
@@ -66,24 +58,14 @@ def wan_members(world: World, host: Host) -> dict[str, Mapping[str, Any]]:
     return {member["Name"]: member for member in found}
 
 
-@dataclass(frozen=True, slots=True)
-class LogMark:
-    """Where the logs of real Consul's agents end now."""
-
-    sizes: Mapping[str, int]
-
-    @staticmethod
-    def now(world: World) -> LogMark:
-        return LogMark({h.label: world.agent(h).log.stat().st_size for h in _real(world)})
-
-    def complaints(self, world: World) -> list[str]:
-        """Warnings and errors since then."""
-        return [
-            f"{host.label}: {line}"
-            for host in _real(world)
-            for line in _log(world, host, self.sizes[host.label]).splitlines()
-            if _COMPLAINT.search(line) and not _HARMLESS.search(line)
-        ]
+@contextlib.contextmanager
+def no_complaints(world: World) -> Iterator[None]:
+    """Checks that Consul's agents log no warning or error during the block."""
+    gateways_pass(world)
+    mark = LogMark.now(world)
+    yield
+    complaints = mark.complaints(world, run_by(world, THEIRS))
+    assert not complaints, complaints
 
 
 def misunderstandings(world: World) -> list[str]:
@@ -91,16 +73,6 @@ def misunderstandings(world: World) -> list[str]:
     return [
         f"{host.label}: {line}"
         for host in world.hosts
-        for line in _log(world, host).splitlines()
+        for line in world.agent(host).log.read_text(errors="replace").splitlines()
         if _UNKNOWN.search(line)
     ]
-
-
-def _real(world: World) -> list[Host]:
-    return [host for host in world.hosts if host.software is THEIRS]
-
-
-def _log(world: World, host: Host, offset: int = 0) -> str:
-    with world.agent(host).log.open("rb") as log:
-        log.seek(offset)
-        return log.read().decode(errors="replace")

@@ -9,7 +9,7 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
-from e2e_support import measured, proven, status_command, status_row
+from e2e_support import failing_row, measured, proven, status_shows
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.api import Api
@@ -48,10 +48,7 @@ def _restart_with(world: World, token: str) -> None:
 
 def _denied(world: World, *words: str) -> dict[str, Any]:
     """The row of dc1 as the secondary's server sees it, once it tells of all these words."""
-    code, text = status_command(world, world.host("dc2-s1"), "-json")
-    if code != 1:
-        raise Missing(f"exit status {code}: {text[:300]}")
-    row = status_row(json.loads(text), "dc1")
+    row = failing_row(world, world.host("dc2-s1"), "dc1")
     if row.get("Hop") != "ACL" or row["Cause"] != "acl":
         raise Missing(f"{row.get('Hop')}: {row.get('Cause')}: {row.get('Reason')}")
     told = f"{row['Reason']} | {row['Remedy']}"
@@ -75,11 +72,8 @@ def test_the_missing_right_is_named_until_there_is_none(world: World) -> None:
         lambda: _denied(
             world, "Permission denied", "no replication token is set", 'operator = "write"'
         ),
-        60.0,
     )
-    code, shown = status_command(world, world.host("dc2-s1"))
-    assert code == 1
-    assert "ACL fails (acl)" in shown
+    status_shows(world, world.host("dc2-s1"), 1, "ACL fails (acl)")
 
     _restart_with(world, str(uuid4()))
     measured("with an unknown token", lambda: _denied(world, "does not know the replication token"))
@@ -91,10 +85,4 @@ def test_the_missing_right_is_named_until_there_is_none(world: World) -> None:
     _restart_with(world, _token(primary, "write"))
     proven("with the right one", proof.federation_states, world)
     proven("servers alive", proof.wan_alive, world)
-
-    def content() -> None:
-        code, text = status_command(world, world.host("dc2-s1"))
-        if code:
-            raise Missing(text)
-
-    measured("federation status is content", content)
+    status_shows(world, world.host("dc2-s1"), 0)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from e2e_support import proven
+from e2e_support import proven, settles
 
 from proconsul.testing import peers
 from proconsul.testing.datacenters import proof
@@ -118,12 +118,15 @@ def _unexpected(
 def test_nothing_fires_in_a_healthy_idle_federation_and_all_metrics_exist(
     world: World, tmp_path: Path
 ) -> None:
-    series = _scraped(world)
-    assert _alerts(series, tmp_path) == ""
-    assert _empty_panels(series, tmp_path) == ""
-    series = _without_host(series)
-    assert _alerts(series, tmp_path) == ""
-    assert _empty_panels(series, tmp_path) == ""
+    # The rules are evaluated without their `for`, which in production hides the start and slow moments.
+    def nothing_fires() -> Series:
+        series = _scraped(world)
+        for measured in (series, _without_host(series)):
+            assert _alerts(measured, tmp_path) == ""
+            assert _empty_panels(measured, tmp_path) == ""
+        return _without_host(series)
+
+    series = settles(nothing_fires)
 
     # Some are there only once something happened: those stand in the code
     known = {_OF_SAMPLES.sub("", name.partition("{")[0]) for name in series}
@@ -160,7 +163,13 @@ def test_a_certificate_that_ends_within_two_weeks_is_told(
 def test_a_lost_primary_is_told(world: World, tmp_path: Path) -> None:
     for server in world.servers("dc1"):
         world.agent(server).kill()
-    series = _scraped(world)
-    for measured in (series, _without_host(series)):
-        told = _alerts(measured, tmp_path)
-        assert re.search('alertname="ConsulReplicationFails", instance="dc2-s[123]"', told), told
+
+    def alert_fires() -> None:
+        series = _scraped(world)
+        for measured in (series, _without_host(series)):
+            told = _alerts(measured, tmp_path)
+            assert re.search('alertname="ConsulReplicationFails", instance="dc2-s[123]"', told), (
+                told
+            )
+
+    settles(alert_fires)

@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from e2e_support import HEALED_S, proven
+from e2e_support import HEALED_S, QUIET_MACHINE, proven
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
@@ -52,9 +52,9 @@ def test_one_of_three_blackholes(world: World, direction: str, side: str) -> Non
     act = network.cut if side == "LAN" else network.blackhole
     act(gateway, direction, on=True)
     try:
-        started = time.monotonic()
-        proven(f"healed, {side} {direction} dropped at one of three", _healed, world)
-        assert time.monotonic() - started <= HEALED_S
+        took_s = proven(f"healed, {side} {direction} dropped at one of three", _healed, world)
+        if QUIET_MACHINE:
+            assert took_s <= HEALED_S
     finally:
         act(gateway, direction, on=False)
 

@@ -107,7 +107,9 @@ def _fails_over(case: Case, mode: str, *, healthy_before: int, unhealthy_after: 
     cluster = f"{case.s2}.default.primary"
 
     def is_counted(instance: str) -> bool:
-        return s1.call(case.s2) == instance and connections(s1.admin, cluster) >= 1
+        # Connections cannot be counted, since an early call may have failed over and left one open.
+        requests = rf"^cluster\.{cluster}\..*upstream_rq_total"
+        return s1.call(case.s2) == instance and any(s1.admin.stats(requests).values())
 
     has_endpoints(s1.admin, cluster, healthy_before)
     becomes(lambda: is_counted("near"), True)

@@ -10,6 +10,7 @@ from mesh_cases import (
     VERSIONS,
     Case,
     answers,
+    becomes,
     connections,
     has_endpoints,
     one_datacenter,
@@ -101,9 +102,9 @@ def test_case_ingress_gateway_tls(case: Case) -> None:
         _listener(9999, "http", case.s1, "test.example.com"),
     ]
     _ingress(case, listeners, case.service(case.s1), TLS={"Enabled": True})
-    assert "*.ingress.consul" in case.certified_names(9998)
+    becomes(lambda: "*.ingress.consul" in case.certified_names(9998), True)
     answers_https(f"{case.s1}.ingress.consul", 9998)
-    assert "test.example.com" in case.certified_names(9999)
+    becomes(lambda: "test.example.com" in case.certified_names(9999), True)
     answers_https("test.example.com", 9999)
 
 

@@ -7,7 +7,14 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from e2e_support import measured, nothing_exchanged, proven, status_command, status_row
+from e2e_support import (
+    HEALED_S,
+    failing_row,
+    measured,
+    nothing_exchanged,
+    proven,
+    status_shows,
+)
 
 from proconsul.drivers import certs
 from proconsul.testing.datacenters import proof
@@ -71,27 +78,20 @@ def test_refused_with_the_reason(world: World, what: str, cause: str, words: str
     key = f"refused/{what.replace(' ', '-')}"
     world.api(here).kv_put(key, "x")
 
-    def named() -> str:
-        code, text = status_command(world, here, "-json")
-        if code != 1:
-            raise Missing(f"exit status {code}: {text[:300]}")
-        row = status_row(json.loads(text), "dc2")
+    def named() -> None:
+        row = failing_row(world, here, "dc2")
         failures = [row, *row["Servers"], *row["Gateways"]]
         if cause not in {failure.get("Cause") for failure in failures}:
             raise Missing(f"causes: {[(f.get('Hop'), f.get('Cause')) for f in failures]}")
-        return text
+        assert words in json.dumps(row)
+        assert not row["Reachable"] or any(not server["Reachable"] for server in row["Servers"])
 
-    text = measured(f"{what}: named by federation status", named)
-    assert words in text
-    row = status_row(json.loads(text), "dc2")
-    assert not row["Reachable"] or any(not server["Reachable"] for server in row["Servers"])
-    code, shown = status_command(world, here)
-    assert code == 1
-    assert cause in shown, shown
-    assert "what to do" in shown
+    measured(f"{what}: named by federation status", named)
+    status_shows(world, here, 1, cause, "what to do")
     if what in {"wrong CA", "expired", "not yet valid"}:
         # Its own calls are refused, too: clients are judged by CA and time, not by name
-        status, _, _ = world.api(there, 15.0).request("GET", f"/v1/kv/{key}?dc=dc1")
+        api = world.api(there, HEALED_S)
+        status, _, _ = measured("it answers", lambda: api.request("GET", f"/v1/kv/{key}?dc=dc1"))
         assert status == 500
 
 
@@ -101,5 +101,4 @@ def test_whole_again_with_a_right_certificate(world: World) -> None:
     world.pki.replace(there, _pair(world, "right"))
     world.start_agent(there)
     proven("whole with a right certificate", proof.whole, world)
-    code, shown = status_command(world, world.host("dc1-s1"))
-    assert code == 0, shown
+    status_shows(world, world.host("dc1-s1"), 0)

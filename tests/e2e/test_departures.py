@@ -4,6 +4,7 @@ for good, gracefully or because it was given up; everything about it goes, and r
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Callable, Iterator
 
@@ -17,7 +18,9 @@ from e2e_support import (
     envoys_agree,
     federation_status,
     measured,
+    nothing_exchanged,
     proven,
+    settles,
     status_row,
 )
 
@@ -51,7 +54,7 @@ def world(worlds: Worlds) -> Iterator[World]:
     with worlds(spec) as world:
         proven("three datacenters, one with three gateways: whole", proof.whole, world)
         yield world
-        proof.isolated(world)
+        nothing_exchanged(world)
 
 
 @pytest.fixture(autouse=True)
@@ -65,12 +68,16 @@ def _whole_before(world: World) -> None:
 
 def test_all_three_are_known_everywhere(world: World) -> None:
     wanted = {f"{g.lan}:{GATEWAY_PORT}" for g in world.gateways("dc2")}
-    report = federation_status(world, world.servers("dc2")[0])
-    for there in ("dc1", "dc3"):
-        row = status_row(report, there)
-        local = {g["Address"] for g in row["Gateways"] if g["Source"] == "catalog"}
-        assert local == wanted
-        assert all(g["Reachable"] for g in row["Gateways"]), row
+
+    def all_are_reachable() -> None:
+        report = federation_status(world, world.servers("dc2")[0])
+        for there in ("dc1", "dc3"):
+            row = status_row(report, there)
+            local = {g["Address"] for g in row["Gateways"] if g["Source"] == "catalog"}
+            assert local == wanted
+            assert all(g["Reachable"] for g in row["Gateways"]), row
+
+    settles(all_are_reachable)
 
 
 def test_loss_of_one_is_noticed_everywhere_and_its_return(world: World) -> None:
@@ -96,7 +103,7 @@ def test_loss_of_one_is_noticed_everywhere_and_its_return(world: World) -> None:
     finally:
         world.hosts.append(lost)
         world.hosts.sort(key=lambda host: (host.dc_number, not host.is_server, host.number))
-    world.start_host(lost)
+        world.start_host(lost)
     measured("its return is in every Envoy", lambda: envoys_agree(world))
 
 
@@ -119,20 +126,25 @@ def test_a_failed_gateway_is_tried_last(world: World, which: int, how: str) -> N
     rule = ["OUTPUT", "-p", "tcp", "-d", failed.lan, "--dport", str(GATEWAY_PORT), "-j", how]
     netns.run(network.command(server, ["iptables", "-I", *rule]))
     try:
-        measured("a dial through it failed", lambda: _fails(world, server, failed), 60.0)
-        _, failures = _dials(world, server, failed)
-        beside = counter(world, server, DIALS) - _dials(world, server, failed)[0]
-        for _ in range(10):
-            breaks_connections(world, server)
-            proven("whole with new connections", proof.kv, world)
-        failures = _dials(world, server, failed)[1] - failures
-        beside = counter(world, server, DIALS) - _dials(world, server, failed)[0] - beside
-        print(f"[measured] dials: {failures:.0f} failed through it, {beside:.0f} beside it")
-        # Drawn at random it were half as many. Where the others are slow to answer, it has its turn.
-        assert beside >= 20
-        assert failures <= beside / 4
+        measured("a dial through it failed", lambda: _fails(world, server, failed))
+        measured("it is avoided", lambda: _is_avoided(world, server, failed))
     finally:
         netns.run(network.command(server, ["iptables", "-D", *rule]))
+
+
+def _is_avoided(world: World, server: Host, gateway: Host) -> None:
+    """Raises Missing if more than 6 of 60 dials try the gateway. A random order would make it 15.
+
+    The gateway rightly has its turn whenever the others are slow, so this does not hold at all times.
+    """
+    total, through = counter(world, server, DIALS), _dials(world, server, gateway)[0]
+    while counter(world, server, DIALS) < total + 60:
+        breaks_connections(world, server)
+        proof.kv(world, HEALED_S)
+    tried = _dials(world, server, gateway)[0] - through
+    print(f"[measured] {tried:.0f} of 60 dials tried {gateway.label}")
+    if tried > 6:
+        raise Missing(f"{tried:.0f} dials tried it")
 
 
 def _fails(world: World, server: Host, gateway: Host) -> None:
@@ -153,14 +165,14 @@ def _dials(world: World, server: Host, gateway: Host) -> tuple[float, float]:
 
 def _gracefully(world: World, server: Host) -> None:
     world.api(server, LEAVE_S).put("/v1/agent/leave")
-    assert world.agent(server).wait(20), "it did not end"
+    assert world.agent(server).wait(LEAVE_S), "it did not end"
 
 
 def _given_up(world: World, server: Host) -> None:
     """Dead servers are kept, whatever happens, until somebody says that they will not return."""
     world.kill_host(server)
     name, primary = f"{server.name}.dc3", world.servers("dc1")[0]
-    measured("the dead server is failed everywhere", lambda: _status(world, name, FAILED), 60.0)
+    measured("the dead server is failed everywhere", lambda: _status(world, name, FAILED))
     time.sleep(2 * PRUNE_S)
     states = world.api(primary).get("/v1/internal/federation-states")
     assert "dc3" in {state["Datacenter"] for state in states}, "pruned although it may return"
@@ -190,8 +202,8 @@ def test_a_datacenter_leaves_for_good_and_returns(
     finally:
         world.hosts.extend(gone)
         world.hosts.sort(key=lambda host: (host.dc_number, not host.is_server, host.number))
-    for host in gone:
-        world.start_host(host)
+        for host in gone:
+            world.start_host(host)
     proven("all is whole with it back", proof.whole, world)
     measured("and it is in every Envoy", lambda: envoys_agree(world))
 
@@ -221,6 +233,7 @@ def _forgotten(world: World) -> None:
 def _not_in_envoys(world: World) -> None:
     for gateway in world.gateways():
         dump = json.dumps(world.envoy_admin(gateway).get("/config_dump", include_eds="on"))
-        if "dc3" in dump:
-            at = dump.index("dc3")
+        # Digests and the trust domain are hexadecimal, and may contain these three characters.
+        if found := re.search(r"(?<![0-9a-f])dc3(?![0-9a-f])", dump):
+            at = found.start()
             raise Missing(f"{gateway.label} still has ...{dump[max(0, at - 60) : at + 20]}...")

@@ -9,9 +9,11 @@ import urllib.request
 from pathlib import Path
 
 import pytest
+from e2e_support import settles
 
 from proconsul.testing import peers
 from proconsul.testing.datacenters import netns
+from proconsul.testing.datacenters.waiting import PATIENCE_S
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 _DEV = [sys.executable, "-m", "proconsul.cli.main", "dev"]
@@ -39,7 +41,7 @@ def _agents_in(directory: Path) -> list[str]:
 def test_once_over_loopback_needs_no_root_and_proves_at_socket_level(tmp_path: Path) -> None:
     peers.envoy()
     argv = [*_DEV, "-once", "-loopback", "-dir", str(tmp_path)]
-    done = subprocess.run(argv, capture_output=True, text=True, timeout=90, check=False)
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "at socket level" in done.stdout
     assert "0 directly to servers of others" in done.stdout
@@ -64,12 +66,12 @@ def test_stays_up_publishes_http_and_ends_on_interrupt(tmp_path: Path) -> None:
             if "Ctrl-C" in line:
                 break
         assert url, "".join(seen)
-        with urllib.request.urlopen(f"{url}/v1/status/leader", timeout=5) as answer:
+        with urllib.request.urlopen(f"{url}/v1/status/leader", timeout=PATIENCE_S) as answer:
             assert b":8300" in answer.read()
         assert _namespaces_of(process.pid)
         process.send_signal(signal.SIGINT)
         rest = output.read()
-        assert process.wait(20) == 0, rest
+        assert process.wait(PATIENCE_S) == 0, rest
     assert "no process, no namespace is left" in rest
     assert not _namespaces_of(process.pid)
     assert not _agents_in(tmp_path)
@@ -85,7 +87,7 @@ def test_ends_cleanly_when_nobody_reads_any_more(tmp_path: Path) -> None:
     process.stdout.close()
     with process.stderr as complaints:
         assert complaints.read() == ""
-    assert process.wait(30) == 0
+    assert process.wait(PATIENCE_S) == 0
     assert not _agents_in(tmp_path)
 
 
@@ -100,11 +102,15 @@ def test_what_a_killed_world_leaves_the_next_one_removes(tmp_path: Path) -> None
             if "agents started" in line:
                 break
         process.kill()
-        process.wait()
-    assert _namespaces_of(process.pid)
+        # Once the process has been waited for, the world of any other test may remove them.
+        assert _namespaces_of(process.pid)
     netns.remove_stale()
-    assert not _namespaces_of(process.pid)
-    assert not _agents_in(tmp_path), "programs outlived the world that started them"
+
+    def nothing_is_left() -> None:
+        assert not _namespaces_of(process.pid)
+        assert not _agents_in(tmp_path), "programs outlived the world that started them"
+
+    settles(nothing_is_left)
 
 
 @pytest.mark.parametrize(
@@ -120,6 +126,6 @@ def test_what_a_killed_world_leaves_the_next_one_removes(tmp_path: Path) -> None
     ],
 )
 def test_refuses_what_it_cannot_build(argv: list[str], complaint: str) -> None:
-    done = subprocess.run([*_DEV, *argv], capture_output=True, text=True, timeout=20, check=False)
+    done = subprocess.run([*_DEV, *argv], capture_output=True, text=True, check=False)
     assert done.returncode == 1
     assert complaint in done.stderr

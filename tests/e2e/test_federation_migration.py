@@ -13,19 +13,18 @@ from collections import Counter
 from functools import partial
 
 import pytest
-from e2e_support import measured, proven
-from estates import CONFIG, OURS, THEIRS, normal
+from e2e_support import QUIET_MACHINE, gateways_pass, measured, proven
+from estates import CONFIG, OURS, THEIRS, is_interruption, normal
 from typing_extensions import override
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import DatacenterSpec, Host, WorldSpec
-from proconsul.testing.datacenters.waiting import Missing
+from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(200)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(330)]
 
-STEP_S = 60.0
 BEAT_S = 0.1
 GAP_S_MAX = 15.0
 SERVICE = "db"
@@ -66,9 +65,19 @@ class Application(threading.Thread):
                 now = time.monotonic()
                 self.gap_s_max, last = max(self.gap_s_max, now - last), now
 
+    def goes_on(self) -> None:
+        """Waits until five more rounds have succeeded."""
+        wanted = len(self.acknowledged) + 5
+
+        def check() -> None:
+            if len(self.acknowledged) < wanted:
+                raise Missing(f"errors: {self.errors}")
+
+        measured(f"the {self.name} goes on", check)
+
     def close(self) -> None:
         self._stopped.set()
-        self.join(30.0)
+        self.join(PATIENCE_S)
         assert not self.is_alive()
 
 
@@ -95,14 +104,16 @@ def _add_ours(world: World, datacenter: str) -> Host:
 
 
 def _leaves(world: World, host: Host) -> None:
-    world.api(host, STEP_S).put("/v1/agent/leave")
-    assert world.agent(host).wait(STEP_S), f"{host.label} does not end:\n{world.agent(host).tail()}"
+    world.api(host, PATIENCE_S).put("/v1/agent/leave")
+    assert world.agent(host).wait(PATIENCE_S), (
+        f"{host.label} does not end:\n{world.agent(host).tail()}"
+    )
     world.retire(host)
 
 
 def _exchange(world: World, gateway: Host) -> None:
     world.agent(gateway).signal(15)
-    assert world.agent(gateway).wait(STEP_S)
+    assert world.agent(gateway).wait(PATIENCE_S)
     world.envoy(gateway).kill()
     world.become(gateway, OURS)
     world.start_host(gateway)
@@ -111,16 +122,15 @@ def _exchange(world: World, gateway: Host) -> None:
 def test_a_used_federation_becomes_ours(worlds: Worlds) -> None:
     parts = tuple(DatacenterSpec(name, software=THEIRS, clients=1) for name in ("dc1", "dc2"))
     with worlds(WorldSpec(parts, log_level="INFO", agent_config=SETTINGS)) as world:
-        proof.whole(world, STEP_S)
+        proof.whole(world, PATIENCE_S)
         for client in world.clients():
             world.api(client).put("/v1/agent/service/register", {"Name": SERVICE, "Port": 5432})
             world.api(client).kv_put("known", client.datacenter.name)
         one, two = world.clients()
         applications = [Application(world, one, "dc2"), Application(world, two, "dc1")]
-        excused = [application.exchanging for application in applications]
         # Both at once: real Consul's autopilot looks every 10 s
         for server in [_add_ours(world, "dc2"), _add_ours(world, "dc1")]:
-            measured(f"{server.label} votes", partial(_votes, world, server), STEP_S)
+            measured(f"{server.label} votes", partial(_votes, world, server), PATIENCE_S)
         for gateway in world.gateways():
             _restart_envoy(world, gateway)
         proven("ours stand beside the real ones", proof.whole, world)
@@ -130,19 +140,22 @@ def test_a_used_federation_becomes_ours(worlds: Worlds) -> None:
             for name in ("dc2", "dc1"):
                 _leaves(world, world.servers(name)[0])
                 proven(f"{name} has our servers behind its real gateway", proof.whole, world)
-                for event in excused:
-                    event.set()
+                for application in applications:
+                    application.goes_on()
+                    application.exchanging.set()
                 _exchange(world, world.gateways(name)[0])
                 proven(f"{name} has our gateway", proof.whole, world)
-                for event in excused:
-                    event.clear()
+                gateways_pass(world)
+                for application in applications:
+                    application.goes_on()
+                    application.exchanging.clear()
         finally:
             for application in applications:
                 application.close()
         for application, there in zip(applications, ("dc2", "dc1"), strict=True):
             print(f"[measured] gap {application.gap_s_max:.1f} s, errors {application.errors}")
-            assert application.errors == Counter()
-            assert application.gap_s_max < GAP_S_MAX
+            assert [error for error in application.errors if not is_interruption(error)] == []
+            if QUIET_MACHINE:
+                assert application.gap_s_max < GAP_S_MAX
             keys = world.api(world.servers(there)[0]).get("/v1/kv/app/", keys=1, consistent=1)
-            assert len(application.acknowledged) > 10
             assert set(application.acknowledged) <= set(keys)

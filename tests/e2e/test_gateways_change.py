@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import statistics
 import time
@@ -13,10 +12,13 @@ import pytest
 from e2e_support import (
     HEALED_S,
     LEAVE_S,
+    QUIET_MACHINE,
     envoy_endpoints,
     envoys_agree,
     federation_status,
+    leader_of,
     measured,
+    nothing_exchanged,
     proven,
     status_row,
 )
@@ -41,7 +43,7 @@ def world(worlds: Worlds) -> Iterator[World]:
     with worlds(spec) as world:
         proven("three servers in the secondary: whole", proof.whole, world)
         yield world
-        proof.isolated(world)
+        nothing_exchanged(world)
 
 
 @pytest.fixture(autouse=True)
@@ -83,16 +85,15 @@ def test_a_registered_gateway_is_in_the_others_envoy(world: World, there: str, h
 
         started = time.monotonic()
         api.put("/v1/agent/service/register", _gateway(owner, port))
-        measured(f"{address} is in the Envoy of {here}", is_there, 10.0)
+        measured(f"{address} is in the Envoy of {here}", is_there)
         took.append((time.monotonic() - started) * 1000)
         api.put(f"/v1/agent/service/deregister/extra-{port}")
-        measured(f"{address} is gone from the Envoy of {here}", is_gone, 10.0)
+        measured(f"{address} is gone from the Envoy of {here}", is_gone)
     median = statistics.median(took)
     print(f"[measured] gateway of {there} in the Envoy of {here}: median {median:.0f} ms,"
           f" {min(took):.0f} to {max(took):.0f}")  # fmt: skip
-    # On a machine with more to do than it has cores for, waiting for them is no fault of ours
-    crowd = max(1.0, os.getloadavg()[0] / (os.cpu_count() or 1))
-    assert median <= LATENCY_MS_MAX * crowd
+    if QUIET_MACHINE:
+        assert median <= LATENCY_MS_MAX
 
 
 def _gateway(owner: Host, port: int) -> dict[str, object]:
@@ -112,14 +113,11 @@ def _gateway(owner: Host, port: int) -> dict[str, object]:
 
 def test_leader_of_three_is_killed(world: World) -> None:
     servers = world.servers("dc2")
-    leader_address = world.api(servers[0]).get("/v1/status/leader").rpartition(":")[0]
-    leader = next(server for server in servers if server.lan == leader_address)
+    leader = leader_of(world, "dc2")
     world.kill_host(leader)
     world.hosts.remove(leader)
     proven("a new leader, and KV both ways", proof.kv, world)
-    follower = next(server for server in servers if server is not leader)
     measured("the new leader replicates", lambda: _replicates(world, servers, leader))
-    assert world.api(follower).get("/v1/status/leader")
     world.hosts.append(leader)
     world.hosts.sort(key=lambda host: (host.dc_number, not host.is_server, host.number))
     world.start_agent(leader)
@@ -142,7 +140,7 @@ def _replicates(world: World, servers: list[Host], lost: Host) -> None:
 def test_server_leaves_gracefully_and_rejoins(world: World) -> None:
     server = world.servers("dc2")[-1]
     world.api(server, LEAVE_S).put("/v1/agent/leave")
-    assert world.agent(server).wait(20), "it did not end"
+    assert world.agent(server).wait(LEAVE_S), "it did not end"
     world.hosts.remove(server)
     name = f"{server.name}.dc2"
 
@@ -175,13 +173,14 @@ def test_primary_gateways_are_reloaded(world: World) -> None:
     world.agent(server).signal(signal.SIGHUP)
 
     def reloaded() -> None:
-        text = world.agent(server).tail(200)
+        text = world.agent(server).log.read_text()
         if wrong not in text:
             raise Missing("the log does not tell of the new fallback addresses")
+        known = status_row(federation_status(world, server), "dc1")["Gateways"]
+        if wrong not in {gateway["Address"] for gateway in known}:
+            raise Missing(f"federation status has {known}")
 
     measured("new primary_gateways are used after SIGHUP", reloaded)
-    known = status_row(federation_status(world, server), "dc1")["Gateways"]
-    assert wrong in {gateway["Address"] for gateway in known}
     config["primary_gateways"] = right
     write_config(path, config)
     world.agent(server).signal(signal.SIGHUP)

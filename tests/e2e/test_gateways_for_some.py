@@ -7,12 +7,13 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 import pytest
-from e2e_support import counter, measured, status_command
-from estate_checks import CHECKS, WHOLE_S
+from e2e_support import counter, measured, status_shows
+from estate_checks import CHECKS, acls_are_ready
 from estates import CONFIG, OURS, THEIRS
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import AclSpec, DatacenterSpec, WorldSpec
+from proconsul.testing.datacenters.waiting import PATIENCE_S
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 
@@ -31,7 +32,8 @@ def world(worlds: Worlds) -> Iterator[World]:
         datacenters, log_level="INFO", acl=AclSpec(), agent_config={**CONFIG, **telemetry}
     )
     with worlds(spec) as world:
-        measured("whole", partial(proof.whole, world, WHOLE_S), WHOLE_S)
+        measured("whole", partial(proof.whole, world, PATIENCE_S), PATIENCE_S)
+        acls_are_ready(world)
         yield world
 
 
@@ -49,14 +51,12 @@ def test_gateways_carry_what_is_for_those_who_have_them(world: World) -> None:
 
 
 def test_federation_status_is_content(world: World) -> None:
-    assert world.spec.acl is not None
     for server in (*world.servers("dc1"), *world.servers("dc2")):
-        code, text = status_command(world, server, f"-token={world.spec.acl.master}")
-        assert code == 0, text
+        status_shows(world, server, 0)
 
 
 def test_killed_and_restarted(world: World) -> None:
     for server in world.servers():
         world.kill_host(server)
         world.start_host(server)
-        measured("whole again", partial(proof.whole, world, WHOLE_S), WHOLE_S)
+        measured("whole again", partial(proof.whole, world, PATIENCE_S), PATIENCE_S)

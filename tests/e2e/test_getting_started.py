@@ -7,7 +7,8 @@ import shutil
 from pathlib import Path
 
 import pytest
-from typed_machines import some_machines, until_seen
+from e2e_support import settles
+from typed_machines import Machine, some_machines, until_seen
 
 from proconsul.testing import peers
 
@@ -24,6 +25,18 @@ def _lines(text: str) -> set[str]:
     }
 
 
+def _prints(machine: Machine, commands: str, shown: str) -> None:
+    """Types a block. Its last command only looks, and is typed again while the others take effect."""
+    outputs = [machine.tries(commands)[0]]
+
+    def all_is_printed() -> None:
+        if missing := _lines(shown) - _lines(f"{outputs[0]}\n{outputs[-1]}") - {""}:
+            outputs.append(machine.tries(commands.splitlines()[-1])[0])
+        assert not missing, outputs[-1]
+
+    settles(all_is_printed)
+
+
 def test_the_tutorial_does_what_it_says(tmp_path: Path) -> None:
     peers.namespaces()
     peers.envoy()
@@ -33,8 +46,10 @@ def test_the_tutorial_does_what_it_says(tmp_path: Path) -> None:
         for name, commands, shown in steps:
             if name == "dns" and shutil.which("dig") is None:
                 continue
-            output = machine.types(commands)
+            if shown:
+                _prints(machine, commands, shown)
+            else:
+                machine.types(commands)
             if name == "start":
                 status = "proconsul federation status -http-addr 127.0.1.1:8500"
                 until_seen(machine, status, r"dc2 +yes.*1 of 1 work")
-            assert _lines(shown) <= _lines(output) | {""}

@@ -20,13 +20,15 @@ from typed_machines import Machine, only_gateways, some_machines, until_seen
 from proconsul.testing import peers
 
 # Not marked `netns`: without the package registry it may be skipped in CI, too
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(800)]
 
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"<!-- step: (\w+) -->\n```sh\n(.*?)```", re.DOTALL)
 MORE_SERVERS = re.compile(r" -server [st][23]=\S+|(?<=\b1) 2 3\b| s2 s3\b| t2:dc2 t3:dc2")
 """What the pages say of the second and third server of each datacenter."""
 STAND_INS = Path(__file__).with_name("stand_ins")
+VOLATILE = shutil.ignore_patterns("__pycache__", "netns")
+"""Other tests create and remove files in these directories, which would break a copy."""
 SLOW_S = 240.0
 OLD, NEW = "0.1.0", "0.2.0"
 
@@ -43,7 +45,7 @@ def _run(argv: list[str], directory: Path) -> None:
     done = subprocess.run(
         argv, cwd=directory, env=environment, capture_output=True, text=True, check=False
     )
-    if "Could not find a version" in done.stderr or "Connection" in done.stderr:
+    if done.returncode and re.search("Could not find a version|Connection", done.stderr):
         peers.missing(f"the package registry cannot be reached: {done.stderr.strip()[-200:]}")
     assert done.returncode == 0, f"{argv}\n{done.stdout}\n{done.stderr}"
 
@@ -53,7 +55,7 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with the wheels of two versions, and of all that they need."""
     directory = tmp_path_factory.mktemp("packages")
     checkout = _made(directory / "checkout")
-    shutil.copytree(ROOT / "src", checkout / "src")
+    shutil.copytree(ROOT / "src", checkout / "src", ignore=VOLATILE)
     for name in ("pyproject.toml", "README.md"):
         shutil.copy(ROOT / name, checkout)
     build = _steps("install.md")["build"]
@@ -96,7 +98,7 @@ def _make_bare(machine: Machine, packages: Path, opt: Path) -> None:
     root = machine.directory / "root"
     for path in ("etc", "var/lib", "run", "usr/local/bin"):
         (root / path).mkdir(parents=True)
-    shutil.copytree("/etc", root / "etc", symlinks=True, dirs_exist_ok=True)
+    shutil.copytree("/etc", root / "etc", symlinks=True, ignore=VOLATILE, dirs_exist_ok=True)
     for path in ("etc", "var/lib", "run", "usr/local/bin"):
         machine.types(f"mount --bind {root / path} /{path}")
     machine.types(f"mount --bind {opt} /opt")
@@ -126,9 +128,7 @@ def test_three_servers_are_installed_upgraded_and_taken_back(
         for machine in machines[:3]:
             assert "Configuration is valid!" in machine.types(steps["start"])
         first.types(steps["tokens"], SLOW_S)
-        seen = first.types(steps["look"])
-        assert seen.count(" alive ") == seen.count(" true ") == 3
-        assert seen.endswith("hello")
+        until_seen(first, steps["look"], r"( alive .*){3}( true .*){3}hello$")
         first.types(steps["client"])
         web1.types(steps["start"])
         until_seen(first, "proconsul catalog nodes", r"\bweb1\b")
@@ -189,6 +189,5 @@ def test_a_second_datacenter_joins_through_gateways(
         t1.types(f"export CONSUL_HTTP_TOKEN={s1.types('echo $CONSUL_HTTP_TOKEN')}")
         both_alive = r"s1\.dc1 .*alive.*t1\.dc2 .*alive.*\bgw2\b"
         for machine in (s1, t1):
-            # A token that came too early is asked for again after 30 s
-            until_seen(machine, steps["look"], both_alive, within_s=60)
+            until_seen(machine, steps["look"], both_alive)
             until_seen(machine, "proconsul federation status && echo whole", "whole")

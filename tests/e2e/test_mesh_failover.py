@@ -24,7 +24,7 @@ from mesh_failures import (
 
 from proconsul.testing.worlds import Worlds
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360)]
 
 
 @pytest.fixture(scope="module")

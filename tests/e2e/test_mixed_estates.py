@@ -11,7 +11,6 @@ import base64
 import contextlib
 import json
 import os
-import signal
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -20,30 +19,46 @@ from functools import partial
 from typing import Any
 
 import pytest
-from e2e_support import first_servers, measured, pairs, status_command
-from estate_checks import CHECKS, active_id, everywhere, leaf_chains, replicated
-from estates import OURS, THEIRS, LogMark, estate, run_by
+from e2e_support import (
+    first_servers,
+    gateways_pass,
+    leader_of,
+    measured,
+    nothing_exchanged,
+    pairs,
+    settles,
+    status_shows,
+)
+from estate_checks import CHECKS, acls_are_ready, active_id, everywhere, leaf_chains, replicated
+from estates import OURS, SURE_GOSSIP, THEIRS, LogMark, estate, run_by
 from typing_extensions import override
 
 from proconsul.drivers import certs
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import Host, WorldSpec
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing, until
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds, running_world
 
 KINDS = {"real primary": (THEIRS, OURS, OURS), "our primary": (OURS, THEIRS, OURS)}
 HEALTHY_S = float(os.environ.get("PROCONSUL_HEALTHY_S", "120"))
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300 + HEALTHY_S)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(500 + HEALTHY_S)]
 
-WHOLE_S = 60.0
-FORGOTTEN_S = 150.0
+SUSPECTED_S = 20.0
+"""A member that is suspected is still listed as alive, for at most 18 s with the settings below."""
+FORGOTTEN_S = 240.0
 FORGETFUL: Mapping[str, object] = {
     # Consul's manual says that eight hours are the least, but its agents take anything. What failed
     # is looked through every 15 s
     "reconnect_timeout_wan": "5s",
-    "gossip_wan": {"probe_interval": "1s", "probe_timeout": "500ms", "suspicion_mult": 3},
+    "gossip_wan": {
+        "probe_interval": "1s",
+        "probe_timeout": "500ms",
+        "suspicion_mult": 3,
+        **SURE_GOSSIP,
+    },
+    "gossip_lan": SURE_GOSSIP,
 }
 
 
@@ -76,7 +91,8 @@ class Pure(threading.Thread):
     def run(self) -> None:
         try:
             with running_world(self._spec, ready_s=0) as world:
-                proof.whole(world, 120.0)
+                proof.whole(world)
+                acls_are_ready(world)
                 self._mark = LogMark.now(world)
                 for check in CHECKS:
                     check(world)
@@ -112,22 +128,16 @@ def estates(worlds: Worlds) -> Iterator[Estates]:
             for name, software in KINDS.items()
         }
         for name, world in found.items():
-            measured(f"{name}: whole", partial(proof.whole, world, WHOLE_S), WHOLE_S)
+            measured(f"{name}: whole", partial(proof.whole, world, PATIENCE_S), PATIENCE_S)
         for world in found.values():
-            # Gateways that were registered before they answered have passed their checks
-            until(partial(_gateways_pass, world), "gateways pass", WHOLE_S)
-            proof.wan_alive(world, WHOLE_S)
+            gateways_pass(world)
+            acls_are_ready(world)
+        # Suspicions from the time without gateways cannot be seen, so they have to run out.
+        time.sleep(SUSPECTED_S)
+        for world in found.values():
+            proof.wan_alive(world, PATIENCE_S)
         marks = {name: LogMark.now(world) for name, world in found.items()}
         yield Estates(found, marks, time.monotonic(), pure)
-
-
-def _gateways_pass(world: World) -> None:
-    # Each server of Consul finds its local gateways on its own, some of them seconds after the leader
-    for server in world.servers():
-        for one in world.spec.datacenters:
-            found = world.api(server).get("/v1/health/service/mesh-gateway", dc=one.name, passing=1)
-            if len(found) != one.gateways:
-                raise Missing(f"{server.label} sees {len(found)} gateways of {one.name}")
 
 
 # What a healthy federation does
@@ -157,17 +167,14 @@ def test_datacenters_and_members_agree(world: World) -> None:
         return True
 
     for server in world.servers():
-        until(lambda server=server: agreed(server), f"{server.name} agrees", WHOLE_S)
+        until(lambda server=server: agreed(server), f"{server.name} agrees", PATIENCE_S)
 
 
 def test_service_and_federation_status(world: World) -> None:
-    proof.service(world, WHOLE_S)
+    proof.service(world, PATIENCE_S)
     for server in run_by(world, OURS):
         if server.is_server:
-            code, text = status_command(
-                world, server, f"-token={world.spec.acl.master if world.spec.acl else ''}"
-            )
-            assert code == 0, text
+            status_shows(world, server, 0)
 
 
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
@@ -204,11 +211,15 @@ def _nothing_refused(world: World) -> Iterator[None]:
     thread.start()
     try:
         yield
-        time.sleep(1.0)
+        before = done
+
+        def work_goes_on() -> None:
+            assert done > before + 10
+
+        settles(work_goes_on)
     finally:
         stopped.set()
         thread.join()
-    assert done > 10
     assert failures == []
     assert not mark.complaints(world, world.hosts)
 
@@ -234,7 +245,7 @@ def test_gossip_key_is_rotated(world: World) -> None:
             (d.name, wan, new, True) for d in world.spec.datacenters for wan in (False, True)
         }
         time.sleep(3.0)  # gossip goes on
-        proof.wan_alive(world, 1.0)
+        proof.wan_alive(world, PATIENCE_S)
 
 
 def test_root_of_the_ca_is_rotated(world: World) -> None:
@@ -251,7 +262,7 @@ def test_root_of_the_ca_is_rotated(world: World) -> None:
         for server in first_servers(world):
             roots = world.api(server).get("/v1/connect/ca/roots")["Roots"]
             assert before in {root["ID"] for root in roots}, "leaves of the old one still hold"
-            until(partial(leaf_chains, world, server, "new"), "a leaf of the new", WHOLE_S)
+            until(partial(leaf_chains, world, server, "new"), "a leaf of the new", PATIENCE_S)
 
 
 # The logs
@@ -283,37 +294,35 @@ def test_killed_and_restarted(estates: Estates, software: Any, role: str) -> Non
     for world, host in killed:
         world.start_host(host)
     for world in estates:
-        measured("whole again", partial(proof.whole, world, WHOLE_S), WHOLE_S)
+        measured("whole again", partial(proof.whole, world, PATIENCE_S), PATIENCE_S)
 
 
 def test_leader_of_three_killed(estates: Estates) -> None:
     """What remains goes on for the other datacenters, too."""
     killed = []
     for world in estates:
-        address = world.api(world.servers("dc2")[0]).get("/v1/status/leader")
-        leader = next(s for s in world.servers("dc2") if address == f"{s.lan}:8300")
+        leader = leader_of(world, "dc2")
         world.kill_host(leader)
         killed.append((world, leader))
     for world, leader in killed:
         other = world.servers("dc3")[0]
         key = f"without/{leader.label}"
         write = partial(world.api(other).kv_put, key, "x", dc="dc2")
-        measured(f"{leader.label} is succeeded", write, WHOLE_S)
+        measured(f"{leader.label} is succeeded", write, PATIENCE_S)
         world.start_host(leader)
     for world in estates:
-        measured("whole again", partial(proof.whole, world, WHOLE_S), WHOLE_S)
+        measured("whole again", partial(proof.whole, world, PATIENCE_S), PATIENCE_S)
 
 
 def test_envoy_killed_and_restarted(estates: Estates) -> None:
     for world in estates:
         for gateway in world.gateways():
-            world.envoy(gateway).signal(signal.SIGKILL)
-            world.envoy(gateway).wait(5.0)
+            world.envoy(gateway).kill()
     for world in estates:
         for gateway in world.gateways():
             world.envoy(gateway).start()
     for world in estates:
-        measured("whole again", partial(proof.whole, world, WHOLE_S), WHOLE_S)
+        measured("whole again", partial(proof.whole, world, PATIENCE_S), PATIENCE_S)
 
 
 def test_partition_beyond_the_time_to_forget(estates: Estates) -> None:
@@ -332,7 +341,7 @@ def test_partition_beyond_the_time_to_forget(estates: Estates) -> None:
     for world in estates:
         measured("healed", partial(proof.whole, world, FORGOTTEN_S), FORGOTTEN_S)
         for server in first_servers(world):
-            until(partial(replicated, world, server), f"{server.label} replicates", WHOLE_S)
+            until(partial(replicated, world, server), f"{server.label} replicates", PATIENCE_S)
 
 
 def _replication_fails(world: World, server: Host) -> None:
@@ -361,4 +370,4 @@ def _forgotten(world: World) -> None:
 
 def test_servers_exchanged_nothing_directly(estates: Estates) -> None:
     for world in estates:
-        proof.isolated(world)
+        nothing_exchanged(world)

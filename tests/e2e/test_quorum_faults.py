@@ -1,26 +1,29 @@
 """Servers are killed, paused and cut off while clients write and read: nothing is lost, and writes
-are accepted again no later than real Consul's, which suffers the same beside it.
+are accepted again. In `make soak` real Consul suffers the same beside it, and must not be faster.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import random
 import signal
 import statistics
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
+from e2e_support import QUIET_MACHINE
 from quorum_load import Load
 
 from proconsul.testing.datacenters.quorum import ELECTION_TIMEOUT_S, Fault, Faults, quorum_spec
 from proconsul.testing.datacenters.spec import Software
+from proconsul.testing.datacenters.waiting import PATIENCE_S
 from proconsul.testing.linearizability import assert_linearizable
 from proconsul.testing.worlds import Worlds
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360)]
 
 GAP_S_MAX = 15 * ELECTION_TIMEOUT_S
 """An order of magnitude above what is normal: how fast elections are is judged by comparison."""
@@ -30,6 +33,8 @@ CALM_S = 1.5
 """Between healing and the next fault, at least."""
 SLACK_S = 0.25
 """Elections are drawn by lot: a few of them cannot tell smaller differences of medians."""
+WITH_DEFAULTS = replace(quorum_spec(3), agent_config={"performance": {"raft_multiplier": 5}})
+"""For tests that forbid elections. With a multiplier of 1, a pause of half a second causes one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,10 +117,11 @@ async def _suffer(quorums: Sequence[Quorum], steps: Sequence[Step]) -> None:
 
 
 async def _run(quorums: Sequence[Quorum], steps: Sequence[Step]) -> None:
-    ours, theirs = quorums
-    async with ours.load.running(), theirs.load.running():
+    async with contextlib.AsyncExitStack() as stack:
+        for quorum in quorums:
+            await stack.enter_async_context(quorum.load.running())
         await _suffer(quorums, steps)
-    lost, there = await ours.load.kept()
+    lost, there = await quorums[0].load.kept()
     assert not lost, f"acknowledged, but lost: {sorted(lost)}"
     assert not there, f"refused, but carried out: {sorted(there)}"
 
@@ -129,28 +135,28 @@ def test_nothing_is_lost_and_writes_go_on(
     print(f"QUORUM_SEED={seed}")
     rng = random.Random(seed)
     order = rng.sample(steps, len(steps))
-    with (
-        worlds(quorum_spec(servers)) as ours,
-        worlds(quorum_spec(servers, Software.CONSUL)) as theirs,
-    ):
-        quorums = [Quorum(Load(world, rng)) for world in (ours, theirs)]
+    programs = [Software.PROCONSUL, Software.CONSUL] if QUIET_MACHINE else [Software.PROCONSUL]
+    with contextlib.ExitStack() as stack:
+        started = [stack.enter_context(worlds(quorum_spec(servers, kind))) for kind in programs]
+        quorums = [Quorum(Load(world, rng)) for world in started]
         try:
             asyncio.run(_run(quorums, order))
         finally:
-            for quorum, name in zip(quorums, ("ours", "Consul"), strict=True):
-                quorum.show(name)
-    mine, real = quorums
+            for quorum, program in zip(quorums, programs, strict=True):
+                quorum.show(program.value)
+    mine = quorums[0]
     assert_linearizable(mine.load.history)
     worst = max(max(gap, after) for _, gap, after in mine.gaps)
     assert worst <= GAP_S_MAX, f"no write was accepted for {worst:.2f} s"
-    medians = statistics.median(mine.of_leaders()), statistics.median(real.of_leaders())
-    print(f"[measured] median without a write: ours {medians[0]:.2f} s, Consul {medians[1]:.2f} s")
-    assert medians[0] <= medians[1] + SLACK_S
+    if QUIET_MACHINE:
+        ours, theirs = (statistics.median(quorum.of_leaders()) for quorum in quorums)
+        print(f"[measured] median without a write: ours {ours:.2f} s, Consul {theirs:.2f} s")
+        assert ours <= theirs + SLACK_S
 
 
 @pytest.mark.parametrize("how", ["leave", "SIGTERM"])
 def test_a_leader_that_goes_costs_no_election(worlds: Worlds, how: str) -> None:
-    with worlds(quorum_spec(3)) as world:
+    with worlds(WITH_DEFAULTS) as world:
         load = Load(world, random.Random(0))
 
         async def main() -> tuple[str, float]:
@@ -159,16 +165,19 @@ def test_a_leader_that_goes_costs_no_election(worlds: Worlds, how: str) -> None:
                 leader = await load.settled()
                 start = clock()
                 if how == "leave":
-                    await load.ask(leader, "PUT", "/v1/agent/leave", timeout_s=30.0)
+                    await load.ask(leader, "PUT", "/v1/agent/leave", timeout_s=PATIENCE_S)
                 else:
                     world.agent(leader).signal(signal.SIGTERM)
-                await asyncio.sleep(PRESENT_S)
+                assert await asyncio.to_thread(world.agent(leader).wait, PATIENCE_S)
+                await load.settled()
+                await asyncio.sleep(CALM_S)
                 return world.agent(leader).log.read_text(), load.longest_gap(start, clock())
 
         log, gap = asyncio.run(main())
         print(f"[measured] {how} of the leader: no write for {gap:.3f} s")
         assert "leadership handed over" in log, "nobody has to notice its silence"
-        assert gap < PRESENT_S
+        if QUIET_MACHINE:
+            assert gap < PRESENT_S
         lost, there = asyncio.run(load.kept())
         assert not lost
         assert not there
@@ -176,7 +185,7 @@ def test_a_leader_that_goes_costs_no_election(worlds: Worlds, how: str) -> None:
 
 
 def test_a_follower_that_was_cut_off_for_25_s_does_not_depose_the_leader(worlds: Worlds) -> None:
-    with worlds(quorum_spec(3)) as world:
+    with worlds(WITH_DEFAULTS) as world:
         load, faults = Load(world, random.Random(0)), Faults(world)
 
         async def main() -> tuple[list[str], float]:

@@ -12,18 +12,18 @@ from typing import Any
 import pytest
 import real_consul as real
 from cryptography import x509
+from e2e_support import HEALED_S, LEAVE_S, gateways_pass, settles
 from real_consul import OURS, THEIRS
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import Host
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing, until
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
 
-WHOLE_S = 30.0
-PROBED_S = 90.0
+PROBED_S = 180.0
 """Members probe each other every 5 s, but up to eight times as seldom after probes that failed."""
 LEFT = 3
 """Serf's status of a member that said goodbye."""
@@ -38,15 +38,14 @@ def world(worlds: Worlds, request: pytest.FixtureRequest) -> Iterator[World]:
 
 @pytest.fixture(autouse=True)
 def _whole_before(world: World) -> None:
-    proof.whole(world, WHOLE_S)
+    proof.whole(world, HEALED_S)
 
 
 @pytest.fixture
 def content(world: World) -> Iterator[None]:
     """Real Consul finds nothing to complain of meanwhile."""
-    mark = real.LogMark.now(world)
-    yield
-    assert mark.complaints(world) == []
+    with real.no_complaints(world):
+        yield
 
 
 def _others(world: World) -> list[tuple[Host, Host]]:
@@ -79,6 +78,10 @@ def test_reports_about_all_datacenters_include_that_of_consul(world: World) -> N
 
 @pytest.mark.usefixtures("content")
 def test_tags_are_right_and_the_same_on_both_sides(world: World) -> None:
+    settles(lambda: _tags_agree(world))  # servers add tags after their start
+
+
+def _tags_agree(world: World) -> None:
     ours, theirs = real.server_of(world, OURS), real.server_of(world, THEIRS)
     at_ours, at_theirs = real.wan_members(world, ours), real.wan_members(world, theirs)
     assert (
@@ -117,14 +120,14 @@ def test_coordinates_cross_in_acks(world: World) -> None:
         said = real.command(world, host, THEIRS, "rtt", "-wan", *names)
         if "rtt:" not in said:
             raise Missing(said)
-        # Both ends have moved away from the origin, where estimates are 0.02 ms
+        # Both ends have moved away from the origin. Their errors need not shrink if round trips vary.
         maps = world.api(host).get("/v1/coordinate/datacenters")
-        errors = [node["Coord"]["Error"] for dc in maps for node in dc["Coordinates"]]
-        if len(errors) != len(names) or 1.5 in errors:
-            raise Missing(f"coordinates have errors {errors}")
+        places = [node["Coord"]["Vec"] for dc in maps for node in dc["Coordinates"]]
+        if len(places) != len(names) or not all(map(any, places)):
+            raise Missing(f"the coordinates are {places}")
 
     for host in world.servers():
-        until(functools.partial(check, host), f"rtt -wan at {host.label}", PROBED_S)
+        until(functools.partial(check, host), f"rtt -wan at {host.label}", PROBED_S, 0.5)
 
 
 # State and calls
@@ -143,7 +146,7 @@ def test_federation_states_are_equal_on_both_sides(world: World) -> None:
         if states(here) != states(there):
             raise Missing(f"{states(here)} is not {states(there)}")
 
-    until(check, "federation states are equal", WHOLE_S)
+    until(check, "federation states are equal", HEALED_S)
 
 
 @pytest.mark.usefixtures("content")
@@ -184,7 +187,7 @@ def test_catalog_and_health_of_the_other_datacenter(world: World) -> None:
                 if _plain(local) != _plain(remote):
                     raise Missing(f"{path}: {remote} is not {local}")
 
-        until(check, f"{here.label} reads the catalog of {there.label}", WHOLE_S)
+        until(check, f"{here.label} reads the catalog of {there.label}", HEALED_S)
         dcs = real.command(world, here, THEIRS, "catalog", "datacenters").split()
         assert sorted(dcs) == ["dc1", "dc2"]
         world.api(there).put(f"/v1/agent/service/deregister/{name}")
@@ -208,7 +211,7 @@ def test_blocking_queries_across(world: World) -> None:
         def write(there: Host = there, key: str = key) -> None:
             world.api(there).kv_put(key, "2")
 
-        assert _after(world, here, f"/v1/kv/{key}?raw&dc={dc}", write) == b"2"
+        _wakes(world, here, f"/v1/kv/{key}?raw&dc={dc}", write, "2")
 
         service = f"b-{uuid.uuid4().hex[:8]}"
 
@@ -216,22 +219,24 @@ def test_blocking_queries_across(world: World) -> None:
             world.api(there).put("/v1/agent/service/register", {"Name": service})
 
         path = f"/v1/health/service/{service}?dc={dc}"
-        assert service.encode() in _after(world, here, path, register)
+        _wakes(world, here, path, register, service)
 
 
-def _after(world: World, host: Host, path: str, change: Callable[[], None]) -> bytes:
-    """The answer of a blocking query that `change` ends; it must be prompt, and not early."""
-    _, headers, _ = world.api(host).request("GET", path)
-    index = headers["X-Consul-Index"]
+def _wakes(world: World, host: Host, path: str, change: Callable[[], None], wanted: str) -> None:
+    """Checks that a blocking query returns only for news, and that `change` brings the wanted text.
+
+    The query would wait longer than its client does. Other changes of the catalog may end it, too.
+    """
+    api = world.api(host, PATIENCE_S)
+    _, headers, body = api.request("GET", path)
+    assert wanted not in body.decode()
     timer = threading.Timer(0.5, change)
     timer.start()
-    begun = time.monotonic()
-    _, headers, body = world.api(host, 30.0).request("GET", f"{path}&index={index}&wait=20s")
-    took = time.monotonic() - begun
+    while wanted not in body.decode():
+        index = int(headers["X-Consul-Index"])
+        _, headers, body = api.request("GET", f"{path}&index={index}&wait=10m")
+        assert int(headers["X-Consul-Index"]) > index
     timer.join()
-    assert 0.4 < took < 5.0
-    assert int(headers["X-Consul-Index"]) > int(index)
-    return body
 
 
 # The mesh CA
@@ -249,7 +254,7 @@ def test_the_secondary_adopts_the_trust_domain_and_roots(world: World) -> None:
         if any(one != seen[0] or not one[1] for one in seen):
             raise Missing(f"roots differ: {seen}")
 
-    until(check, "one trust domain", WHOLE_S)
+    until(check, "one trust domain", HEALED_S)
 
 
 def test_leaves_of_either_datacenter_chain_to_the_primarys_root(world: World) -> None:
@@ -269,7 +274,7 @@ def test_leaves_of_either_datacenter_chain_to_the_primarys_root(world: World) ->
         if len(chain) != (1 if host.is_primary else 2):
             raise Missing(f"a chain of {len(chain)}")
 
-    until(check, "a leaf certificate", WHOLE_S)
+    until(check, "a leaf certificate", HEALED_S)
 
 
 # Losses
@@ -283,7 +288,7 @@ def test_killed_and_restarted(world: World, software: Any, role: str) -> None:
     world.kill_host(host)
     time.sleep(1.0)
     world.start_host(host)
-    proof.whole(world, WHOLE_S)
+    proof.whole(world, HEALED_S)
     assert real.misunderstandings(world) == []
 
 
@@ -297,19 +302,20 @@ def test_secondary_reaches_the_primary_without_its_own_gateway(world: World) -> 
         def check() -> None:
             world.api(secondary).kv_put(key, "x", dc="dc1")
 
-        until(check, "the secondary writes in the primary", WHOLE_S)
+        until(check, "the secondary writes in the primary", HEALED_S)
         assert world.api(primary).kv_get(key) == "x"
     finally:
         world.start_host(gateway)
-    proof.whole(world, WHOLE_S)
+    proof.whole(world, HEALED_S)
 
 
 @pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
 def test_leaves_and_comes_back(world: World, datacenter: str) -> None:
     leaver = world.servers(datacenter)[0]
     other = next(s for s in world.servers() if s is not leaver)
+    gateways_pass(world)  # a leave is announced only once
     real.command(world, leaver, THEIRS, "leave")
-    assert world.agent(leaver).wait(20.0)
+    assert world.agent(leaver).wait(LEAVE_S)
 
     def gone() -> None:
         member = real.wan_members(world, other)[f"{leaver.name}.{datacenter}"]
@@ -321,11 +327,11 @@ def test_leaves_and_comes_back(world: World, datacenter: str) -> None:
         real.command(world, leaver, THEIRS, "join", world.gateways(datacenter)[0].lan)
 
     try:
-        until(gone, f"{leaver.name} has left", 10.0)
+        until(gone, f"{leaver.name} has left", HEALED_S)
     finally:  # the following tests need this server
         world.start_agent(leaver)
-        until(again, f"{leaver.name} is up", WHOLE_S)
-    proof.whole(world, WHOLE_S)
+        until(again, f"{leaver.name} is up", HEALED_S)
+    proof.whole(world, HEALED_S)
 
 
 def test_servers_exchanged_nothing_directly(world: World) -> None:

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import json
 import signal
 from collections.abc import Iterator
 
 import pytest
 from e2e_support import (
     HEALED_S,
+    failing_row,
+    gateways_pass,
     measured,
     nothing_exchanged,
     proven,
-    status_command,
-    status_row,
 )
 
 from proconsul.testing.datacenters import proof
@@ -38,13 +37,11 @@ def world(worlds: Worlds) -> Iterator[World]:
 @pytest.fixture(autouse=True)
 def _whole_before(world: World) -> None:
     proof.whole(world, HEALED_S)
+    gateways_pass(world)  # otherwise the previous failure may be named as the cause
 
 
 def _named(world: World, here: Host, datacenter: str, causes: set[str]) -> None:
-    code, text = status_command(world, here, "-json")
-    if code != 1:
-        raise Missing(f"exit status {code}: {text[:300]}")
-    row = status_row(json.loads(text), datacenter)
+    row = failing_row(world, here, datacenter)
     if row["Reachable"] or row["Cause"] not in causes:
         raise Missing(f"{row.get('Hop')}: {row.get('Cause')}: {row.get('Reason')}")
     print(f"[reason] {row['Hop']} fails ({row['Cause']}): {row['Reason']}")

@@ -1,4 +1,4 @@
-"""Every process in turn is killed and comes back after 5 s: the federation is whole within 30 s."""
+"""Every process in turn is killed for 5 s. The federation heals, in `make soak` within 30 s."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator
 
 import pytest
+from e2e_support import HEALED_S
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import Host, Role, world_spec
@@ -16,7 +17,6 @@ from proconsul.testing.worlds import Worlds
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 
 ABSENT_S = 5.0
-WHOLE_S = 30.0
 
 
 @pytest.fixture(scope="module")
@@ -27,7 +27,7 @@ def world(worlds: Worlds) -> Iterator[World]:
 
 @pytest.fixture(autouse=True)
 def _whole_before(world: World) -> None:
-    proof.whole(world, WHOLE_S)
+    proof.whole(world, HEALED_S)
 
 
 @pytest.mark.parametrize("label", ["dc1-s1", "dc2-s1", "dc1-g1", "dc2-g1"])
@@ -36,7 +36,7 @@ def test_agent_is_killed_and_comes_back(world: World, label: str) -> None:
     world.agent(host).kill()
     time.sleep(ABSENT_S)
     world.start_agent(host)
-    proof.whole(world, WHOLE_S)
+    proof.whole(world, HEALED_S)
     proof.isolated(world)
 
 
@@ -46,7 +46,7 @@ def test_envoy_is_killed_and_comes_back(world: World, label: str) -> None:
     world.envoy(host).kill()
     time.sleep(ABSENT_S)
     world.start_envoy(host)
-    proof.whole(world, WHOLE_S)
+    proof.whole(world, HEALED_S)
     proof.isolated(world)
 
 
@@ -58,7 +58,7 @@ def test_all_hosts_of_a_datacenter_are_killed_and_come_back(world: World, datace
     time.sleep(ABSENT_S)
     for host in hosts:
         world.start_host(host)
-    proof.whole(world, WHOLE_S)
+    proof.whole(world, HEALED_S)
 
 
 @pytest.mark.parametrize("role", [Role.SERVER, Role.GATEWAY])
@@ -66,7 +66,7 @@ def test_host_comes_back_with_another_address(world: World, role: Role) -> None:
     host = next(h for h in world.hosts if h.datacenter.name == "dc2" and h.role is role)
     world.move(host)
     world.start_host(host)
-    proof.whole(world, WHOLE_S)
+    proof.whole(world, HEALED_S)
     _known_at(world, host)
     proof.isolated(world)
 
@@ -77,7 +77,7 @@ def _known_at(world: World, host: Host) -> None:
 
     def check() -> None:
         found = world.api(server).get(f"/v1/catalog/node/{host.name}")
-        if found["Node"]["Address"] != host.lan:
-            raise Missing(f"the catalog has {found['Node']['Address']}, not {host.lan}")
+        if not found or found["Node"]["Address"] != host.lan:
+            raise Missing(f"the catalog has {found}, not {host.lan}")
 
-    until(check, f"{host.name} is known at its new address", WHOLE_S)
+    until(check, f"{host.name} is known at its new address", HEALED_S)

@@ -14,9 +14,10 @@ from e2e_support import (
     envoys_agree,
     first_servers,
     measured,
+    nothing_exchanged,
     pairs,
     proven,
-    status_command,
+    status_shows,
 )
 
 from proconsul.domain.federation import FEDERATION_DELETE, FEDERATION_UPSERT
@@ -41,7 +42,7 @@ def world(worlds: Worlds) -> Iterator[World]:
         assert {(s.name, s.lan, s.wan) for s in servers} == {("s1", "10.10.0.11", "10.10.0.11")}
         proven("three datacenters whole", proof.whole, world)
         yield world
-        proof.isolated(world)
+        nothing_exchanged(world)
 
 
 @pytest.fixture(autouse=True)
@@ -124,8 +125,7 @@ def test_federation_states_are_replicated_and_their_deletion_too(world: World) -
 
 def test_status_command_is_content_everywhere(world: World) -> None:
     for server in first_servers(world):
-        code, output = status_command(world, server)
-        assert code == 0, output
+        status_shows(world, server, 0)
 
 
 def test_a_server_that_appears_later_is_found(world: World) -> None:
@@ -134,7 +134,7 @@ def test_a_server_that_appears_later_is_found(world: World) -> None:
     proven("a later server of dc2 is alive everywhere", proof.wan_alive, world)
     measured("two voters in dc2", lambda: _raft_peers(world, world.servers("dc2")[0], 2))
     world.api(late, LEAVE_S).put("/v1/agent/leave")
-    assert world.agent(late).wait(20), "it did not end"
+    assert world.agent(late).wait(LEAVE_S), "it did not end"
     world.hosts.remove(late)
 
     def left() -> None:

@@ -47,7 +47,7 @@ def test_the_example_of_the_page(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "pytest", "-v", "-W", "error", "-p", "no:randomly"]
     done = subprocess.run(
         [*command, "test_world.py"], cwd=tmp_path, env=environment, capture_output=True, text=True,
-        check=False, timeout=110,
+        check=False,
     )  # fmt: skip
     print(done.stdout)
     assert done.returncode == 0

@@ -14,8 +14,8 @@ from itertools import product
 from pathlib import Path
 
 from proconsul.testing.datacenters import netns
+from proconsul.testing.datacenters.waiting import PATIENCE_S
 
-STEP_S = 30.0
 ALL_OPEN = "*filter\nCOMMIT\n"
 
 
@@ -83,22 +83,23 @@ class Machine:
         finally:
             netns.remove(self.namespace)
 
-    def types(self, text: str, within_s: float = STEP_S) -> str:
+    def types(self, text: str, within_s: float = PATIENCE_S) -> str:
         """What a block prints. Fails the test where its last command does, or nothing ends."""
         output, status = self.tries(text, within_s)
         assert status == 0, f"machine {self.number}: {text}\n{output}\n{self.logs()}"
         return output
 
-    def tries(self, text: str, within_s: float = STEP_S) -> tuple[str, int]:
+    def tries(self, text: str, within_s: float = PATIENCE_S) -> tuple[str, int]:
         assert self._shell.stdin is not None
         assert self._shell.stdout is not None
         self._steps += 1
         end = f"end-of-step-{self._steps}"
-        self._shell.stdin.write(f"{text}\necho; echo {end} $?\n".encode())
+        self._shell.stdin.write(f"{text}\necho {end} $?\n".encode())
         self._shell.stdin.flush()
         output, deadline = b"", time.monotonic() + within_s
         while end.encode() not in output or not output.endswith(b"\n"):
-            ready, _, _ = select.select([self._shell.stdout], [], [], deadline - time.monotonic())
+            left_s = max(0.0, deadline - time.monotonic())
+            ready, _, _ = select.select([self._shell.stdout], [], [], left_s)
             assert ready, f"machine {self.number} does not end: {text}\n{output!r}\n{self.logs()}"
             got = os.read(self._shell.stdout.fileno(), 65536)
             assert got, f"machine {self.number}: the shell has ended\n{output!r}"
@@ -132,7 +133,7 @@ def some_machines(
         yield machines
 
 
-def until_seen(machine: Machine, command: str, wanted: str, within_s: float = STEP_S) -> str:
+def until_seen(machine: Machine, command: str, wanted: str, within_s: float = PATIENCE_S) -> str:
     deadline = time.monotonic() + within_s
     while True:
         output, _ = machine.tries(command)
