@@ -15,7 +15,7 @@ from proconsul.domain.query_template import (
     TemplateError,
     UnsupportedTemplate,
 )
-from proconsul.drivers import dns_resolver
+from proconsul.drivers import dns_exchange, dns_resolver
 from proconsul.drivers.turns import Turns
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings
@@ -32,7 +32,7 @@ def dns_targets() -> list[Target]:
         Target("DNS server", _dns_server(), _dns_queries(), ()),
         Target("query template", _template, [b"${name.full}-$${x}${match(2)}", b'${ "a" }${1}'],
                (TemplateError, UnsupportedTemplate)),
-        Target("DNS answer", _dns_answer, _dns_samples(), (dns_resolver.DnsError,)),
+        Target("DNS answer", _dns_answer, _dns_samples(), (dns_exchange.DnsError,)),
     ]  # fmt: skip
 
 

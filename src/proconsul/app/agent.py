@@ -7,7 +7,6 @@ SIGHUP reloads, SIGINT and SIGTERM end (gracefully where so configured), a secon
 from __future__ import annotations
 
 import asyncio
-import gc
 import logging
 import os
 import signal
@@ -35,7 +34,7 @@ from proconsul.app.xds import serve_xds
 from proconsul.config.load import load_config
 from proconsul.config.model import AgentConfig
 from proconsul.config.reload import reloadable
-from proconsul.drivers import logs
+from proconsul.drivers import logs, memory
 from proconsul.drivers.runtime import RuntimeMetrics
 from proconsul.drivers.scope import TaskScope
 from proconsul.util.errors import ConfigError, ProconsulError
@@ -114,9 +113,7 @@ class _Process:
             self._start_loops(agent)
             self._write_pid()
             log.info("agent: Consul agent running! node=%s", config.node_name)
-            # Objects that exist by now stay for good, so garbage collections can leave them out.
-            gc.freeze()
-            gc.enable()
+            memory.settle()
             await self._until_end(agent)
         finally:
             await self._aclose(agent)

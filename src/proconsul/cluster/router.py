@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
-from statistics import median
 
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.util.clock import Rng
@@ -186,6 +185,7 @@ class Router:
 
         Our own is first. Those with an unknown distance are last, sorted by name.
         """
+        from statistics import median
 
         def distance(datacenter: str) -> tuple[float, str]:
             if datacenter == self._local_datacenter:

@@ -6,7 +6,6 @@ but durations become seconds (float).
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -71,6 +70,8 @@ def _section(raw: Mapping[str, Any], schema: Mapping[str, Any], source: str, pat
 def _unknown(
     path: str, name: str, schema: Mapping[str, Any], source: str, others: list[str]
 ) -> SettingError:
+    import difflib
+
     close = difflib.get_close_matches(name, schema, n=1, cutoff=0.75)
     parent = path[: len(path) - len(path.rpartition(".")[2])]
     remedy = f"Did you mean {parent + close[0]!r}?" if close else "Remove it"

@@ -1,6 +1,6 @@
 """A small DNS client: it asks recursive name servers over UDP, and over TCP if an answer is truncated.
 
-For plain host names, `lookup_host` uses the system's `getaddrinfo`, which also reads /etc/hosts. This client
+For plain host names, `dns_exchange` uses `getaddrinfo`, which also reads /etc/hosts. This client
 is for SRV records, which `getaddrinfo` cannot return, and for asking a particular server. It follows RFC
 1035, with EDNS0 (RFC 6891).
 """
@@ -8,18 +8,15 @@ is for SRV records, which `getaddrinfo` cannot return, and for asking a particul
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import secrets
-import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 import dnslib
 from msgspec import Struct
-from typing_extensions import override
 
+from proconsul.drivers.dns_exchange import DnsError, over_tcp, over_udp
 from proconsul.util.address import Address, host_port
-from proconsul.util.errors import ProconsulError
 
 RESOLV_CONF = Path("/etc/resolv.conf")
 TIMEOUT_S = 2.0
@@ -30,14 +27,6 @@ UDP_BYTES = 1232
 ALIASES_MAX = 16
 RECORDS_MAX = 1024
 NXDOMAIN = 3
-
-
-class DnsError(ProconsulError):
-    """There was no usable answer. `is_missing`: the name or its records do not exist."""
-
-    def __init__(self, message: str, *, is_missing: bool = False) -> None:
-        super().__init__(message)
-        self.is_missing = is_missing
 
 
 class SrvRecord(Struct, frozen=True):
@@ -78,21 +67,6 @@ def read_resolv_conf(path: Path = RESOLV_CONF) -> ResolvConf:
             case _:
                 continue
     return ResolvConf(tuple(servers[:3]) or ResolvConf().servers, search, ndots)
-
-
-async def lookup_host(host: str, timeout_s: float = 5.0) -> list[str]:
-    """Returns every address of `host` from the system's resolver and /etc/hosts. Raises `DnsError`."""
-    loop = asyncio.get_running_loop()
-    try:
-        async with asyncio.timeout(timeout_s):
-            found = await loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except TimeoutError:
-        raise DnsError(f"lookup {host}: i/o timeout") from None
-    except (socket.gaierror, UnicodeError) as error:
-        missing = isinstance(error, socket.gaierror) and error.errno == socket.EAI_NONAME
-        text = "no such host" if missing else str(error.args[-1])
-        raise DnsError(f"lookup {host}: {text}", is_missing=missing) from None
-    return list(dict.fromkeys(str(item[4][0]) for item in found))
 
 
 class StubResolver:
@@ -157,9 +131,9 @@ class StubResolver:
             return _is_answer_to(question, _parse(data))
 
         async with asyncio.timeout(self._timeout_s):
-            answer = _parse(await _over_udp(packed, server, is_answer))
+            answer = _parse(await over_udp(packed, server, is_answer))
             if answer.header.tc:
-                answer = _parse(await _over_tcp(packed, server, is_answer))
+                answer = _parse(await over_tcp(packed, server, is_answer))
         return answer
 
 
@@ -214,60 +188,3 @@ def _is_answer_to(question: dnslib.DNSRecord, answer: dnslib.DNSRecord) -> bool:
         and answer.q.qtype == question.q.qtype
         and _canonical(str(answer.q.qname)) == _canonical(str(question.q.qname))
     )
-
-
-async def exchange(data: bytes, server: Address, tcp: bool, timeout_s: float) -> bytes:
-    """Sends a message to a name server. Returns the first answer with its ID.
-
-    Raises OSError, TimeoutError.
-    """
-
-    def is_answer(answer: bytes) -> bool:
-        return answer[:2] == data[:2] and len(answer) >= 12
-
-    async with asyncio.timeout(timeout_s):
-        return await (_over_tcp if tcp else _over_udp)(data, server, is_answer)
-
-
-class _Datagrams(asyncio.DatagramProtocol):
-    """Waits for the datagram with the answer. Others are ignored, since they may be forged."""
-
-    def __init__(self, is_answer: Callable[[bytes], bool]) -> None:
-        self._is_answer = is_answer
-        self.answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-
-    @override
-    def datagram_received(self, data: bytes, _addr: object) -> None:
-        with contextlib.suppress(DnsError):
-            if self._is_answer(data) and not self.answer.done():
-                self.answer.set_result(data)
-
-    @override
-    def error_received(self, exc: Exception) -> None:
-        if not self.answer.done():
-            self.answer.set_exception(exc)
-
-
-async def _over_udp(data: bytes, server: Address, is_answer: Callable[[bytes], bool]) -> bytes:
-    transport, protocol = await asyncio.get_running_loop().create_datagram_endpoint(
-        lambda: _Datagrams(is_answer), remote_addr=server
-    )
-    try:
-        transport.sendto(data)
-        return await protocol.answer
-    finally:
-        transport.close()
-
-
-async def _over_tcp(data: bytes, server: Address, is_answer: Callable[[bytes], bool]) -> bytes:
-    reader, writer = await asyncio.open_connection(*server)
-    try:
-        writer.write(len(data).to_bytes(2, "big") + data)
-        answer = await reader.readexactly(int.from_bytes(await reader.readexactly(2), "big"))
-    except asyncio.IncompleteReadError:
-        raise ConnectionResetError("connection ended within the answer") from None
-    finally:
-        writer.close()
-    if not is_answer(answer):
-        raise ConnectionResetError("answer to another question")
-    return answer

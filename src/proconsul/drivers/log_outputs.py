@@ -6,8 +6,8 @@ import logging
 import os
 import re
 import socket
+import syslog
 import time
-from logging.handlers import SysLogHandler
 from pathlib import Path
 from typing import BinaryIO
 
@@ -17,20 +17,17 @@ from proconsul.util.errors import ConfigError
 
 SYSLOG = "/dev/log"
 FACILITIES = {
-    name.upper(): SysLogHandler.facility_names[name]
-    for name in (
-        "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv",
-        "ftp", *(f"local{number}" for number in range(8)),
-    )
+    "KERN": 0, "USER": 1, "MAIL": 2, "DAEMON": 3, "AUTH": 4, "SYSLOG": 5, "LPR": 6, "NEWS": 7, "UUCP": 8,
+    "CRON": 9, "AUTHPRIV": 10, "FTP": 11, **{f"LOCAL{number}": 16 + number for number in range(8)},
 }  # fmt: skip
 """`syslog_facility` -> the code of RFC 3164."""
 
 _SEVERITIES = (
-    (logging.ERROR, SysLogHandler.LOG_ERR),
-    (logging.WARNING, SysLogHandler.LOG_WARNING),
-    (logging.INFO, SysLogHandler.LOG_NOTICE),
-    (logging.DEBUG, SysLogHandler.LOG_INFO),
-    (0, SysLogHandler.LOG_DEBUG),
+    (logging.ERROR, syslog.LOG_ERR),
+    (logging.WARNING, syslog.LOG_WARNING),
+    (logging.INFO, syslog.LOG_NOTICE),
+    (logging.DEBUG, syslog.LOG_INFO),
+    (0, syslog.LOG_DEBUG),
 )
 """The syslog severity for each minimum level, as in Consul's `logging/syslog.go`."""
 

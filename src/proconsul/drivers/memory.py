@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import gc
 from collections.abc import Callable
 from typing import Protocol
 
@@ -74,6 +75,14 @@ class Trimmer:
         await asyncio.to_thread(self._heap.trim)
         self._mark = self._heap.free_bytes()
         return True
+
+
+def settle() -> None:
+    """Returns what the start of the process has freed, and excludes all else from garbage collections."""
+    gc.freeze()
+    gc.enable()
+    if (heap := system_heap()) is not None:
+        heap.trim()
 
 
 def system_heap() -> Heap | None:

@@ -13,7 +13,6 @@ import hashlib
 import io
 import json
 import os
-import tarfile
 import zlib
 from typing import Any, BinaryIO
 
@@ -110,6 +109,8 @@ def _put(tar: gzip.GzipFile, name: str, data: bytes, mtime: int) -> None:
 
 
 def _header(name: str, size: int, mtime: int) -> bytes:
+    import tarfile  # not earlier, since it needs 400 KB
+
     info = tarfile.TarInfo(name)
     info.size, info.mode, info.mtime = size, 0o600, mtime
     return info.tobuf(tarfile.GNU_FORMAT)
@@ -260,6 +261,8 @@ def _entry(reader: _Reader) -> tuple[str, int] | None:
         if any(second):
             raise _Damage("failed reading snapshot: archive/tar: invalid tar header")
         return None
+    import tarfile
+
     try:
         info = tarfile.TarInfo.frombuf(block, "utf-8", "surrogateescape")
     except tarfile.HeaderError:

@@ -6,7 +6,8 @@ import subprocess
 import sys
 
 
-def test_an_agent_starts_without_the_libraries_for_certificates_and_envoy() -> None:
+def test_an_agent_starts_without_the_libraries_that_few_agents_need() -> None:
     code = "import sys, proconsul.cli.agent, proconsul.app.agent; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
-    assert {"cryptography", "grpc", "google.protobuf"}.intersection(loaded) == set()
+    large = {"cryptography", "grpc", "google.protobuf", "dnslib", "tarfile", "difflib", "pickle"}
+    assert large.intersection(loaded) == set()

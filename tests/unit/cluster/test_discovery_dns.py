@@ -22,7 +22,8 @@ from proconsul.cluster.discovery.resolver import (
     split_host_port,
 )
 from proconsul.drivers import dns_resolver
-from proconsul.drivers.dns_resolver import DnsError, StubResolver, lookup_host, read_resolv_conf
+from proconsul.drivers.dns_exchange import DnsError, lookup_host
+from proconsul.drivers.dns_resolver import StubResolver, read_resolv_conf
 
 Address = tuple[str, int]
 ZONE = """

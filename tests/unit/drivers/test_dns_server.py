@@ -14,7 +14,7 @@ import pytest
 import uvloop
 
 from proconsul.drivers import dns_server
-from proconsul.drivers.dns_resolver import exchange
+from proconsul.drivers.dns_exchange import exchange
 from proconsul.drivers.dns_server import DnsListener
 from proconsul.drivers.turns import UNTIMED
 from proconsul.testing.waiting import until

@@ -14,6 +14,7 @@ client that sends ever new requests drives out no others.
 
 from __future__ import annotations
 
+import mmap
 import re
 import time
 from collections import OrderedDict
@@ -93,8 +94,8 @@ class RememberedAnswers:
         """Answers by request. The one that was not used for the longest time is first."""
         self._families: WeakValueDictionary[Hashable, _Family] = WeakValueDictionary()
         self._bytes, self._bytes_max = 0, bytes_max
-        self._seen = bytearray(SLOTS)
-        """A part of the hash of the last request in each slot."""
+        self._seen = mmap.mmap(-1, SLOTS, mmap.MAP_PRIVATE)
+        """A part of the hash of the last request in each slot. Pages take memory only once they are used."""
 
     def __len__(self) -> int:
         return len(self._entries)
