@@ -10,6 +10,9 @@ from typing import TypeAlias
 Labels: TypeAlias = tuple[tuple[str, str], ...]
 _Count: TypeAlias = Callable[[str, float, Labels, int], None]
 
+NOTES_MAX = 256
+"""A request counts a handful of things, but a blocking query may count for minutes."""
+
 
 class Counted:
     """Counters and timers, each with the function that counts it."""
@@ -21,6 +24,11 @@ class Counted:
         self.timers: list[tuple[_Count, str, Labels]] = []
         self.is_open = False
         """True while notes are taken. Tasks that a request has started may outlive that."""
+
+    @property
+    def has_room(self) -> bool:
+        """True if another note may be added."""
+        return self.is_open and len(self.counters) + len(self.timers) < NOTES_MAX
 
     def repeat(self, took_ms: float, times: int = 1) -> None:
         """Counts everything again, for `times` requests. Each timer gets the duration `took_ms`."""
@@ -38,12 +46,8 @@ class Counted:
 
 
 _current: ContextVar[Counted | None] = ContextVar("counted", default=None)
-
-
-def current() -> Counted | None:
-    """Returns the notes to complete, or None if nobody takes any."""
-    counted = _current.get()
-    return counted if counted is not None and counted.is_open else None
+current = _current.get
+"""Returns the notes of this context, or None. Add to them only if they have room."""
 
 
 @contextmanager

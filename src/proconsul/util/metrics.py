@@ -116,13 +116,13 @@ class Metrics:
 
     def incr(self, name: str, value: float = 1, labels: Labels = ()) -> None:
         """Adds `value` to a counter."""
-        if (notes := counted.current()) is not None:
+        if (notes := counted.current()) is not None and notes.has_room:
             notes.counters.append((self._count, name, value, labels))
         self._count(name, value, labels, 1)
 
     def sample(self, name: str, value: float, labels: Labels = ()) -> None:
         """Records one value. Consul's timers are in milliseconds."""
-        if (notes := counted.current()) is not None:
+        if (notes := counted.current()) is not None and notes.has_room:
             notes.timers.append((self._record, name, labels))
         self._record(name, value, labels, 1)
 

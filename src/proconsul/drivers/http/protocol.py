@@ -46,8 +46,9 @@ class HttpConnection(asyncio.Protocol):
     """The server's side of one connection."""
 
     __slots__ = (
-        "_at", "_chunks", "_closing", "_companions", "_counted", "_eof", "_gathered", "_incoming",
-        "_last", "_outgoing", "_paused_reading", "_phase", "_server", "_task", "_unread", "deadline",
+        "_answerer", "_at", "_chunks", "_closing", "_companions", "_counted", "_eof", "_gathered",
+        "_incoming", "_last", "_outgoing", "_paused_reading", "_phase", "_server", "_task", "_unread",
+        "deadline",
     )  # fmt: skip
 
     def __init__(self, server: HttpServer) -> None:
@@ -65,8 +66,10 @@ class HttpConnection(asyncio.Protocol):
         self._task: asyncio.Task[Response] | None = None
         self._gathered = b""
         """The request that waits in `Repeats`, or for the answer to an equal one."""
-        self._companions: Sequence[HttpConnection] = ()
+        self._companions: dict[HttpConnection, None] = {}
         """Connections that wait for the answer in progress, too."""
+        self._answerer: HttpConnection | None = None
+        """The connection that has this one among its companions."""
         self._paused_reading = False
         self._last = False
         """True if the answer in progress is the last."""
@@ -78,6 +81,11 @@ class HttpConnection(asyncio.Protocol):
     def client(self) -> str:
         """The address for connection limits; "" for Unix sockets."""
         return self._incoming.peer[0]
+
+    @property
+    def is_open(self) -> bool:
+        """True if an answer can still be sent."""
+        return self._outgoing.transport is not None
 
     @property
     def _busy(self) -> bool:
@@ -103,14 +111,23 @@ class HttpConnection(asyncio.Protocol):
         self._drop_received()
         self._outgoing.lost()
         self._server.connection_closed(self)
-        if self._task is not None:
+        (self._answerer or self).forget_asker(self)
+
+    def forget_asker(self, lost: HttpConnection) -> None:
+        """Reports that this connection or a companion is lost. The request ends with the last of them."""
+        self._companions.pop(lost, None)
+        if self.is_open:
+            return
+        if self._task is None:
+            self._release_companions()
+        elif not self._companions:
             # After its first step: before it, Python would warn that inner coroutines were never awaited.
             asyncio.get_running_loop().call_soon(self._task.cancel)
 
     @override
     def eof_received(self) -> bool:
         self._eof = True
-        if self._task is not None:
+        if self._task is not None or self._gathered:
             self.deadline = self._server.now() + self._server.limits.half_close_grace_s
         elif not self._busy and not self._chunks and not self._incoming.requests:
             self._closing = True
@@ -157,7 +174,7 @@ class HttpConnection(asyncio.Protocol):
 
     def send_shared(self, response: Response, encoded: bytes) -> None:
         """Answers the gathered request. `encoded` is the whole response, or empty if it is not small."""
-        self._gathered = b""
+        self._gathered, self._answerer = b"", None
         outgoing = self._outgoing
         if not encoded or self._chunks or self._last or self._eof:
             self._send(response, _RECALLED)
@@ -165,9 +182,18 @@ class HttpConnection(asyncio.Protocol):
             self.deadline = self._server.now() + self._server.limits.idle_timeout_s
             outgoing.transport.write(encoded)
 
-    def parse_gathered(self, companions: Sequence[HttpConnection] = ()) -> None:
-        """Answers the gathered request in the ordinary way, and if possible that of `companions` with it."""
-        data, self._gathered, self._companions = self._gathered, b"", companions
+    def parse_gathered(
+        self, companions: Sequence[HttpConnection] = ()
+    ) -> asyncio.Task[Response] | None:
+        """Answers the gathered request in the ordinary way, and if possible that of `companions` with it.
+
+        Returns the task that waits for the answer, if there is one.
+        """
+        data, self._gathered, self._answerer = self._gathered, b"", None
+        for companion in companions:
+            if companion.is_open:
+                self._companions[companion] = None
+                companion._answerer = self  # noqa: SLF001 - of the same class
         if self._server.closing:
             self._send(plain_error(503, _SHUTTING_DOWN), None)
         elif not self._closing:
@@ -177,11 +203,13 @@ class HttpConnection(asyncio.Protocol):
             else:
                 self._put_back(data, 0)
                 self._server.continue_later(self)
+                return None
         if self._task is None:
             self._release_companions()
+        return self._task
 
     def _release_companions(self) -> None:
-        companions, self._companions = self._companions, ()
+        companions, self._companions = self._companions, {}
         for connection in companions:
             connection.parse_gathered()
 
@@ -302,7 +330,8 @@ class HttpConnection(asyncio.Protocol):
             forget(request)
             self._send(answer, request)
             return
-        self.deadline = float("inf")
+        grace_s = self._server.limits.half_close_grace_s
+        self.deadline = self._server.now() + grace_s if self._eof else math.inf
         self._task = self._server.scope.spawn("request", self._finish(answer, request))
         if request.spool is not None:
             self._task.add_done_callback(lambda _: forget(request))
@@ -325,6 +354,8 @@ class HttpConnection(asyncio.Protocol):
             response = plain_error(500)
         if response.stream is None:
             # Not in `_task_done`, which runs one turn of the loop later, perhaps after the next request.
+            if self._task is not None:
+                self._task.remove_done_callback(self._task_done)
             self._task = None
             if len(request.body) >= COUNTED_BYTES_MIN:
                 self._server.answering(self, 0)
@@ -335,8 +366,6 @@ class HttpConnection(asyncio.Protocol):
         return response
 
     def _task_done(self, task: asyncio.Task[Response]) -> None:
-        if self._task is not task:
-            return  # it ended normally
         self._task = None
         self._server.answering(self, 0)
         self._release_companions()
@@ -359,7 +388,7 @@ class HttpConnection(asyncio.Protocol):
     def _send(self, response: Response, request: Request | None) -> None:
         if self._companions and self._server.repeats is not None:
             self._server.repeats.answer(self._companions, response)
-            self._companions = ()
+            self._companions = {}
         if self._outgoing.transport is None:
             return
         close = response.close or request is None or not request.keep_alive or self._last
@@ -442,8 +471,8 @@ class HttpConnection(asyncio.Protocol):
         asyncio.get_running_loop().call_later(self._server.limits.linger_s, transport.close)
 
     def abort(self) -> None:
-        """Ends the connection and its request at once."""
-        if self._task is not None:
+        """Ends the connection at once, and its request unless companions wait for it."""
+        if self._task is not None and not self._companions:
             self._task.cancel()
         if self._outgoing.transport is not None:
             self._outgoing.transport.abort()

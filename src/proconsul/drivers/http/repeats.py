@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Mapping, Sequence, Sized
+from collections.abc import Iterable, Mapping, Sized
 from typing import TYPE_CHECKING, Protocol
 
+from proconsul.drivers.http.equal_waits import EqualWaits
 from proconsul.drivers.http.message import Response
 from proconsul.drivers.http.outgoing import PORTION_BYTES, head_of
 from proconsul.drivers.turns import SLICE_S
@@ -28,7 +29,7 @@ GATHERED_MAX = 256
 
 
 class Repeatable(Protocol):
-    """Judges requests by their bytes, before they are parsed. Neither method may block."""
+    """Judges requests by their bytes, before they are parsed. No method may block."""
 
     def recall(self, requests: Mapping[bytes, Sized], /) -> Mapping[bytes, Response]:
         """Returns the answers that are known. Each request comes with the connections that have sent it."""
@@ -36,6 +37,10 @@ class Repeatable(Protocol):
 
     def may_share(self, data: bytes, /) -> bool:
         """Returns True if one run of the handler may answer several such requests."""
+        ...
+
+    def may_wait_together(self, data: bytes, /) -> bool:
+        """Returns True for a blocking query of which one run may answer several."""
         ...
 
 
@@ -50,6 +55,7 @@ class Repeats:
         """Answers that are not sent yet, with their encodings."""
         self._large: deque[tuple[HttpConnection, Response, bytes]] = deque()
         """Unsent answers without encodings. Their own queue keeps them from delaying small ones."""
+        self._waits = EqualWaits()
         self._latest: HttpConnection | None = None
         self._is_scheduled = False
 
@@ -68,7 +74,7 @@ class Repeats:
         else:
             self._schedule()
 
-    def answer(self, connections: Sequence[HttpConnection], response: Response) -> None:
+    def answer(self, connections: Iterable[HttpConnection], response: Response) -> None:
         """Sends the same response on all connections."""
         body, queue, encoded = response.body, self._large, b""
         if len(body) <= PORTION_BYTES and not response.portions and not response.close:
@@ -93,6 +99,8 @@ class Repeats:
                     self.answer(connections, response)
                 elif len(connections) > 1 and self._repeatable.may_share(data):
                     connections[0].parse_gathered(connections[1:])
+                elif self._repeatable.may_wait_together(data):
+                    self._waits.add(data, connections)
                 else:
                     for connection in connections:
                         connection.parse_gathered()

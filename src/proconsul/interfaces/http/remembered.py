@@ -46,6 +46,10 @@ _SHARED = re.compile(
     rb"GET /v1/(?:kv|health|catalog)/[^ ?]*(?:\?(?![^ ]*(?:index|near|cached))[^ %]*)? "
 )
 """Reads that neither wait nor depend on the client's address. Escapes could hide such a parameter."""
+_WAITING = re.compile(
+    rb"GET /v1/(?:kv|health|catalog)/[^ ?]*\?(?![^ ]*(?:near|cached|%))(?:[^ ]*&)?index=[1-9]"
+)
+"""The same reads as blocking queries."""
 _OF_REQUESTS = tuple(f"consul.{part}." for part in ("http", "client.api"))
 """The metrics that count requests. Others count work, which shared requests cause only once."""
 
@@ -103,6 +107,10 @@ class RememberedAnswers:
     def may_share(self, data: bytes) -> bool:
         """Returns True if one evaluation may answer all such requests that have arrived before it."""
         return not self._counts_calls() and _SHARED.match(data) is not None
+
+    def may_wait_together(self, data: bytes) -> bool:
+        """Returns True for a blocking query whose evaluation may answer all that have arrived before it."""
+        return _WAITING.match(data) is not None and not self._counts_calls()
 
     def recall(self, requests: Mapping[bytes, Sized]) -> dict[bytes, Response]:
         """Returns the answers that are known. Each request comes with the connections that have sent it."""

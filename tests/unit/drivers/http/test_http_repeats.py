@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 from http_world import World, serve
 
-from proconsul.drivers.http import HttpServer
+from proconsul.drivers.http import HttpServer, equal_waits
 from proconsul.drivers.http.protocol import HttpConnection
 from proconsul.drivers.http.repeats import Repeats
 from proconsul.testing.waiting import until
@@ -31,9 +31,16 @@ class Client:
         self.connection.connection_lost(None)
 
 
-def three_clients(server: HttpServer, request: bytes, *, may_share: bool = True) -> list[Client]:
+def three_clients(
+    server: HttpServer, request: bytes, *, may_share: bool = True, blocks: bool = False
+) -> list[Client]:
     server.has_time = lambda: True
-    server.repeats = Repeats(server, Mock(recall=lambda _: {}, may_share=lambda _: may_share))
+    rules = Mock(
+        recall=lambda _: {},
+        may_share=lambda _: may_share and not blocks,
+        may_wait_together=lambda _: blocks,
+    )
+    server.repeats = Repeats(server, rules)
     return [Client(server, request) for _ in range(3)]
 
 
@@ -70,8 +77,8 @@ def test_the_others_are_answered_if_the_first_client_hangs_up() -> None:
         first, *others = three_clients(server, WAIT)
         await until(lambda: world.waiting == 1)
         first.hang_up()
-        await until(lambda: len(world.requests) == 3)
         await answered(world, others)
+        assert len(world.requests) == 1, "their wait must not begin again"
 
     serve(body)
 
@@ -82,5 +89,55 @@ def test_a_request_behind_a_shared_one_is_answered_after_it() -> None:
         clients[2].connection.data_received(b"GET /next HTTP/1.1\r\n\r\n")
         await answered(world, clients)
         await until(lambda: clients[2].received.endswith(b"/next|"))
+
+    serve(body)
+
+
+def test_a_shared_request_ends_when_its_last_client_hangs_up() -> None:
+    async def body(world: World, server: HttpServer, _connect: Any) -> None:
+        clients = three_clients(server, WAIT, blocks=True)
+        await until(lambda: world.waiting == 1)
+        for client in clients:
+            client.hang_up()
+        await until(lambda: len(server.scope) == 0)
+
+    serve(body)
+
+
+def test_they_stay_together_if_the_server_has_no_time_for_them_yet() -> None:
+    async def body(world: World, server: HttpServer, _connect: Any) -> None:
+        clients = three_clients(server, WAIT)
+        server.has_time = lambda: False
+        await answered(world, clients)
+        assert [request.copies for request in world.requests] == [2]
+
+    serve(body)
+
+
+def test_later_blocking_queries_begin_as_one_when_the_earlier_one_is_answered(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(equal_waits, "GATHER_S", 3600)
+
+    async def body(world: World, server: HttpServer, _connect: Any) -> None:
+        clients = three_clients(server, WAIT, blocks=True)
+        await until(lambda: world.waiting == 1)
+        for _ in range(5):
+            clients.append(Client(server, WAIT))
+            await asyncio.sleep(0)
+        clients.pop(3).hang_up()
+        await answered(world, clients)
+        assert [request.copies for request in world.requests] == [2, 3]
+
+    serve(body)
+
+
+def test_a_later_blocking_query_begins_although_the_earlier_one_still_waits() -> None:
+    async def body(world: World, server: HttpServer, _connect: Any) -> None:
+        clients = three_clients(server, WAIT, blocks=True)
+        await until(lambda: world.waiting == 1)
+        clients.append(Client(server, WAIT))
+        await until(lambda: world.waiting == 2)
+        await answered(world, clients)
 
     serve(body)

@@ -257,3 +257,25 @@ def test_equal_requests_share_an_answer_unless_it_waits_or_differs(
         assert http.remembered.may_share(http.received(path, "")) == is_shared
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(
+    ("path", "waits_together"),
+    [
+        ("/v1/kv/k?index=5", True),
+        ("/v1/health/service/web?wait=1s&index=5&passing", True),
+        ("/v1/kv/index=5", False),
+        ("/v1/kv/k?index=0", False),
+        ("/v1/catalog/nodes?index=5&near=_ip", False),
+        ("/v1/catalog/nodes?index=5&%6eear=_ip", False),
+        ("/v1/health/service/web?cached&index=5", False),
+    ],
+)
+def test_equal_blocking_queries_wait_together_unless_their_answers_differ(
+    path: str, waits_together: bool
+) -> None:
+    async def run() -> None:
+        http = HttpInMemory()
+        assert http.remembered.may_wait_together(http.received(path, "")) == waits_together
+
+    asyncio.run(run())
