@@ -30,15 +30,18 @@ class Signal:
     """Wakes all present waiters, because it now makes sense to try again."""
 
     def __init__(self) -> None:
-        self._event = asyncio.Event()
+        self._event: asyncio.Event | None = None
+        """None if nobody has waited since the last `fire`."""
 
     def fire(self) -> None:
         """Wakes the present waiters. Those who wait later need another `fire`."""
-        event, self._event = self._event, asyncio.Event()
-        event.set()
+        if self._event is not None:
+            self._event.set()
+            self._event = None
 
     async def wait(self, timeout_s: float) -> bool:
         """Returns True at the next `fire`, or False after `timeout_s`."""
+        self._event = self._event or asyncio.Event()
         try:
             async with asyncio.timeout(timeout_s):
                 await self._event.wait()

@@ -168,7 +168,10 @@ class Router:
 
     def server_at(self, datacenter: str, address: tuple[str, int]) -> ServerMeta | None:
         """Returns the server with that RPC address."""
-        return next((s for s in self.servers(datacenter) if s.address == address), None)
+        for server in self.servers(datacenter):
+            if server.address == address:
+                return server
+        return None
 
     def has_datacenter(self, datacenter: str) -> bool:
         """Returns True if any server of the datacenter is known."""

@@ -106,8 +106,8 @@ _RAW_HEADER = {0xC4: 2, 0xC5: 3, 0xC6: 5, 0xD9: 2, 0xDA: 3, 0xDB: 5}
 
 def is_byte_field(raw: Raw) -> bool:
     """Returns True for bytes, text and nil, which are the values that Go accepts as `[]byte`."""
-    first = bytes(memoryview(raw)[:1]) or b"\xc0"
-    return 0xA0 <= first[0] <= 0xBF or first[0] == 0xC0 or first[0] in _RAW_HEADER
+    first = memoryview(raw)[0] if len(raw) else 0xC0
+    return 0xA0 <= first <= 0xC0 or first in _RAW_HEADER
 
 
 def is_nil(raw: Raw) -> bool:

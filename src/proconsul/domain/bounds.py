@@ -31,7 +31,8 @@ def excess_in_service(service: NodeService) -> str | None:
     """Returns what is wrong with a service's first list or map that is too long; None if all are fine."""
     proxy = service.proxy
     upstreams = [upstream.config for upstream in proxy.upstreams or ()]
-    if _holds_more([proxy.config, upstreams, service.connect.sidecar_service], SETTINGS_MAX):
+    settings = [proxy.config, upstreams, service.connect.sidecar_service]
+    if any(settings) and _holds_more(settings, SETTINGS_MAX):
         return f"Proxy: the settings hold more than {SETTINGS_MAX} values"
     return excess(
         Tags=service.tags,

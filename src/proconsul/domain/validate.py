@@ -127,15 +127,11 @@ def check_service(service: NodeService) -> list[str]:
     """Returns all errors in the definition of a proxy or gateway."""
     proxy, kind = service.proxy, service.kind
     wrong: list[str] = []
-    maps = {"Proxy.Config": proxy.config} | {
-        f"Proxy.Upstreams[{at}].Config": upstream.config
-        for at, upstream in enumerate(proxy.upstreams or ())
-    }
-    wrong += [
-        p
-        for path, free_form in maps.items()
-        if (p := free_form_problem(free_form, path)) is not None
-    ]
+    if proxy.config and (problem := free_form_problem(proxy.config, "Proxy.Config")):
+        wrong.append(problem)
+    for at, upstream in enumerate(proxy.upstreams or ()):
+        if problem := free_form_problem(upstream.config, f"Proxy.Upstreams[{at}].Config"):
+            wrong.append(problem)
     if kind == CONNECT_PROXY:
         if not proxy.destination_service_name.strip():
             wrong.append(

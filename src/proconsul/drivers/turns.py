@@ -218,7 +218,12 @@ class Turns:
         It does not suspend if the work ends within this turn of the loop. Raises `OverBudgetError` if the
         steps take longer than `budget_s`, `BusyError`, and errors of the steps.
         """
-        work = self.begin(steps)
+        try:
+            used_s = self._at_once(steps)
+        except StopIteration as done:
+            value: T = done.value
+            return value
+        work = self._postpone(steps, used_s)
         try:
             return await work
         finally:
@@ -226,21 +231,32 @@ class Turns:
 
     def begin(self, steps: Steps[T]) -> asyncio.Future[T]:
         """Does the same as `run`, for several callers that wait. Cancelling the result ends the work."""
-        result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        try:
+            return self._postpone(steps, self._at_once(steps))
+        except StopIteration as done:
+            result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+            result.set_result(done.value)
+            return result
+
+    def _at_once(self, steps: Steps[Any]) -> float:
+        """Runs steps while this turn has time, and returns how long. Raises `StopIteration` at their end."""
         self._tick()
-        used_s = 0.0
-        if self._left_s > 0:
-            started = self._clock()
-            until = started + self._left_s
-            try:
-                while self._clock() < until:
-                    next(steps)
-            except StopIteration as done:
-                result.set_result(done.value)
-                return result
-            finally:
-                used_s = self._clock() - started
-                self._left_s -= used_s
+        if self._left_s <= 0:
+            return 0.0
+        clock = self._clock
+        started = clock()
+        until = started + self._left_s
+        try:
+            while clock() < until:
+                next(steps)
+        finally:
+            used_s = clock() - started
+            self._left_s -= used_s
+        return used_s
+
+    def _postpone(self, steps: Steps[T], used_s: float) -> asyncio.Future[T]:
+        """Leaves the remaining steps to later turns. Raises `BusyError`."""
+        result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         current = client.get()
         waiting = self._clients.get(current)
         if self._waiting >= WAITING_MAX or (

@@ -11,8 +11,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -379,23 +379,16 @@ class Forwarder:
         leader = None if self._server.is_leaving else self._server.leader()
         if leader is None or self._server.is_leader:
             raise errors.NoLeaderError
-        with self._awaited(leader) as superseded:
-            try:
-                async with superseded:
-                    return await self._server.send(leader, method.name, body, deadline)
-            except TimeoutError:
-                if superseded.expired():
-                    raise TimeoutError(f"{leader.node} does not lead any more") from None
-                raise
-
-    @contextmanager
-    def _awaited(self, leader: Destination) -> Iterator[asyncio.Timeout]:
-        """Yields a timeout that expires soon after another leader appears."""
-        superseded = asyncio.timeout(None)
+        superseded = asyncio.timeout(None)  # `leader_changed` sets its time
         calls = self._under_way.setdefault(leader, set())
         calls.add(superseded)
         try:
-            yield superseded
+            async with superseded:
+                return await self._server.send(leader, method.name, body, deadline)
+        except TimeoutError:
+            if superseded.expired():
+                raise TimeoutError(f"{leader.node} does not lead any more") from None
+            raise
         finally:
             calls.discard(superseded)
             if not calls and self._under_way.get(leader) is calls:

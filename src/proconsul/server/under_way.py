@@ -9,7 +9,6 @@ needs no field in the commands, which stay as Consul's servers know them.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -31,7 +30,8 @@ class WritesUnderWay:
 
     def __init__(self, barrier: Callable[[], Awaitable[None]]) -> None:
         self._barrier = barrier
-        self._rows: Counter[Hashable] = Counter()
+        self._rows: dict[Hashable, int] = {}
+        """The number of writes in progress, for each row that has any."""
         self._ended = Signal()
         self._undecided = 1
         """Counts the writes of unknown outcome. The first stands for the writes of former leaders."""
@@ -54,17 +54,17 @@ class WritesUnderWay:
     @contextmanager
     def making(self, rows: frozenset[Hashable]) -> Iterator[None]:
         """Marks the rows while a write to them is proposed and applied."""
-        self._rows.update(rows)
+        for row in rows:
+            self._rows[row] = self._rows.get(row, 0) + 1
         try:
             yield
         except BaseException:  # it may still be applied later, although the caller got an error
             self.doubt(rows)
             raise
         finally:
-            self._rows.subtract(rows)
             for row in rows:
-                if not self._rows[row]:
-                    del self._rows[row]
+                if others := self._rows.pop(row) - 1:
+                    self._rows[row] = others
             self._ended.fire()
 
     async def settled(self, rows: frozenset[Hashable]) -> None:

@@ -21,6 +21,8 @@ _ITEMS_MAX = 1 << 16
 _ITEMS_TRUSTED = 256
 """Lists may announce this many items without having them, at every level of nesting: 2 MB at most."""
 _VALUE_BYTES_MAX = 32 << 20
+_FIRST_BUFFER_BYTES = 512
+"""The buffer grows as needed. Allocating the default of 256 KB costs more than encoding a small value."""
 
 
 def pack(value: object) -> bytes:
@@ -28,7 +30,9 @@ def pack(value: object) -> bytes:
 
     Maps keep their order, so that the fields of Go's structs are in the declared order.
     """
-    packed: bytes = msgpack.packb(value, use_bin_type=False, unicode_errors="surrogateescape")
+    packed: bytes = msgpack.Packer(
+        use_bin_type=False, unicode_errors="surrogateescape", buf_size=_FIRST_BUFFER_BYTES
+    ).pack(value)
     return packed
 
 

@@ -63,6 +63,8 @@ _OWN_DECODER = frozenset(
 )  # fmt: skip
 """Types that Consul decodes through an anonymous struct. Go's error texts then do not name the struct."""
 _INT_BITS = 63
+_UNCHANGED = (str, bool)
+"""Values of these types need no conversion and no check. Most fields are of them."""
 
 
 def decode_struct(value: Any, type_: type[T], where: str = "") -> T:
@@ -91,7 +93,9 @@ def struct_steps(value: Any, type_: type[T], where: str = "") -> Steps[T]:
                 continue
             raise GoDecodeError(f'json: unknown field "{key}"')
         name, annotation, shown = found
-        if isinstance(item, (dict, list)):
+        if type(item) is annotation and annotation in _UNCHANGED:
+            kwargs[name] = item
+        elif isinstance(item, (dict, list)):
             kwargs[name] = yield from _value(item, annotation, prefix + path + shown, name)
         elif item is not None:
             kwargs[name] = _convert(item, annotation, prefix + path + shown, name)
@@ -125,10 +129,7 @@ def _value(value: Any, annotation: Any, shown: str, name: str) -> Steps[Any]:
     """Converts the value of a field or an item, of any type, in steps."""
     if not isinstance(value, (dict, list)):
         return _convert(value, annotation, shown, name)
-    origin = get_origin(annotation)
-    if origin in {Union, types.UnionType}:
-        annotation = _some(annotation)
-        origin = get_origin(annotation)
+    annotation, origin = _shape(annotation)
     if annotation is Any:
         return (yield from float_steps(value))
     if isinstance(value, list):
@@ -158,6 +159,8 @@ def _value(value: Any, annotation: Any, shown: str, name: str) -> Steps[Any]:
 
 def _convert(value: Any, annotation: Any, shown: str, name: str) -> Any:
     """Converts a scalar, or reports a list or map in the wrong place."""
+    if type(value) is annotation and annotation in _UNCHANGED:
+        return value
     if annotation == Uint64:
         return _unsigned(value, shown)
     if annotation == Int64:
@@ -166,18 +169,20 @@ def _convert(value: Any, annotation: Any, shown: str, name: str) -> Any:
         return _zero(annotation)
     if name.endswith("_ns"):
         return _duration(value)
-    if get_origin(annotation) in {Union, types.UnionType}:
-        annotation = _some(annotation)
+    annotation, origin = _shape(annotation)
     if annotation is Any:
         return finished(float_steps(value))
-    if get_origin(annotation) is not None:
+    if origin is not None:
         raise _mismatch(value, shown, _go_type(annotation))
     return _scalar(value, annotation, shown)
 
 
-def _some(union: Any) -> Any:
-    """Returns `T` for `T | None`."""
-    return next(arg for arg in get_args(union) if arg is not types.NoneType)
+@cache
+def _shape(annotation: Any) -> tuple[Any, Any]:
+    """Returns a type without its `| None`, and the origin of that, such as `list` for `list[str]`."""
+    if get_origin(annotation) in {Union, types.UnionType}:
+        annotation = next(arg for arg in get_args(annotation) if arg is not types.NoneType)
+    return annotation, get_origin(annotation)
 
 
 def _scalar(value: Any, annotation: Any, shown: str) -> Any:

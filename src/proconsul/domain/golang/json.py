@@ -42,7 +42,7 @@ def encoded(value: object) -> bytes:
 def escaped(data: bytes) -> bytes:
     """Returns JSON with escapes for characters that Go's encoder escapes in text."""
     for plain, escape in _ESCAPES:
-        if plain in data:
+        if plain[0] in data:  # searching for a single byte is several times faster
             data = data.replace(plain, escape)
     return data
 

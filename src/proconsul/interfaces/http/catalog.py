@@ -60,7 +60,7 @@ async def _write(api: HttpApi, ask: Ask, method: str, type_: type[Any]) -> Respo
         count(api, method, "rpc.error")
         raise
     count(api, method, "api.success")
-    return api.json(ask, True)
+    return api.encoded(ask, b"true")
 
 
 async def decode_body(api: HttpApi, ask: Ask, type_: type[T]) -> T:
