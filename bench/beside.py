@@ -61,9 +61,10 @@ class Running:
     pid: int
 
     def cpu_s(self) -> float:
-        """CPU time it has used."""
-        tasks = Path(f"/proc/{self.pid}/task").glob("*/schedstat")
-        return sum(int(task.read_text().split()[0]) for task in tasks) / 1e9
+        """Returns the CPU time that it has used, including that of threads which have ended."""
+        return time.clock_gettime(
+            ~self.pid << 3 | 2
+        )  # what clock_getcpuclockid(3) returns on Linux
 
 
 Load = Callable[[str, Running], float]
@@ -157,15 +158,22 @@ def leads(host: str) -> bool:
 
 
 def wrk(url: str, seconds: int, connections: int, *, token: str = "", script: str = "") -> float:
-    """Requests per second. Raises SystemExit unless all are answered with success."""
-    command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}"]
+    """Returns requests per second. Raises SystemExit unless all are answered with success."""
+    return rate_and_p99_ms(url, seconds, connections, token=token, script=script)[0]
+
+
+def rate_and_p99_ms(
+    url: str, seconds: int, connections: int, *, token: str = "", script: str = ""
+) -> tuple[float, float]:
+    """Returns requests per second and the 99th percentile of their latency. Raises SystemExit on errors."""
+    command = ["wrk", "--latency", "-t1", f"-c{connections}", f"-d{seconds}"]
     command += ["-s", script] if script else []
     command += ["-H", f"X-Consul-Token: {token}"] if token else []
     out = subprocess.run([*command, url], capture_output=True, text=True, check=True).stdout
-    found = re.search(r"Requests/sec:\s+([\d.]+)", out)
+    found = re.search(r"(?s) 99%\s+([\d.]+)(us|ms|s).*Requests/sec:\s+([\d.]+)", out)
     if found is None or "Non-2xx" in out:
         raise SystemExit(f"{url}: {out}")
-    return float(found[1])
+    return float(found[3]), float(found[1]) * {"us": 1e-3, "ms": 1, "s": 1e3}[found[2]]
 
 
 def compare(

@@ -13,10 +13,11 @@ import re
 import resource
 import shutil
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 
-from bench import beside, federation, start
+from bench import beside, dns, federation, start
 from bench.scale import clients, growth, plot
 from bench.table import loads
 from bench.table.figures import Row, markdown
@@ -30,6 +31,7 @@ from proconsul.testing.datacenters.world import World
 
 PAGE = beside.ROOT / "docs/performance.md"
 PLOT = beside.ROOT / "docs/performance.svg"
+SETTLE_S, IDLE_S = 5.0, 10.0
 
 
 def server_rows(options: argparse.Namespace) -> Iterator[Row]:
@@ -43,10 +45,19 @@ def server_rows(options: argparse.Namespace) -> Iterator[Row]:
         for load in loads.LOADS:
             if re.search(options.only, load.work):
                 row = Row(f"{load.work}, 1/s", load.goal)
+                p99 = Row(f"{load.work}, p99, ms", less_is_better=True)
                 for servers in quorums.values() if load.warm_up_s else ():
-                    load.rate(servers, load.warm_up_s)
+                    load.run(servers, load.warm_up_s)
                 for name, servers in turns:
-                    row.add(name, load.rate(servers, options.seconds))
+                    rate, p99_ms = load.run(servers, options.seconds)
+                    row.add(name, rate)
+                    p99.add(name, p99_ms)
+                yield from (row, p99) if load.shows_p99 else (row,)
+        for what, question in loads.DNS_QUESTIONS.items():
+            row = Row(f"DNS, {what}, 1/s")
+            if re.search(options.only, row.work):
+                for name, servers in turns:
+                    row.add(name, dns.measure(servers.leader(), question, options.seconds))
                 yield row
         for what, path in loads.WATCHED.items():
             row = Row(f"a write wakes 1,000 queries for {what}, ms", 0.3, less_is_better=True)
@@ -58,6 +69,29 @@ def server_rows(options: argparse.Namespace) -> Iterator[Row]:
         for name, servers in quorums.items():
             row.add(name, servers.memory_mib())
         yield row
+
+
+def idle_rows(options: argparse.Namespace) -> Iterator[Row]:
+    """Measures the start of three empty servers, and what they need while nobody asks them."""
+    started, cpu, memory = (
+        Row(f"three new servers: {what}", less_is_better=True)
+        for what in ("first write, s", "idle CPU, ms/s", "idle memory, MiB")
+    )
+    with ExitStack() as stack:
+        quorums = {}
+        for number, program in enumerate(beside.programs(options), 1):
+            began = time.perf_counter()
+            empty = quorum(program, f"127.58.{number}", filled=False)
+            quorums[program.name] = stack.enter_context(empty)
+            started.add(program.name, time.perf_counter() - began)
+        time.sleep(SETTLE_S)
+        for _ in range(options.rounds):
+            before_s = {name: servers.cpu_s() for name, servers in quorums.items()}
+            time.sleep(IDLE_S)
+            for name, servers in quorums.items():
+                cpu.add(name, (servers.cpu_s() - before_s[name]) * 1e3 / IDLE_S)
+                memory.add(name, servers.memory_mib())
+    yield from (started, cpu, memory)
 
 
 def start_rows(options: argparse.Namespace) -> Iterator[Row]:
@@ -99,6 +133,7 @@ def client_rows(options: argparse.Namespace) -> Iterator[Row]:
 
 COMPARISONS = {
     "servers": server_rows,
+    "idle": idle_rows,
     "start": start_rows,
     "federation": federation_rows,
     "clients": client_rows,

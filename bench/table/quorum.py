@@ -33,6 +33,10 @@ class Quorum:
         leader = self.leader()
         return next(member.host for member in self.members if member.host != leader)
 
+    def cpu_s(self) -> float:
+        """Returns the CPU time that all servers together have used."""
+        return sum(member.cpu_s() for member in self.members)
+
     def memory_mib(self) -> float:
         """Returns the resident memory of all servers together."""
         texts = (Path(f"/proc/{member.pid}/status").read_text() for member in self.members)
@@ -40,7 +44,7 @@ class Quorum:
 
 
 @contextmanager
-def quorum(program: beside.Program, network: str) -> Iterator[Quorum]:
+def quorum(program: beside.Program, network: str, *, filled: bool = True) -> Iterator[Quorum]:
     """Runs servers at `network`.1 to .3. Raises SystemExit if they elect no leader."""
     hosts = [f"{network}.{number}" for number in (1, 2, 3)]
     role = {"server": True, "bootstrap_expect": 3, "retry_join": hosts, "retry_interval": "1s"}
@@ -48,7 +52,8 @@ def quorum(program: beside.Program, network: str) -> Iterator[Quorum]:
         servers = Quorum(tuple(stack.enter_context(beside.agent(program, h, role)) for h in hosts))
         for host in hosts:
             beside.until(f"{program.name} at {host}", partial(beside.leads, host))
-        _fill(servers.leader())
+        if filled:
+            _fill(servers.leader())
         yield servers
 
 
