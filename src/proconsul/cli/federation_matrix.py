@@ -12,11 +12,10 @@ from proconsul.cli.command import (
     Command,
     CommandError,
     UsageError,
-    columnize,
     connect,
     out,
 )
-from proconsul.cli.reports import printable
+from proconsul.cli.reports import printable, table
 from proconsul.config.goflags import FlagError, Parsed, bool_flag, parse
 
 _EXIT_STATUS = {"works": 0, "fails": 1, "unknown": 2, "degraded": 3, "depends": 3}
@@ -55,28 +54,23 @@ def _test(parsed: Parsed) -> int:
 
 def _paragraphs(report: _Row) -> Iterator[str]:
     datacenters = report["Datacenters"]
-    yield _table(
+    yield from table(
         ["Datacenter", "State", "Leader", "Servers", "Gateways", "View"],
         [_summary(row, report["PrimaryDatacenter"]) for row in datacenters],
     )
     names = [row["Name"] for row in datacenters]
     if cells := {(link["From"], link["To"]): _cell(link) for link in report["Links"]}:
         grid = [[source, *(cells.get((source, to), "-") for to in names)] for source in names]
-        yield _table(["From \\ To", *names], grid)
+        yield from table(["From \\ To", *names], grid)
     replicas = [
         [row["Name"], kind["Kind"], _state(kind), _lag(kind), kind["LastSuccess"] or "never"]
         for row in datacenters
         for kind in row["Replication"]
     ]
-    if replicas:
-        yield _table(["Replica", "Kind", "State", "Lag", "Last success"], replicas)
+    yield from table(["Replica", "Kind", "State", "Lag", "Last success"], replicas)
     yield from _problems(report)
     if report["Omitted"]:
         yield f"{report['Omitted']} more datacenters are not shown."
-
-
-def _table(head: list[str], rows: list[list[str]]) -> str:
-    return columnize([[*map(printable, row)] for row in (head, *rows)])
 
 
 def _summary(row: _Row, primary: str) -> list[str]:

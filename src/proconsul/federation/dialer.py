@@ -19,10 +19,10 @@ from proconsul.drivers.scope import TaskScope
 from proconsul.federation.locator import Gateway, GatewayLocator
 from proconsul.federation.names import ANY_NODE
 from proconsul.rpc.dialer import Destination, Dialer, Hop, HopError, Purpose
+from proconsul.util.metrics import Metrics
 
 if TYPE_CHECKING:
     from proconsul.drivers.stream import Stream
-    from proconsul.util.metrics import Metrics
 
 log = logging.getLogger("proconsul.gateway_locator")
 
@@ -49,11 +49,29 @@ class FederationDialer:
         connect: TlsConnect,
         metrics: Metrics,
         routed: Callable[[str], bool] = lambda _: False,
+        *,
+        reports: bool = True,
     ) -> None:
-        """`routed(datacenter)` returns True if its servers are dialled without gateways."""
+        """`routed(datacenter)` returns True if its servers are dialled without gateways.
+
+        With `reports`, the locator learns which gateways have worked or failed.
+        """
         self._datacenter, self._domain, self._routed = datacenter, domain, routed
         self._direct, self._locator, self._connect = direct, locator, connect
-        self._metrics = metrics
+        self._metrics, self._reports = metrics, reports
+
+    def for_probes(self) -> FederationDialer:
+        """Returns a dialer with the same routes, which changes no metrics and no order of gateways."""
+        return FederationDialer(
+            self._datacenter,
+            self._domain,
+            self._direct,
+            self._locator,
+            self._connect,
+            Metrics(),
+            self._routed,
+            reports=False,
+        )
 
     async def dial(self, to: Destination, purpose: Purpose, deadline: float) -> Stream:
         """Connects directly or through the best gateway. `deadline` is a time on the event loop's clock.
@@ -81,9 +99,11 @@ class FederationDialer:
             stream = await self._connect(gateway.address, name, purpose.alpn, limit)
         except HopError as error:
             self._metrics.incr("consul.federation.gateway.dial_failed", 1, labels)
-            self._locator.failed(gateway, to.datacenter, loop.time())
+            if self._reports:
+                self._locator.failed(gateway, to.datacenter, loop.time())
             raise HopError(error.hop, to.datacenter, error.reason, str(gateway)) from error
-        self._locator.worked(gateway, to.datacenter)
+        if self._reports:
+            self._locator.worked(gateway, to.datacenter)
         return stream
 
     async def _race(
@@ -129,7 +149,8 @@ class FederationDialer:
             if not task.done():
                 labels = (("gateway", str(gateway)), ("datacenter", datacenter))
                 self._metrics.incr("consul.federation.gateway.dial_failed", 1, labels)
-                self._locator.failed(gateway, datacenter, asyncio.get_running_loop().time())
+                if self._reports:
+                    self._locator.failed(gateway, datacenter, asyncio.get_running_loop().time())
 
 
 async def _quiet(attempt: Awaitable[Stream]) -> Stream | HopError:

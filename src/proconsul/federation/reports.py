@@ -55,6 +55,11 @@ class DatacenterProbe(Probe, frozen=True):
     gateways: tuple[GatewayProbe, ...] = ()
     remote_gateways: tuple[Probe, ...] = ()
 
+    @property
+    def is_direct(self) -> bool:
+        """True if servers were reached without gateways. Only connections through gateways use ALPN."""
+        return any(server.peer and not server.peer.alpn for server in self.servers)
+
     def local_gateways(self) -> list[GatewayProbe]:
         """Returns the probes through the source's own gateways. It need not have a route to the others."""
         return [gateway for gateway in self.gateways if gateway.source == "catalog"]

@@ -140,11 +140,18 @@ class StatusServer(Protocol):
         ...
 
 
-async def gather(server: StatusServer, deadline: float) -> dict[str, Any]:
-    """Returns the report by `deadline` (event loop's clock), and after `STATUS_S` at the latest."""
+async def gather(
+    server: StatusServer, deadline: float, dialer: Dialer | None = None
+) -> dict[str, Any]:
+    """Returns the report by `deadline` (event loop's clock), and after `STATUS_S` at the latest.
+
+    `dialer` takes the place of the server's own.
+    """
     loop = asyncio.get_running_loop()
     deadline = min(deadline, loop.time() + STATUS_S)
-    prober = Prober(server.domain, server.dialer, server.connect, deadline, server.is_silent)
+    prober = Prober(
+        server.domain, dialer or server.dialer, server.connect, deadline, server.is_silent
+    )
     names = {m.datacenter for m in server.wan_servers() if m.status != "left"}
     names |= {state.datacenter for state in server.states()}
     names |= {server.datacenter, server.primary_datacenter}

@@ -84,8 +84,7 @@ def link_finding(probe: DatacenterProbe) -> Finding:
     """Judges the route from one datacenter to another."""
     if not probe.reachable:
         return State.FAILS, Problem.of(probe)
-    is_direct = any(server.peer and not server.peer.alpn for server in probe.servers)
-    for part in (*(() if is_direct else probe.local_gateways()), *probe.servers):
+    for part in (*(() if probe.is_direct else probe.local_gateways()), *probe.servers):
         if not part.reachable:
             return State.DEGRADED, Problem.of(part)
     return WORKS
@@ -94,7 +93,7 @@ def link_finding(probe: DatacenterProbe) -> Finding:
 def servers(probe: DatacenterProbe, leader: str, *, from_inside: bool) -> list[Server]:
     """Judges the servers of a datacenter. A server behind a broken route may well be running."""
     rows = []
-    for server in probe.servers:
+    for server in sorted(probe.servers, key=lambda server: server.node):
         state = State.FAILS if from_inside or server.cause in _OF_THE_SERVER else State.UNKNOWN
         finding = WORKS if server.reachable else (state, Problem.of(server))
         rows.append(Server(*finding, server.node, server.address, server.node == leader))

@@ -94,7 +94,7 @@ class PathTest:
         if (probe := status.towards(there)) is None:
             return [_path(there, [source, failed(Hop("route", here), not_known(here, there))])]
         paths = await self._to_servers(source, probe)
-        if there != here and not any(row.peer and not row.peer.alpn for row in probe.servers):
+        if there != here and not probe.is_direct:
             # The primary's gateways matter only if our own are missing or broken.
             local = probe.local_gateways()
             for gateway in local if any(row.reachable for row in local) else probe.gateways:

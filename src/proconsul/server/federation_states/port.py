@@ -45,7 +45,7 @@ class FederationPort:
         tls: TlsContexts | None,
     ) -> None:
         self._context, self._gossip, self._routes = context, network.gossip, routes
-        self.dialer = network.dialer
+        self.dialer, self._federation = network.dialer, network.federation
         locator = self.locator = network.federation.locator if network.federation else None
         identity = context.config.identity
         self.datacenter, self.primary_datacenter = identity.datacenter, identity.primary_datacenter
@@ -157,3 +157,8 @@ class FederationPort:
     async def report(self) -> dict[str, Any]:
         """Returns the report of `GET /v1/internal/federation-status`, within `STATUS_S` seconds."""
         return await gather(self, asyncio.get_running_loop().time() + STATUS_S)
+
+    async def quiet_report(self) -> dict[str, Any]:
+        """Does the same without effects on routes and their log, so that it can be repeated for hours."""
+        dialer = self._federation.dialer.for_probes() if self._federation else None
+        return await gather(self, asyncio.get_running_loop().time() + STATUS_S, dialer)

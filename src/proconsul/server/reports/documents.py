@@ -43,7 +43,7 @@ def encoded(report: reports.Record) -> ServerReport:
 
 async def survey(port: FederationPort, replicators: Mapping[str, Replicator]) -> reports.Survey:
     """Probes all datacenters as `federation status` does, and adds gateways and replication."""
-    status = msgspec.convert(await port.report(), reports.Status)
+    status = msgspec.convert(await port.quiet_report(), reports.Status)
     gateways = {state.datacenter: _gateways(state.mesh_gateways or ()) for state in port.states()}
     gateways[port.datacenter] = _gateways(port.local_gateways())
     replicas = tuple(_progress(kind, replicators[kind].status) for kind in sorted(replicators))
