@@ -29,17 +29,16 @@ PATIENCE_S = 90.0
 
 @pytest.fixture(scope="module")
 def world(worlds: Worlds) -> Iterator[World]:
-    consul = DatacenterSpec("dc3", software=Software.CONSUL)
-    with worlds(WorldSpec((DatacenterSpec("dc1"), DatacenterSpec("dc2"), consul))) as world:
+    with worlds(WorldSpec((DatacenterSpec("dc1"), DatacenterSpec("dc2")), acl=AclSpec())) as world:
         yield world
 
 
 @pytest.fixture(scope="module")
-def guarded(worlds: Worlds) -> Iterator[World]:
-    """Two datacenters with ACLs and without gateways. Consul would take a minute to start with ACLs."""
-    datacenters = tuple(DatacenterSpec(dc, gateways=0, routed=True) for dc in ("dc1", "dc2"))
-    with worlds(WorldSpec(datacenters, acl=AclSpec())) as world:
-        yield world
+def beside_consul(worlds: Worlds) -> Iterator[Api]:
+    """Our server in dc2, which is federated without gateways with Consul in dc1."""
+    consul = DatacenterSpec("dc1", gateways=0, routed=True, software=Software.CONSUL)
+    with worlds(WorldSpec((consul, DatacenterSpec("dc2", gateways=0, routed=True)))) as world:
+        yield world.api(world.host("dc2-s1"), 40.0)
 
 
 @pytest.fixture
@@ -71,47 +70,41 @@ def hops(report: Any) -> list[str]:
     return [hop["Hop"] for hop in report["Paths"][0]["Hops"]]
 
 
-def test_direct_connections_have_no_sni_and_no_alpn(guarded: World) -> None:
-    agent = guarded.api(guarded.host("dc1-s1"), 40.0)
-
+def test_consul_is_reached_directly_but_cannot_probe(beside_consul: Api) -> None:
     @eventually
-    def both_directions_work() -> None:
-        matrix = agent.get(f"{API}/matrix")
-        assert links(matrix) == {"dc1>dc2": "works", "dc2>dc1": "works"}
-        assert matrix["Datacenters"][1]["Replication"][0]["Kind"] == "acl-policies"
-        assert " ".join(hops(path(agent, "dc2", "dc1"))) == "source dns tcp tls rpc rights"
+    def one_direction_is_known() -> None:
+        matrix = beside_consul.get(f"{API}/matrix")
+        assert links(matrix) == {"dc1>dc2": "unknown", "dc2>dc1": "works"}
+        consul = matrix["Datacenters"][0]
+        assert (consul["View"], consul["Leader"]) == ("limited", "dc1-s1")
+        assert " ".join(hops(path(beside_consul, "dc2", "dc1"))) == "source dns tcp tls rpc rights"
+        assert path(beside_consul, "dc1", "dc2")["Problem"]["Cause"] == "cannot-probe"
 
 
-def test_every_link_is_measured_except_those_from_consul(world: World, client: Api) -> None:
+def test_both_directions_and_all_kinds_of_replication_are_measured(client: Api) -> None:
     @eventually
     def all_is_seen() -> None:
         matrix = client.get(f"{API}/matrix")
-        assert links(matrix) == {
-            "dc1>dc2": "works", "dc1>dc3": "works", "dc2>dc1": "works", "dc2>dc3": "works",
-            "dc3>dc1": "unknown", "dc3>dc2": "unknown",
-        }  # fmt: skip
-        _, second, third = matrix["Datacenters"]
-        assert (third["View"], third["Leader"]) == ("limited", world.host("dc3-s1").name)
-        lags = {kind["Kind"]: kind["LagRows"] for kind in second["Replication"]}
-        for kind in ("federation-states", "config-entries", "intentions"):
+        assert links(matrix) == {"dc1>dc2": "works", "dc2>dc1": "works"}
+        lags = {kind["Kind"]: kind["LagRows"] for kind in matrix["Datacenters"][1]["Replication"]}
+        for kind in ("federation-states", "config-entries", "intentions", "acl-tokens"):
             assert lags[kind] == 0
 
 
 def test_a_path_is_tested_from_the_server_where_it_starts(world: World, client: Api) -> None:
     @eventually
     def all_hops_work() -> None:
-        report = path(client, f"server:{world.host('dc2-s1').name}@dc2", "service:consul@dc3")
+        report = path(client, f"server:{world.host('dc2-s1').name}@dc2", "service:consul@dc1")
         assert report["Verdict"] == "works"
         assert " ".join(hops(report)) == "source dns tcp sni tls alpn rpc rights instances"
         _, _, tcp, _, tls, *_ = report["Paths"][0]["Hops"]
         assert f"gateway at {world.host('dc2-g1').lan}:" in tcp["Reason"]
-        assert "offered name: server.dc3.consul" in tls["Details"]
+        assert "offered name: server.dc1.consul" in tls["Details"]
 
 
 @pytest.mark.parametrize(
     ("source", "to", "verdict", "cause"),
     [
-        ("dc3", "dc1", "unknown", "cannot-probe"),
         ("dc9", "dc1", "fails", "unknown-datacenter"),
         ("server:127.0.0.1:22", "dc2", "fails", "unknown-server"),
         ("dc1", "server:127.0.0.1:22@dc2", "fails", "unknown-server"),
@@ -128,10 +121,12 @@ def test_an_end_that_cannot_be_tested_is_explained(
         assert report["Problem"]["Cause"] == cause
 
 
-def test_servers_of_both_programs_have_an_overview(client: Api) -> None:
+def test_servers_of_both_programs_have_an_overview(beside_consul: Api) -> None:
     @eventually
     def both_are_shown() -> None:
-        ours, theirs = (client.get(f"{API}/servers", dc=dc)["Servers"][0] for dc in ("dc2", "dc3"))
+        ours, theirs = (
+            beside_consul.get(f"{API}/servers", dc=dc)["Servers"][0] for dc in ("dc2", "dc1")
+        )
         assert ours["Problem"] is None
         assert ours["Raft"]["State"] == "Leader"
         assert ours["Disk"]["RaftBytes"] > 0
@@ -143,21 +138,21 @@ def test_servers_of_both_programs_have_an_overview(client: Api) -> None:
 
 
 @pytest.mark.parametrize("report", ["matrix", "servers", "test?from=dc1&to=dc2"])
-def test_a_refusal_names_the_rule(guarded: World, report: str) -> None:
+def test_a_refusal_names_the_rule(world: World, report: str) -> None:
     with pytest.raises(ApiError, match=r'HTTP 403.*operator = "read"'):
-        guarded.api(guarded.host("dc1-s1"), 40.0, token="").get(f"{API}/{report}")
+        world.api(world.host("dc1-s1"), 40.0, token="").get(f"{API}/{report}")
 
 
-def test_a_datacenter_does_not_report_to_a_token_without_rights_there(guarded: World) -> None:
-    server = guarded.host("dc1-s1")
-    primary = guarded.api(server, 40.0)
+def test_a_datacenter_does_not_report_to_a_token_without_rights_there(world: World) -> None:
+    server = world.host("dc1-s1")
+    primary = world.api(server, 40.0)
     policy = {"Name": "local", "Rules": 'operator = "read"', "Datacenters": ["dc1"]}
     primary.put("/v1/acl/policy", policy)
     token = json.loads(primary.put("/v1/acl/token", {"Policies": [{"Name": "local"}]}))["SecretID"]
 
     @eventually
     def only_dc1_reports() -> None:
-        rows = guarded.api(server, 40.0, token).get(f"{API}/matrix")["Datacenters"]
+        rows = world.api(server, 40.0, token).get(f"{API}/matrix")["Datacenters"]
         assert [row["View"] for row in rows] == ["live", "denied"]
 
 

@@ -1,0 +1,78 @@
+"""Servers whose answers to `agent/survey` a test can set."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from proconsul.agent.survey.questions import Questions
+from proconsul.domain.autopilot import SERF_ALIVE, OperatorHealthReply, ServerHealth
+from proconsul.domain.operator import DEFAULT_AUTOPILOT, RaftConfigurationResponse, RaftServer
+from proconsul.federation import reports
+from proconsul.server.reports.documents import encoded
+
+GATEWAY = "10.0.0.9:8443"
+PEERS = [RaftServer(node, node, leader=node == "s1", voter=True) for node in ("s1", "s2", "s3")]
+
+
+def probe(datacenter: str, hop: str = "", cause: str = "") -> reports.DatacenterProbe:
+    """A datacenter whose server and gateway all work, or all fail for this cause."""
+    outcome: dict[str, Any] = {"reachable": not cause, "hop": hop, "cause": cause, "reason": cause}
+    if not cause:
+        outcome |= {"round_trip_ms": 2.0, "peer": reports.Peer(GATEWAY, "name", (), "rpc")}
+    return reports.DatacenterProbe(
+        datacenter=datacenter,
+        servers=(reports.ServerProbe(node="s1", **outcome),),
+        gateways=(reports.GatewayProbe(address=GATEWAY, **outcome),),
+        **outcome,
+    )
+
+
+def wall() -> float:
+    """A wall clock that follows virtual time."""
+    return 1e9 + asyncio.get_running_loop().time()
+
+
+class Servers:
+    def __init__(self, *names: str) -> None:
+        self.probes = {source: {to: probe(to) for to in names} for source in names}
+        self.errors: dict[str, Exception] = {}
+        """By datacenter, node or method."""
+        self.silent: set[str] = set()
+        self.peers, self.free_bytes, self.calls = PEERS, 50 << 30, 0
+        self.questions = Questions(self.rpc, "secret", "dc1")
+
+    async def rpc(self, method: str, request: Any) -> Any:
+        self.calls += 1
+        if method == "Catalog.ListDatacenters":
+            return list(self.probes)
+        assert request.token == "secret"
+        if request.datacenter in self.silent:
+            await asyncio.Event().wait()
+        for key in (request.datacenter, getattr(request, "node", ""), method):
+            if key in self.errors:
+                raise self.errors[key]
+        health = [
+            ServerHealth(peer.id, serf_status=SERF_ALIVE, healthy=peer.node not in self.errors)
+            for peer in self.peers
+        ]
+        spare = sum(server.healthy for server in health) - 2
+        raft, disk = (
+            reports.RaftProgress("Leader", 1, 9, 9, 9, 0),
+            reports.Disk(0, self.free_bytes, 0),
+        )
+        return {
+            "Operator.RaftGetConfiguration": RaftConfigurationResponse(self.peers),
+            "Operator.ServerHealth": OperatorHealthReply(True, spare, health),
+            "Operator.AutopilotGetConfiguration": DEFAULT_AUTOPILOT,
+            "Internal.ServerDetails": encoded(reports.ServerDetails("1", self.peers, raft, disk)),
+            "Internal.FederationSurvey": encoded(self._survey(request.datacenter)),
+        }[method]
+
+    def _survey(self, source: str) -> reports.Survey:
+        gateways = [reports.RegisteredGateway("g1", "gateway", GATEWAY, GATEWAY)]
+        return reports.Survey(
+            reports.Status("s1", "dc1", tuple(self.probes[source].values())),
+            dict.fromkeys(self.probes, gateways),
+            () if source == "dc1" else (reports.ReplicaProgress("intentions", running=True),),
+        )
