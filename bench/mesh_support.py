@@ -161,6 +161,7 @@ class Stream:
         """Follows the agent until it is cancelled."""
         options = [("grpc.use_local_subchannel_pool", 1), ("grpc.max_receive_message_length", -1),
                    ("grpc.enable_http_proxy", 0), ("grpc.initial_reconnect_backoff_ms", 100)]  # fmt: skip
+        options.append(("grpc.http2.bdp_probe", 0))  # Envoy sends no such pings
         async with grpc.aio.insecure_channel(f"{host}:{GRPC_PORT}", options) as channel:
             call = channel.stream_stream(
                 f"/{SERVICE}/DeltaAggregatedResources",

@@ -9,16 +9,16 @@ docs/adr/0013 has the alternatives.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Generator
-from dataclasses import dataclass
 from typing import Any
 
 from envoy.config.listener.v3 import listener_components_pb2
 from envoy.extensions.filters.http.rbac.v3 import rbac_pb2 as http_rbac_pb2
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2
+from msgspec import Struct
 
 from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.envoy import tls
+from proconsul.envoy.assembly import Assembly, PartWith
 from proconsul.envoy.http import RBAC_FILTER, http_filter, routes_resource, single_route
 from proconsul.envoy.listeners import network_filter, tcp_filter
 from proconsul.envoy.names import source_hint, stat_prefix
@@ -27,8 +27,7 @@ from proconsul.envoy.resources import Resource, packed
 from proconsul.util.steps import Steps
 
 
-@dataclass(frozen=True, slots=True)
-class Inbound:
+class Inbound(Struct, frozen=True):
     """The calls for one service, and the cluster to which they go."""
 
     name: str
@@ -44,39 +43,57 @@ class Inbound:
     connect_attempts: int = 1
 
 
-def inbound_chains(inbound: Inbound) -> Generator[Resource | None, None, list[Any]]:
-    """Returns the filter chains of a service, and yields its routes if it speaks HTTP."""
-    if inbound.protocol in HTTP_PROTOCOLS:
-        access = inbound.access
-        yield (yield from _guarded_routes(inbound))
-        proxy = http_filter(inbound.name, inbound.protocol, inbound.cluster, is_guarded=True)
-        filters = [proxy]  # a denied caller gets 403, which says more than a closed connection
-    else:
-        access = inbound.access.without_permissions()
-        proxy = tcp_filter(
-            stat_prefix(inbound.name, "tcp"), inbound.cluster, inbound.connect_attempts
-        )
-        filters = [(yield from connection_guard(access)), proxy]
-    chains = [(yield from _chain(inbound, access, filters))]
-    for hint, names in _sources_by_hint(access).items():
-        guard = yield from connection_guard(Access(dict.fromkeys(names, True), others=False))
-        own = Access({name: access.sources[name] for name in names}, others=False)
-        chains.append((yield from _chain(inbound, own, [guard, proxy], hint)))
-    return chains
+class _Guard(Struct, frozen=True):
+    """How one filter chain enforces intentions. Services with equal intentions have equal guards."""
+
+    hints: tuple[str, ...]
+    digest: str
+    """Streams are judged only when they begin. To end them too, the chain's name changes with the rules."""
+    filters: tuple[Any, ...]
+    validation: Any
+    """The filter judges the caller's first byte, and a TCP service that speaks first would be heard before
+    that. So the handshake checks the caller, too."""
+
+
+def add_inbound(assembly: Assembly, inbound: Inbound) -> Steps[list[Any]]:
+    """Returns the filter chains of a service, and adds its routes if it speaks HTTP."""
+    name, access = f"the access to {inbound.cluster}", inbound.access
+    is_http = inbound.protocol in HTTP_PROTOCOLS
+    found = yield from assembly.share(name, (is_http, *access.sources), _guards, access, is_http)
+    if found is None:
+        return []
+    key = (inbound.service, inbound.cluster)
+    return (yield from assembly.share(name, key, _chains, inbound, *found)) or []
 
 
 def connection_guard(access: Access) -> Steps[Any]:
     """Returns the filter that closes connections unless they are allowed as a whole."""
-    allowed = yield from rules(access.without_permissions())
+    return _rbac_filter((yield from rules(access.without_permissions())))
+
+
+def _rbac_filter(allowed: Any) -> Any:
     return network_filter("rbac", rbac_pb2.RBAC(stat_prefix="connect_authz", rules=allowed))
 
 
-def _guarded_routes(inbound: Inbound) -> Steps[Resource]:
-    """The rules are in the routes, where a change applies to the next request of every connection."""
-    host = single_route(inbound.cluster, inbound.request_timeout_s)
-    guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": (yield from rules(inbound.access))})
-    host.typed_per_filter_config[RBAC_FILTER].CopyFrom(packed(guard))
-    return routes_resource(inbound.cluster, host)
+def _guards(access: Access, is_http: bool) -> Steps[tuple[Any, list[_Guard]]]:
+    """Returns the rules for all callers, and the guard of each filter chain."""
+    access = access if is_http else access.without_permissions()
+    allowed = yield from rules(access)
+    # A denied HTTP caller gets 403, which says more than a closed connection.
+    filters = () if is_http else (_rbac_filter(allowed),)
+    identities = [] if is_http else (yield from allowed_identities(access))
+    guards = [_Guard((), _digest(allowed), filters, tls.validation(identities))]
+    for hint, names in _sources_by_hint(access).items():
+        own = Access({name: access.sources[name] for name in names}, others=False)
+        digest = _digest((yield from rules(own)))
+        only_these = yield from connection_guard(Access(dict.fromkeys(names, True), others=False))
+        identities = [] if is_http else (yield from allowed_identities(own))
+        guards.append(_Guard((hint,), digest, (only_these,), tls.validation(identities)))
+    return allowed, guards
+
+
+def _digest(allowed: Any) -> str:
+    return hashlib.blake2b(packed(allowed).value, digest_size=8).hexdigest()
 
 
 def _sources_by_hint(access: Access) -> dict[str, list[str]]:
@@ -87,17 +104,31 @@ def _sources_by_hint(access: Access) -> dict[str, list[str]]:
     return sources
 
 
-def _chain(inbound: Inbound, access: Access, filters: list[Any], *hints: str) -> Steps[Any]:
-    # Streams are judged only when they begin. To end them too, the name changes with the rules.
-    digest = hashlib.blake2b(packed((yield from rules(access))).value, digest_size=8).hexdigest()
-    # The filter judges the caller's first byte. A TCP service that speaks first would be heard before that.
-    identities = (
-        [] if inbound.protocol in HTTP_PROTOCOLS else (yield from allowed_identities(access))
-    )
-    return listener_components_pb2.FilterChain(
-        name="~".join((inbound.cluster, *hints, digest)),
-        filter_chain_match={"server_names": inbound.server_names, "application_protocols": hints},
-        filters=filters,
-        transport_socket=tls.accepting(inbound.service, is_mutual=True, identities=identities),
-        transport_socket_connect_timeout={"seconds": 10},
-    )
+def _chains(inbound: Inbound, allowed: Any, guards: list[_Guard]) -> PartWith[list[Any]]:
+    if inbound.protocol in HTTP_PROTOCOLS:
+        yield _guarded_routes(inbound, allowed)
+        proxy = http_filter(inbound.name, inbound.protocol, inbound.cluster, is_guarded=True)
+    else:
+        statistics = stat_prefix(inbound.name, "tcp")
+        proxy = tcp_filter(statistics, inbound.cluster, inbound.connect_attempts)
+    chains = []
+    for guard in guards:
+        match = {"server_names": inbound.server_names, "application_protocols": guard.hints}
+        chain = listener_components_pb2.FilterChain(
+            name="~".join((inbound.cluster, *guard.hints, guard.digest)),
+            filter_chain_match=match,
+            filters=[*guard.filters, proxy],
+            transport_socket=tls.accepting(inbound.service, callers=guard.validation),
+            transport_socket_connect_timeout={"seconds": 10},
+        )
+        chains.append(chain)
+        yield None
+    return chains
+
+
+def _guarded_routes(inbound: Inbound, allowed: Any) -> Resource:
+    """The rules are in the routes, where a change applies to the next request of every connection."""
+    host = single_route(inbound.cluster, inbound.request_timeout_s)
+    guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": allowed})
+    host.typed_per_filter_config[RBAC_FILTER].CopyFrom(packed(guard))
+    return routes_resource(inbound.cluster, host)

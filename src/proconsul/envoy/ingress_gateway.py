@@ -46,8 +46,8 @@ def ingress_gateway_resources(
     """Returns all Envoy resources of an ingress gateway. Equal snapshots give equal bytes."""
     gateway = snapshot.leaf.service
     yield from assembly.add(gateway, tls.secrets, snapshot.trust, snapshot.leaf)
-    for _, upstream in sorted(snapshot.upstreams.items()):
-        yield from add_clusters(assembly, gateway, upstream)
+    for name, upstream in sorted(snapshot.upstreams.items()):
+        yield from assembly.share_group(name, (gateway, name), add_clusters, gateway, upstream)
     ports: dict[int, list[tuple[GatewayService, CompiledDiscoveryChain]]] = {}
     for link in snapshot.links:
         ports.setdefault(link.port, []).append((link, snapshot.upstreams[link.service.name].chain))
@@ -69,7 +69,7 @@ def _listeners(addresses: Sequence[str], services: _Services, certificate: str) 
     else:  # a port for TCP has only one service
         name, alpn = link.service.name, ()
         proxy = upstream_tcp_filter(name, chain)
-    socket = tls.accepting(certificate, is_mutual=False, alpn=alpn) if certificate else None
+    socket = tls.accepting(certificate, callers=None, alpn=alpn) if certificate else None
     for address in addresses:
         listener = new_listener(Bind(name, address, link.port), "OUTBOUND")
         listener.filter_chains.add(filters=[proxy], transport_socket=socket)

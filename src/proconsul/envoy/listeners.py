@@ -7,13 +7,14 @@ the socket and all connections whose chains stay the same.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from functools import cache
 from typing import Any
 
 from envoy.config.listener.v3 import listener_components_pb2, listener_pb2
 from envoy.extensions.filters.listener.tls_inspector.v3 import tls_inspector_pb2
 from envoy.extensions.filters.network.direct_response.v3 import config_pb2 as direct_response_pb2
 from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
+from msgspec import Struct
 
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.envoy.assembly import Part
@@ -34,8 +35,7 @@ CLIENT_HELLO_TIMEOUT_S = 5.0
 ACCEPTS_PER_EVENT_MAX = 16
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class Bind:
+class Bind(Struct, frozen=True, order=True):
     """An address to listen on. `name` tells several listeners of a proxy apart."""
 
     name: str
@@ -62,16 +62,25 @@ def new_listener(bind: Bind, direction: str) -> Any:
 def inspecting_listener(bind: Bind, chains: Sequence[Any]) -> Any:
     """Returns a listener that selects one of `chains` by the names in a client's TLS handshake."""
     listener = new_listener(bind, "INBOUND")
-    inspector = packed(tls_inspector_pb2.TlsInspector())
-    listener.listener_filters.add(
-        name="envoy.filters.listener.tls_inspector", typed_config=inspector
-    )
-    listener.listener_filters_timeout.CopyFrom(duration(CLIENT_HELLO_TIMEOUT_S))
+    listener.MergeFromString(_inspection())
     listener.filter_chains.extend(chains)
-    listener.per_connection_buffer_limit_bytes.value = BUFFER_BYTES_MAX
-    listener.max_connections_to_accept_per_socket_event.value = ACCEPTS_PER_EVENT_MAX
-    listener.socket_options.extend(dead_peer_options())
     return listener
+
+
+@cache
+def _inspection() -> bytes:
+    """Returns the settings that all inspecting listeners have in common."""
+    inspector = packed(tls_inspector_pb2.TlsInspector())
+    settings = listener_pb2.Listener(
+        listener_filters=[
+            {"name": "envoy.filters.listener.tls_inspector", "typed_config": inspector}
+        ],
+        listener_filters_timeout=duration(CLIENT_HELLO_TIMEOUT_S),
+        per_connection_buffer_limit_bytes={"value": BUFFER_BYTES_MAX},
+        max_connections_to_accept_per_socket_event={"value": ACCEPTS_PER_EVENT_MAX},
+        socket_options=dead_peer_options(),
+    )
+    return packed(settings).value
 
 
 def gateway_listeners(binds: Iterable[Bind], kind: str, chains: Sequence[Any]) -> Part:

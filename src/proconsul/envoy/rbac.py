@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from envoy.config.rbac.v3 import rbac_pb2
+from msgspec import Struct
 
 from proconsul.domain.intention import ALLOW, WILDCARD, Intention
 from proconsul.domain.intention_permissions import IntentionHTTPPermission
@@ -29,8 +29,7 @@ _ANY_SERVICE = f"{_BEFORE_NAME}[^/?#]+"
 """Agents have certificates from the same authority, and must not pass for services."""
 
 
-@dataclass(frozen=True, slots=True)
-class Access:
+class Access(Struct, frozen=True):
     """Who may call a service."""
 
     sources: Mapping[str, Grant]

@@ -19,13 +19,12 @@ class Settings:
     """One map of settings. Where a method takes several names, the first that is set counts."""
 
     def __init__(self, config: Any) -> None:
-        blocks = config if isinstance(config, list) else [config]  # HCL makes a list of a block
-        self._values = {
-            str(key).lower(): value
-            for block in blocks
-            if isinstance(block, Mapping)
-            for key, value in block.items()
-        }
+        self._values: dict[str, Any] = {}
+        for block in (
+            config if isinstance(config, list) else [config]
+        ):  # HCL makes a list of a block
+            if block and isinstance(block, Mapping):
+                self._values |= {str(key).lower(): value for key, value in block.items()}
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._values)
@@ -52,6 +51,8 @@ class Settings:
 
     def number(self, name: str) -> int | None:
         """Returns a whole number that is not negative and that Envoy can hold, or None."""
+        if name not in self._values:
+            return None
         try:
             number = int(float(self.text(name)))
         except (ValueError, OverflowError):
@@ -70,4 +71,7 @@ class Settings:
             return 0.0
 
     def _value(self, names: tuple[str, ...]) -> Any:
-        return next((self._values[name] for name in names if name in self._values), None)
+        for name in names:
+            if name in self._values:
+                return self._values[name]
+        return None

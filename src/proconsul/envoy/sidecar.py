@@ -9,11 +9,11 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from envoy.config.cluster.v3 import cluster_pb2
 from envoy.config.listener.v3 import listener_pb2
+from msgspec import Struct
 
 from proconsul.domain.catalog import ExposePath
 from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
@@ -23,7 +23,7 @@ from proconsul.envoy.assembly import Assembly, Part
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.escape_hatches import parse_resource
 from proconsul.envoy.http import http_filter, routes_resource, single_route
-from proconsul.envoy.inbound import Inbound, connection_guard, inbound_chains
+from proconsul.envoy.inbound import Inbound, add_inbound, connection_guard
 from proconsul.envoy.listeners import Bind, inspecting_listener, new_listener, upstream_tcp_filter
 from proconsul.envoy.rbac import Access, allowed_identities
 from proconsul.envoy.resources import Resource, ResourceSet
@@ -36,8 +36,7 @@ PUBLIC_LISTENER = "public_listener"
 LOCAL_APP = "local_app"
 
 
-@dataclass(frozen=True, slots=True)
-class SidecarSnapshot:
+class SidecarSnapshot(Struct, frozen=True):
     """Everything that one sidecar serves."""
 
     trust: tls.Trust
@@ -56,14 +55,19 @@ class SidecarSnapshot:
 def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Steps[ResourceSet]:
     """Returns all Envoy resources of a sidecar. Equal snapshots give equal bytes."""
     service, config, protocol = snapshot.leaf.service, snapshot.config, snapshot.protocol
-    timeout_s = Settings(config).seconds("local_request_timeout_ms")
+    settings = Settings(config)
+    timeout_s = settings.seconds("local_request_timeout_ms")
     inbound = Inbound(PUBLIC_LISTENER, service, protocol, snapshot.access, LOCAL_APP, (), timeout_s)
     yield from assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)
     yield from assembly.add(LOCAL_APP, _application, snapshot.application, protocol, config)
-    yield from assembly.add(PUBLIC_LISTENER, _public_listener, snapshot.public, inbound, config)
+    if settings.text("envoy_public_listener_json"):
+        yield from assembly.add(PUBLIC_LISTENER, _custom_public_listener, inbound, config)
+    elif chains := (yield from add_inbound(assembly, inbound)):
+        yield from assembly.add(PUBLIC_LISTENER, _public_listener, snapshot.public, chains)
     for bind, upstream in snapshot.upstreams:
-        yield from add_clusters(assembly, service, upstream)
-        hatches = upstream.config if upstream.is_plain else None
+        key = (service, bind.name)
+        yield from assembly.share_group(bind.listener, key, add_clusters, service, upstream)
+        hatches = upstream.config if upstream.config and upstream.is_plain else None
         yield from assembly.add(bind.listener, _upstream_listener, bind, upstream.chain, hatches)
     for path in snapshot.exposed:
         hosts = (snapshot.public.host, snapshot.application.host, snapshot.agent_address)
@@ -81,20 +85,23 @@ def _application(endpoint: Endpoint, protocol: str, config: Mapping[str, Any] | 
         yield clusters.local_cluster(LOCAL_APP, endpoint, timeout_s, protocol)
 
 
-def _public_listener(bind: Bind, inbound: Inbound, config: Mapping[str, Any] | None) -> Part:
-    settings = Settings(config)
-    if not settings.text("envoy_public_listener_json"):
-        listener = inspecting_listener(bind, (yield from inbound_chains(inbound)))
-    else:  # the operator's own listener gets mutual TLS and intentions, too
-        listener = parse_resource(settings, "envoy_public_listener_json", listener_pb2.Listener())
-        guard = yield from connection_guard(inbound.access)
-        identities = yield from allowed_identities(inbound.access)
-        socket = tls.accepting(inbound.service, is_mutual=True, identities=identities)
-        has_default = listener.HasField("default_filter_chain")
-        for chain in (*listener.filter_chains, *[listener.default_filter_chain] * has_default):
-            chain.filters.insert(0, guard)
-            chain.transport_socket.CopyFrom(socket)
-            yield None
+def _public_listener(bind: Bind, chains: list[Any]) -> Part:
+    yield Resource.of(bind.listener, inspecting_listener(bind, chains))
+
+
+def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) -> Part:
+    """The operator's own listener gets mutual TLS and intentions, too."""
+    listener = parse_resource(
+        Settings(config), "envoy_public_listener_json", listener_pb2.Listener()
+    )
+    guard = yield from connection_guard(inbound.access)
+    callers = tls.validation((yield from allowed_identities(inbound.access)))
+    socket = tls.accepting(inbound.service, callers=callers)
+    has_default = listener.HasField("default_filter_chain")
+    for chain in (*listener.filter_chains, *[listener.default_filter_chain] * has_default):
+        chain.filters.insert(0, guard)
+        chain.transport_socket.CopyFrom(socket)
+        yield None
     yield Resource.of(listener.name, listener)
 
 

@@ -6,7 +6,7 @@ intentions. Follows `makeTerminatingGatewayListener` in the reference's agent/xd
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,7 +14,7 @@ from proconsul.domain.gateways import GatewayService
 from proconsul.envoy import clusters, tls
 from proconsul.envoy.assembly import Assembly, Part
 from proconsul.envoy.endpoints import Endpoint, Priority
-from proconsul.envoy.inbound import Inbound, inbound_chains
+from proconsul.envoy.inbound import Inbound, add_inbound
 from proconsul.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
 from proconsul.envoy.names import is_valid_sni, service_sni
 from proconsul.envoy.rbac import Access
@@ -69,7 +69,12 @@ def terminating_gateway_resources(
                 server_names=(sni,),
                 connect_attempts=SERVICE_ATTEMPTS_MAX,
             )
-    yield from assembly.add("the listener", _listeners, snapshot.binds, list(inbounds.values()))
+    chains: list[Any] = []
+    for inbound in inbounds.values():
+        chains += yield from add_inbound(assembly, inbound)
+    yield from assembly.add(
+        "the listener", gateway_listeners, snapshot.binds, "terminating_gateway", chains
+    )
     return assembly.finish()
 
 
@@ -80,10 +85,3 @@ def _cluster(name: str, service: ExternalService, subset: str, is_dns_logical: b
         cluster.transport_socket.CopyFrom(tls.calling_external(service.link, alpn))
     priorities = (Priority(service.subsets[subset]),)
     yield from clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
-
-
-def _listeners(binds: Sequence[Bind], inbounds: Sequence[Inbound]) -> Part:
-    chains: list[Any] = []
-    for inbound in inbounds:
-        chains += yield from inbound_chains(inbound)
-    yield from gateway_listeners(binds, "terminating_gateway", chains)

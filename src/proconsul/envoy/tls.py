@@ -49,25 +49,22 @@ def secrets(trust: Trust, leaf: Leaf) -> Part:
     yield Resource.of(own.name, own)
 
 
-def accepting(
-    service: str, *, is_mutual: bool, alpn: Sequence[str] = (), identities: Iterable[Any] = ()
-) -> Any:
+def accepting(service: str, *, callers: Any, alpn: Sequence[str] = ()) -> Any:
     """Returns the transport socket of a listener that shows the certificate of `service`.
 
-    If there are matchers in `identities`, the caller's SPIFFE ID has to fit one of them.
+    `callers` is the `validation` of their certificates, or None if they need none.
     """
-    context = tls_pb2.DownstreamTlsContext(common_tls_context=_common(service, alpn))
-    if is_mutual:
+    context = tls_pb2.DownstreamTlsContext(common_tls_context=_common(service, alpn, callers))
+    if callers is not None:
         context.require_client_certificate.value = True
-        _verify(context, identities)
     return _socket(context)
 
 
 def calling(service: str, sni: str, identities: Iterable[str], alpn: Sequence[str]) -> Any:
     """Returns the transport socket by which `service` calls one of the SPIFFE `identities`, or anybody."""
-    context = tls_pb2.UpstreamTlsContext(common_tls_context=_common(service, alpn), sni=sni)
     # The catalog finds a service regardless of case.
-    _verify(context, ({"exact": uri, "ignore_case": True} for uri in identities))
+    called = validation({"exact": uri, "ignore_case": True} for uri in identities)
+    context = tls_pb2.UpstreamTlsContext(common_tls_context=_common(service, alpn, called), sni=sni)
     return _socket(context)
 
 
@@ -88,21 +85,21 @@ def calling_external(link: GatewayService, alpn: Sequence[str]) -> Any:
     return _socket(context)
 
 
-def _verify(context: Any, identities: Iterable[Any]) -> None:
-    validation = context.common_tls_context.combined_validation_context
-    validation.validation_context_sds_secret_config.CopyFrom(_sds(ROOTS_SECRET))
-    validation.default_validation_context.SetInParent()
-    for matcher in identities:
-        validation.default_validation_context.match_typed_subject_alt_names.add(
-            san_type="URI", matcher=matcher
-        )
+def validation(identities: Iterable[Any]) -> Any:
+    """Returns the check of a peer's certificate. Its SPIFFE ID has to fit one of the matchers, if any."""
+    names = [{"san_type": "URI", "matcher": matcher} for matcher in identities]
+    return tls_pb2.CommonTlsContext.CombinedCertificateValidationContext(
+        validation_context_sds_secret_config=_sds(ROOTS_SECRET),
+        default_validation_context={"match_typed_subject_alt_names": names},
+    )
 
 
-def _common(service: str, alpn: Sequence[str]) -> Any:
+def _common(service: str, alpn: Sequence[str], peers: Any) -> Any:
     return tls_pb2.CommonTlsContext(
         tls_params={"tls_maximum_protocol_version": "TLSv1_3"},  # Envoy's clients stop at 1.2
         tls_certificate_sds_secret_configs=[_sds(_leaf_secret(service))],
         alpn_protocols=alpn,
+        combined_validation_context=peers,
     )
 
 

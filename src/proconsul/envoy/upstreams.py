@@ -8,11 +8,11 @@ Here, Envoy knows all targets in advance, and moves on as soon as a connection f
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any
 
 from envoy.config.cluster.v3 import cluster_pb2
 from envoy.extensions.clusters.aggregate.v3 import cluster_pb2 as aggregate_pb2
+from msgspec import Struct
 
 from proconsul.domain.discovery_chain.compile import CONNECT_TIMEOUT_NS
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, DiscoveryResolver
@@ -36,8 +36,7 @@ _LIMITS = {
 """Consul's names of an upstream's limits, and Envoy's."""
 
 
-@dataclass(frozen=True, slots=True)
-class Target:
+class Target(Struct, frozen=True):
     """The instances of a service in one datacenter, or the gateways that lead to them."""
 
     datacenter: str
@@ -54,8 +53,7 @@ class Target:
         return self.endpoints is None or any(endpoint.healthy for endpoint in self.endpoints)
 
 
-@dataclass(frozen=True, slots=True)
-class Upstream:
+class Upstream(Struct, frozen=True):
     """A service that a proxy calls. `targets` has all targets of the chain, by their IDs."""
 
     chain: CompiledDiscoveryChain
@@ -71,8 +69,7 @@ class Upstream:
         return (self.chain.targets or {})[resolver.target].service == self.chain.service_name
 
 
-@dataclass(frozen=True, slots=True)
-class _Cluster:
+class _Cluster(Struct, frozen=True):
     """The settings of one cluster."""
 
     name: str

@@ -11,8 +11,9 @@ import logging
 from collections.abc import Awaitable, Callable, Hashable
 from contextvars import Context
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.agent.mesh.leaf import LeafManager
@@ -33,7 +34,7 @@ PATIENCE_S = 1.0
 """How long a proxy waits for a first answer that it can do without."""
 
 
-class Key(NamedTuple):
+class Key(Struct, frozen=True, cache_hash=True):
     """`question(query, *arguments)` waits for a new answer and returns it."""
 
     question: Callable[..., Awaitable[Any]]

@@ -40,7 +40,7 @@ def sidecar_snapshot(
     if leaf is None or access is None or protocol is None:
         return None
     host = settings.text("bind_address") or (
-        sidecar.address if is_ip(sidecar.address) else ANY_ADDRESS
+        sidecar.address if sidecar.address and is_ip(sidecar.address) else ANY_ADDRESS
     )
     return SidecarSnapshot(
         trust=trust,

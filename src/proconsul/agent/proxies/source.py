@@ -6,7 +6,6 @@ Importing this module loads Envoy's types, which take several MB: load it with t
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
@@ -29,7 +28,7 @@ from proconsul.domain.catalog import (
     NodeService,
 )
 from proconsul.domain.errors import DomainError
-from proconsul.envoy.assembly import Assembly
+from proconsul.envoy.assembly import Assembly, SharedParts
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.ingress_gateway import ingress_gateway_resources
 from proconsul.envoy.mesh_gateway import mesh_gateway_resources
@@ -79,13 +78,14 @@ class ProxySource:
         the token that an Envoy shows may do."""
         self._surroundings, self._queries, self._state = surroundings, queries, state
         self._default_token, self._authorizer = default_token, authorizer
+        self._shared = SharedParts()
 
     async def watch(self, proxy_id: str, token: str) -> AsyncGenerator[ResourceSet, None]:
         """Gives the proxy's resources as soon as all of them are known, and whenever they change.
 
         Raises `UnknownProxyError` or `ProxyDeniedError`, at once or whenever it becomes true.
         """
-        answers, assembly = Answers(self._queries), Assembly()
+        answers, assembly = Answers(self._queries), Assembly(self._shared)
         unsubscribe = self._state.subscribe(answers.changed.set)
         run, last, problems = self._queries.turns.run, None, set[str]()
         try:
@@ -102,13 +102,22 @@ class ProxySource:
                         log.error("proxy %s: %s", proxy_id, problem)
                     last, problems = snapshot, set(resources.problems)
                     yield resources
-                await asyncio.sleep(PAUSE_S)
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(RIGHTS_S):
-                        await answers.changed.wait()
+                await self._next_change(answers.changed)
         finally:
             unsubscribe()
             answers.close()
+
+    async def _next_change(self, changed: asyncio.Event) -> None:
+        """Waits until a proxy has to be looked at again."""
+        loop = asyncio.get_running_loop()
+        earliest, recheck = loop.time() + PAUSE_S, loop.call_later(RIGHTS_S, changed.set)
+        try:
+            await changed.wait()
+        finally:
+            recheck.cancel()
+        if (pause_s := earliest - loop.time()) > 0:
+            await asyncio.sleep(pause_s)
+        await self._queries.turns.one_by_one()
 
     async def _permitted(self, proxy_id: str, token: str) -> NodeService:
         """Returns the proxy if the token may act for its service.

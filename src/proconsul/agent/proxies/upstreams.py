@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from msgspec.structs import replace
 
 from proconsul.agent.proxies import questions
@@ -69,8 +71,9 @@ class Upstreams:
 
     def _target(self, target: chains.DiscoveryTarget, found: questions.Instances | None) -> Target:
         datacenter, through = target.datacenter, first_gateways(target, self._datacenter)
-        service = ServiceId(self._trust_domain, DEFAULT_NAMESPACE, datacenter, target.service)
-        identity = "" if target.external else service.uri
+        identity = (
+            "" if target.external else _identity(self._trust_domain, datacenter, target.service)
+        )
         if not through:
             is_routed = target.external or (found is not None and found.has_terminating_gateway)
             return Target(
@@ -92,3 +95,8 @@ class Upstreams:
             if remote is not None:
                 return remote.gateways
         return self._answers.get(questions.mesh_gateways, datacenter)
+
+
+@lru_cache(maxsize=1024)  # every snapshot needs it for every target
+def _identity(trust_domain: str, datacenter: str, service: str) -> str:
+    return ServiceId(trust_domain, DEFAULT_NAMESPACE, datacenter, service).uri

@@ -146,6 +146,8 @@ class XdsServer:
             ("grpc.keepalive_timeout_ms", round(config.keepalive_timeout_s * 1000)),
             ("grpc.keepalive_permit_without_calls", 1),
             ("grpc.http2.min_ping_interval_without_data_ms", 5000),
+            # Otherwise gRPC answers acknowledgements with pings, to estimate the bandwidth.
+            ("grpc.http2.bdp_probe", 0),
         ]
 
     async def _serve(
@@ -229,7 +231,8 @@ class _Stream:
                 refusal = self._subscriptions.handle(request)
                 if refusal is not None:
                     self._refused(refusal)
-                self._wake.set()
+                if not self._subscriptions.is_idle:
+                    self._wake.set()
                 data = await self._context.read()
                 if data is grpc.aio.EOF:
                     self._finish(grpc.StatusCode.OK, "")
@@ -281,8 +284,11 @@ class _Stream:
                     response.type_url,
                 )  # fmt: skip
                 await self._context.write(_message(response))
+            if (deadline := self._subscriptions.get_timer()) is None:
+                await self._wake.wait()
+                continue
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(self._subscriptions.get_timer()):
+                async with asyncio.timeout_at(deadline):
                     await self._wake.wait()
 
     def _token(self) -> str:

@@ -19,6 +19,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
+from msgspec import Struct
+
 from proconsul.envoy.resources import (
     CLUSTER,
     DESTINATIONS,
@@ -42,21 +44,19 @@ WILDCARD = "*"
 _REFERRED = frozenset(SENDING_ORDER) - ROOTS
 
 
-@dataclass(frozen=True, slots=True)
-class Request:
+class Request(Struct, frozen=True):
     """A DeltaDiscoveryRequest, without its node."""
 
     type_url: str
     subscribe: tuple[str, ...] = ()
     unsubscribe: tuple[str, ...] = ()
-    initial_versions: Mapping[str, str] = field(default_factory=dict)
+    initial_versions: Mapping[str, str] = {}
     nonce: str = ""
     error: str | None = None
     """Why Envoy refused the response `nonce`; None if it did not."""
 
 
-@dataclass(frozen=True, slots=True)
-class Response:
+class Response(Struct, frozen=True):
     """A DeltaDiscoveryResponse."""
 
     type_url: str
@@ -126,6 +126,11 @@ class _Type:
         missing = self.names - target.keys() - self.absent
         return sorted(missing | (self.sent.keys() - target.keys()))
 
+    def has_more(self, target: Mapping[str, Resource]) -> bool:
+        """Returns True if there is something to send, now or after an acknowledgement."""
+        is_awaited = self.wildcard and not self.answered
+        return bool(is_awaited or self.halves or self.owed(target) or self.gone(target))
+
     def subscribe(self, names: Iterable[str], *, again: bool) -> None:
         """Adds names. To subscribe `again` asks for a resource again, even if it was sent.
 
@@ -169,12 +174,20 @@ class Subscriptions:
     def __init__(self) -> None:
         self._types: dict[str, _Type] = {}
         self._target: ResourceSet | None = None
+        self._unsent: set[str] = set()
+        """All types of which something may be left to send. A change mostly concerns one type."""
         self._last_nonce = 0
         self._entrance_deadline: float | None = None
 
     def update(self, target: ResourceSet) -> None:
         """Sets the resources that the proxy should have from now on."""
-        self._target = target
+        old, self._target = self._target or ResourceSet(), target
+        self._unsent.update([url for url in self._types if old.of_type(url) != target.of_type(url)])
+
+    @property
+    def is_idle(self) -> bool:
+        """True if `poll` has nothing to do."""
+        return not self._unsent
 
     def handle(self, request: Request) -> Refusal | None:
         """Takes a request. Returns what Envoy refused, if the request says so.
@@ -195,6 +208,8 @@ class Subscriptions:
                 sent=dict(request.initial_versions),
                 answered=bool(request.initial_versions),
             )
+        if first or request.subscribe or request.unsubscribe or request.error is not None:
+            self._unsent.add(request.type_url)
         state.subscribe(request.subscribe, again=not first)
         state.unsubscribe(request.unsubscribe)
         if len(state.names) > NAMES_MAX:
@@ -221,25 +236,29 @@ class Subscriptions:
 
     def poll(self, now: float) -> list[Response]:
         """Returns what can be sent now, in this order."""
-        if self._target is None:
+        target, unsent = self._target, self._unsent
+        if target is None:
             return []
-        offers = [self._offer(type_url, self._target) for type_url in DESTINATIONS]
-        if self._entrances_may_go(self._target, now):
+        offers = [self._offer(url, target) for url in DESTINATIONS if url in unsent]
+        if self._entrances_may_go(target, now):
             # A listener may take over the address of one that goes, so both are in one response.
-            offers += [self._offer(url, self._target, removals=True) for url in ENTRANCES]
-            if all(self._settled(type_url, self._target) for type_url in ENTRANCES):
-                offers.append(self._offer(CLUSTER, self._target, removals=True))
+            offers += [
+                self._offer(url, target, removals=True) for url in ENTRANCES if url in unsent
+            ]
+            if CLUSTER in unsent and all(self._settled(url, target) for url in ENTRANCES):
+                offers.append(self._offer(CLUSTER, target, removals=True))
         # Envoy is told that resources of types that we do not know do not exist.
-        for type_url in sorted(self._types.keys() - set(SENDING_ORDER)):
-            offers.append(self._offer(type_url, self._target, removals=True))
+        for url in sorted(unsent.difference(SENDING_ORDER)):
+            offers.append(self._offer(url, target, removals=True))
+        self._unsent = {url for url in unsent if self._types[url].has_more(target.of_type(url))}
         return [response for response in offers if response is not None]
 
     def _offer(
         self, type_url: str, target: ResourceSet, *, removals: bool = False
     ) -> Response | None:
         """Returns the next response of a type, which is then in flight, or None."""
-        state = self._types.get(type_url)
-        if state is None or state.in_flight is not None:
+        state = self._types[type_url]
+        if state.in_flight is not None:
             return None
         resources = target.of_type(type_url)
         owed = state.owed(resources) or state.next_half(resources)
@@ -262,6 +281,7 @@ class Subscriptions:
             if cluster.name in state.sent:
                 endpoints.sent.pop(cluster.name, None)
                 endpoints.complete = None
+                self._unsent.add(ENDPOINT)
 
     def _settled(self, type_url: str, target: ResourceSet) -> bool:
         """True if Envoy has accepted all that it should have of a type, or does not use the type."""
@@ -272,8 +292,10 @@ class Subscriptions:
 
     def _entrances_may_go(self, target: ResourceSet, now: float) -> bool:
         """True if Envoy has all destinations, or has taken too long, or if no entrance changes."""
-        entrances = [(self._types.get(url), target.of_type(url)) for url in ENTRANCES]
-        changing = any(state and (state.owed(new) or state.gone(new)) for state, new in entrances)
+        entrances = [
+            (self._types[url], target.of_type(url)) for url in ENTRANCES if url in self._unsent
+        ]
+        changing = any(state.owed(new) or state.gone(new) for state, new in entrances)
         deadline, self._entrance_deadline = self._entrance_deadline, None
         if not changing or self._destinations_known(target):
             return True
@@ -290,7 +312,10 @@ class Subscriptions:
             return True
         for type_url in DESTINATIONS:
             state = self._types.get(type_url)
-            if state and (state.in_flight or state.owed(target.of_type(type_url))):
+            is_changing = type_url in self._unsent
+            if state and (
+                state.in_flight or (is_changing and state.owed(target.of_type(type_url)))
+            ):
                 return False
         # Envoy may not have asked yet for the endpoints of a cluster that it has just got.
         sent = endpoints.sent if endpoints else {}
