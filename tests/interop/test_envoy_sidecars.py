@@ -169,6 +169,38 @@ def test_the_first_permission_that_matches_decides(mesh: Mesh) -> None:
     assert status(web, "/none-matches") == 200  # the default policy
 
 
+def test_another_spelling_of_a_path_does_not_pass_its_denial(mesh: Mesh) -> None:
+    permissions = [
+        {"Action": "allow", "HTTP": {"PathPrefix": "/open/"}},
+        {"Action": "deny", "HTTP": {"PathPrefix": "/v1/admin"}},
+        {"Action": "deny", "HTTP": {"PathExact": "/keys:all"}},
+        {"Action": "allow", "HTTP": {"PathPrefix": "/v1"}},
+        {"Action": "allow", "HTTP": {"PathPrefix": "/keys"}},
+        {"Action": "deny", "HTTP": {"PathRegex": "/[0-9]+/secret"}},
+    ]
+    sources = [{"Name": "web", "Permissions": permissions}]
+    mesh.api("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
+    mesh.api("PUT", "/v1/config", {"Kind": "service-intentions", "Name": "api", "Sources": sources})
+    mesh.start("api")
+    web = mesh.caller("web", "api")
+    wait(lambda: status(web) == 200)
+    denied = (
+        "//v1/admin", "/v1//admin/x", "/v1%2Fadmin", "/v1%5cadmin", "/v1\\admin", "/v1;x/admin",
+        "/v1/%61dmin", "/v1/.%2fadmin", "/open/%2e%2e/v1/admin", "/open/..%2Fv1/admin",
+        "/open/..;/v1/admin", "/keys%3aall", "/keys:all;x", "/1//secret", "/1/%73ecret",
+    )  # fmt: skip
+    allowed = (
+        "/v1/a%2Fb",
+        "/v1//users",
+        "/open/a..b",
+        "/keys:all/x",
+        "/1/a%20b",
+        "/?to=//v1/admin",
+    )
+    expected = dict.fromkeys(denied, 403) | dict.fromkeys(allowed, 200)
+    assert {path: status(web, path) for path in expected} == expected
+
+
 def test_new_certificates_close_no_connection(mesh: Mesh) -> None:
     def serial_numbers() -> set[str]:
         found = [mesh.api("GET", "/certs", envoy=name)["certificates"] for name in ("web", "db")]

@@ -20,6 +20,7 @@ from proconsul.domain.config_entries.messages import IndexedConfigEntries, Servi
 from proconsul.domain.connect import IndexedCARoots, IssuedCert
 from proconsul.domain.discovery_chain import types as chains
 from proconsul.domain.discovery_chain.compile import compile_chain
+from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.intention import IndexedIntentionMatches
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import Turns
@@ -46,11 +47,14 @@ def sidecar_row(service: str, host: str, **fields: Any) -> c.CheckServiceNode:
 
 
 class Servers:
-    """`answers` has an answer or an error for each method, or for `service.datacenter`. Others never come."""
+    """`answers` has an answer or an error by `method`, `method name` or `service.datacenter`. Others hang."""
 
     def __init__(self) -> None:
         self.answers: dict[str, Any] = {}
         self.calls: list[tuple[str, Any]] = []
+        self.deleted_tokens: set[str] = set()
+        self.unsigned: dict[str, Exception] = {}
+        """The errors of services that get no certificate."""
         self._changed, self.index = asyncio.Event(), 10
         self.set("ConnectCA.Roots", IndexedCARoots(trust_domain="t.consul"))
         self.set("FederationState.ListMeshGateways", c.DatacenterIndexedCheckServiceNodes())
@@ -70,17 +74,23 @@ class Servers:
     async def call(self, method: str, request: Any) -> Any:
         is_health = method == "Health.ServiceNodes"
         name = f"{request.service_name}.{request.datacenter}" if is_health else method
+        if (specific := f"{method} {getattr(request, 'name', '')}") in self.answers:
+            name = specific
         self.calls.append((name, request))
         await asyncio.sleep(0.001)
         while True:
+            if request.token in self.deleted_tokens:
+                raise AclNotFoundError
             if isinstance(answer := self.answers.get(name), Exception):
                 raise answer
             if answer is not None and answer.index != request.min_query_index:
                 return answer
             await self._changed.wait()
 
-    async def get(self, _request: Any, min_index: int) -> Any:
+    async def get(self, request: Any, min_index: int) -> Any:
         """Stands for the agent's leaves, which never change."""
+        if request.service in self.unsigned:
+            raise self.unsigned[request.service]
         if min_index:
             await asyncio.Event().wait()
         return SimpleNamespace(cert=IssuedCert(modify_index=1))

@@ -19,7 +19,7 @@ from proconsul.envoy import clusters, listeners
 from proconsul.envoy.assembly import Assembly, Part
 from proconsul.envoy.endpoints import Endpoint, Priority
 from proconsul.envoy.listeners import Bind
-from proconsul.envoy.names import datacenter_sni, is_valid_sni, server_sni, service_sni
+from proconsul.envoy.names import SHADOWED, datacenter_sni, is_valid_sni, server_sni, service_sni
 from proconsul.envoy.resources import ResourceSet
 from proconsul.util.steps import Steps
 
@@ -97,16 +97,26 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
         if route.cluster not in routes and is_valid_sni(route.cluster):
             routes[route.cluster] = route
             yield from assembly.add(route.cluster, _cluster, route, snapshot.is_dns_logical)
-    datacenter, trust_domain = snapshot.datacenter, snapshot.trust_domain
-    for service in snapshot.services:
-        name = service_sni(service.name, datacenter, trust_domain, subset=service.subset)
-        timeout_s = service.connect_timeout_s or snapshot.connect_timeout_s
-        yield from assembly.add(name, _service_cluster, name, service.endpoints, timeout_s)
-    local_names = service_sni("*", datacenter, trust_domain)
+    yield from _add_services(assembly, snapshot)
+    local_names = service_sni("*", snapshot.datacenter, snapshot.trust_domain)
     yield from assembly.add(
         "the listener", _listeners, snapshot.binds, [*routes.values()], local_names
     )
     return assembly.finish()
+
+
+def _add_services(assembly: Assembly, snapshot: MeshGatewaySnapshot) -> Steps[None]:
+    datacenter, trust_domain = snapshot.datacenter, snapshot.trust_domain
+    subsets = {
+        f"{service.subset}.{service.name}" for service in snapshot.services if service.subset
+    }
+    for service in snapshot.services:
+        if not service.subset and service.name in subsets:
+            assembly.leave_out(service.name, SHADOWED)
+            continue
+        name = service_sni(service.name, datacenter, trust_domain, subset=service.subset)
+        timeout_s = service.connect_timeout_s or snapshot.connect_timeout_s
+        yield from assembly.add(name, _service_cluster, name, service.endpoints, timeout_s)
 
 
 def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[_Route]:

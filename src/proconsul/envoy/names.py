@@ -15,6 +15,9 @@ from proconsul.domain.server_names import server_name
 
 _LABELS = re.compile(r"(?:[!-)+-\-0-~]{1,63}\.)+")
 """Printable ASCII without space, `*` and `/`."""
+SHADOWED = "a subset of another service has the same server name, so rename one of them"
+"""A gateway cannot tell the service `v1.db` from the subset `v1` of `db`. The subset wins, so that a mere
+registration cannot take away its calls."""
 
 
 def server_sni(datacenter: str, domain: str, node: str = "") -> str:

@@ -15,9 +15,10 @@ from envoy.config.rbac.v3 import rbac_pb2
 from msgspec import Struct
 
 from proconsul.domain.intention import ALLOW, WILDCARD, Intention
-from proconsul.domain.intention_permissions import IntentionHTTPPermission
+from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
 from proconsul.domain.mesh_rules import Grant, grant_of
 from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
+from proconsul.envoy.paths import path_conditions
 from proconsul.envoy.routes import method_matcher, named_matcher, text_matcher
 from proconsul.util.steps import Steps, mapped
 
@@ -121,7 +122,7 @@ def _allow(allowed: Any, name: str, principal: Any, grant: Grant) -> Steps[None]
     elif grant:
         not_denied: list[Any] = []
         for permission in grant:
-            matches = _matches(permission.http or IntentionHTTPPermission())
+            matches = _matches(permission)
             if permission.action == ALLOW:
                 policy.permissions.add(and_rules={"rules": [matches, *not_denied]})
             else:
@@ -132,10 +133,9 @@ def _allow(allowed: Any, name: str, principal: Any, grant: Grant) -> Steps[None]
     yield
 
 
-def _matches(http: IntentionHTTPPermission) -> Any:
-    conditions: list[dict[str, Any]] = []
-    if path := text_matcher(exact=http.path_exact, prefix=http.path_prefix, regex=http.path_regex):
-        conditions.append({"url_path": {"path": path}})
+def _matches(permission: IntentionPermission) -> Any:
+    http = permission.http or IntentionHTTPPermission()
+    conditions = path_conditions(http, allows=permission.action == ALLOW)
     for header in http.header or ():
         text = text_matcher(
             exact=header.exact,

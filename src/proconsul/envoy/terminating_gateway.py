@@ -16,7 +16,7 @@ from proconsul.envoy.assembly import Assembly, Part
 from proconsul.envoy.endpoints import Endpoint, Priority
 from proconsul.envoy.inbound import Inbound, add_inbound
 from proconsul.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
-from proconsul.envoy.names import is_valid_sni, service_sni
+from proconsul.envoy.names import SHADOWED, is_valid_sni, service_sni
 from proconsul.envoy.rbac import Access
 from proconsul.envoy.resources import ResourceSet
 from proconsul.util.steps import Steps
@@ -52,11 +52,14 @@ def terminating_gateway_resources(
 ) -> Steps[ResourceSet]:
     """Returns all Envoy resources of a terminating gateway. Equal snapshots give equal bytes."""
     inbounds: dict[str, Inbound] = {}
-    for service in snapshot.services:
+    # Shorter names come first, so that the subset `v1` of `db` is before the service `v1.db`.
+    for service in sorted(snapshot.services, key=lambda service: service.leaf.service.count(".")):
         name = service.leaf.service
         yield from assembly.add(name, tls.secrets, snapshot.trust, service.leaf)
         for subset in sorted(service.subsets):
             sni = service_sni(name, snapshot.datacenter, snapshot.trust.domain, subset=subset)
+            if sni in inbounds and inbounds[sni].service.lower() != name.lower():
+                assembly.leave_out(name, SHADOWED)
             if sni in inbounds or not is_valid_sni(sni):
                 continue
             yield from assembly.add(sni, _cluster, sni, service, subset, snapshot.is_dns_logical)

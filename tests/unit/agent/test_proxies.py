@@ -14,6 +14,7 @@ from proxy_support import Agent, chain_of, running_agent, sidecar_row
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizers import NOBODY
 from proconsul.domain.config_entries import kinds
+from proconsul.domain.config_entries.messages import IndexedConfigEntries
 from proconsul.domain.discovery_chain.graph import ChainError
 from proconsul.domain.discovery_chain.types import DiscoveryChainResponse
 from proconsul.domain.errors import AclNotFoundError, NoLeaderError, PermissionDeniedError
@@ -31,6 +32,13 @@ TO_DB = c.ConnectProxyConfig(
 )
 SIDECAR = c.NodeService(c.CONNECT_PROXY, "p", "web-proxy", port=21000, proxy=TO_DB)
 DB, WEB = sidecar_row("db", "10.0.0.5"), sidecar_row("web", "10.0.0.6")
+BLUE_DB = kinds.ServiceResolverConfigEntry(
+    kinds.SERVICE_RESOLVER,
+    "db",
+    default_subset="blue",
+    subsets={"blue": kinds.ServiceResolverSubset()},
+)
+BLUE_CLUSTER = "blue.db.default.dc1.internal.t.consul"
 DUMP = "Internal.ServiceDump"
 
 
@@ -216,3 +224,80 @@ async def test_an_envoy_needs_the_right_to_write_the_service_that_it_acts_for(ag
         with pytest.raises(ProxyDeniedError):
             await anext(agent.source.watch(proxy, "t"))
     assert agent.servers.calls == []
+
+
+@with_agent
+async def test_envoys_token_reads_while_that_of_the_registration_does_not_exist(
+    agent: Agent,
+) -> None:
+    seen = agent.serve(SIDECAR, "own")
+    await settle()
+    agent.servers.deleted_tokens.add("own")
+    agent.servers.set("db.dc1", c.IndexedCheckServiceNodes())
+    await settle()
+    assert changes(seen) == {(ENDPOINT, "db")}
+    assert agent.servers.calls[-1][1].token == "Envoy's"
+    agent.servers.deleted_tokens.clear()
+    await asyncio.sleep(600)
+    assert agent.servers.calls[-1][1].token == "own"
+
+
+def link_services(agent: Agent, *names: str) -> None:
+    link = GatewayService(gateway_kind=c.TERMINATING_GATEWAY)
+    links = [replace(link, service=c.ServiceName(name)) for name in names]
+    agent.servers.set("Catalog.GatewayServices", IndexedGatewayServices(services=links))
+    for name in set(names) - {"db"}:
+        agent.servers.set(f"{name}.dc1", c.IndexedCheckServiceNodes(nodes=[WEB]))
+
+
+@with_agent
+async def test_a_service_without_a_certificate_does_not_hold_up_a_gateway(agent: Agent) -> None:
+    refusal = RemoteError("SPIFFE ID in CSR must be a service or agent ID")
+    agent.servers.unsigned = {"odd": refusal, "new": NoLeaderError()}
+    link_services(agent, "db", "odd")
+    seen = agent.serve(replace(GATEWAY, kind=c.TERMINATING_GATEWAY))
+    await settle()
+    link_services(agent, "db", "new")
+    await settle()
+    agent.servers.set("db.dc1", c.IndexedCheckServiceNodes())
+    await settle()
+    assert changes(seen) == {(ENDPOINT, "db")}
+
+
+@with_agent
+async def test_a_restarted_agent_takes_no_service_from_a_gateway_while_nobody_signs(
+    agent: Agent,
+) -> None:
+    agent.servers.unsigned = {"db": NoLeaderError()}
+    link_services(agent, "db")
+    seen = agent.serve(replace(GATEWAY, kind=c.TERMINATING_GATEWAY))
+    await settle()
+    assert not seen
+
+
+@with_agent
+async def test_a_service_cannot_take_the_name_of_a_subset_in_a_gateway(agent: Agent) -> None:
+    agent.servers.set("ConfigEntry.List", IndexedConfigEntries(entries=[BLUE_DB]))
+    agent.servers.set(DUMP, c.ServiceDump(nodes=[sidecar_row("blue.db", "10.0.0.6"), DB]))
+    link_services(agent, "blue.db", "db")
+    for kind in (c.MESH_GATEWAY, c.TERMINATING_GATEWAY):
+        seen = agent.serve(replace(GATEWAY, kind=kind, id=kind))
+        await settle()
+        assert b"10.0.0.5" in seen[-1].of_type(ENDPOINT)[BLUE_CLUSTER].body
+        assert seen[-1].problems[0].startswith("blue.db is left out: a subset")
+
+
+@with_agent
+async def test_a_sidecar_keeps_a_subset_apart_from_a_service_of_the_same_name(agent: Agent) -> None:
+    agent.servers.set("DiscoveryChain.Get", DiscoveryChainResponse(chain=chain_of("db", BLUE_DB)))
+    agent.servers.set(
+        "DiscoveryChain.Get blue.db", DiscoveryChainResponse(chain=chain_of("blue.db"))
+    )
+    agent.servers.set("blue.db.dc1", c.IndexedCheckServiceNodes(nodes=[WEB]))
+    both = [c.Upstream(destination_name="blue.db", local_bind_port=5001), *(TO_DB.upstreams or ())]
+    seen = agent.serve(replace(SIDECAR, proxy=replace(TO_DB, upstreams=both)))
+    await settle()
+    endpoints, to_db = seen[-1].of_type(ENDPOINT), seen[-1].of_type(LISTENER)["db:127.0.0.1:5000"]
+    assert b"10.0.0.6" in endpoints[BLUE_CLUSTER].body
+    assert b"10.0.0.5" in endpoints[f"{BLUE_CLUSTER}~db"].body
+    assert f"{BLUE_CLUSTER}~db".encode() in to_db.body

@@ -26,14 +26,20 @@ class Answers:
         self._asked: set[Key] = set()
         """The part of `_listening` that the present run has asked for."""
         self._is_complete = False
+        self._served_token: str | None = None
+        """The token of the last run that had a result."""
+        self.is_token_unknown = False
+        """True if the servers have told a query of the last run that its token does not exist."""
         self.changed = asyncio.Event()
 
     def compute(self, token: str, computation: Steps[T]) -> Steps[T | None]:
         """Runs a computation that uses `get`. Returns None if it missed an answer that is still to come."""
         self._token, self._asked, self._is_complete = token, set(), True
+        self.is_token_unknown = False
         result = yield from computation
         if not self._is_complete:
             return None
+        self._served_token = None if result is None else token
         for key in self._listening.keys() - self._asked:
             self._queries.leave(key, self.changed)
             del self._listening[key]
@@ -49,7 +55,20 @@ class Answers:
         if (query := self._listening.get(key)) is None:
             query = self._listening[key] = self._queries.listen(key, self.changed)
         self._is_complete &= query.is_settled
+        self.is_token_unknown |= query.is_token_unknown
         value: T | None = query.value
+        return value
+
+    def get_addition(
+        self, question: Callable[[Query, *Arguments], Awaitable[T]], *arguments: *Arguments
+    ) -> T | None:
+        """Does the same as `get`, but a proxy that is already served does not wait for a first answer.
+
+        Its first configuration does wait, because Envoy may have the answer from before a restart.
+        """
+        was_complete, value = self._is_complete, self.get(question, *arguments)
+        if self._served_token == self._token:
+            self._is_complete = was_complete
         return value
 
     def close(self) -> None:

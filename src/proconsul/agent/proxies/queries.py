@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from proconsul.agent.mesh.leaf import LeafManager
 from proconsul.domain.discovery_chain.graph import is_chain_error
-from proconsul.domain.errors import is_permission_denied
+from proconsul.domain.errors import ACL_NOT_FOUND, is_permission_denied
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import Turns
 from proconsul.rpc.caller import RpcCaller
@@ -32,6 +32,8 @@ FAILURES_MAX = 3
 """A warning is logged after this many failures in a row."""
 PATIENCE_S = 1.0
 """How long a proxy waits for a first answer that it can do without."""
+_REFUSED_BY_CA = ("CSR ", "SPIFFE ID ")
+"""Servers have one of these texts in the error if they will never sign a request."""
 
 
 class Key(Struct, frozen=True, cache_hash=True):
@@ -84,7 +86,7 @@ class Query:
     def __init__(self, queries: Queries, token: str) -> None:
         self.datacenter, self.leaves, self.token = queries.datacenter, queries.leaves, token
         self.compute = queries.turns.run
-        self._caller = queries.caller
+        self._caller, self._is_remote = queries.caller, False
         self.listeners: set[asyncio.Event] = set()
         self.value: Any = None
         """The newest answer; None before the first."""
@@ -92,6 +94,8 @@ class Query:
         """The index of the newest answer; 0 if the next request must not block."""
         self.is_settled = False
         """True once proxies should not wait for the first answer any more."""
+        self.is_token_unknown = False
+        """True if the last request failed because its token does not exist."""
 
     async def run(self, key: Key) -> None:
         """Asks until it is cancelled."""
@@ -105,7 +109,7 @@ class Query:
                 await asyncio.sleep(delay_s)
                 delay_s = min(delay_s * 2, RETRY_S_MAX)
                 continue
-            failures, delay_s = 0, RETRY_S_MIN
+            failures, delay_s, self.is_token_unknown = 0, RETRY_S_MIN, False
             if value != self.value:
                 self.value = value
                 self._announce()
@@ -113,6 +117,7 @@ class Query:
     async def call(self, method: str, request: Any) -> Any:
         """Returns the answer to a read with the proxy's token. Raises the errors of the call."""
         datacenter = request.datacenter or self.datacenter
+        self._is_remote = datacenter != self.datacenter
         return await self._caller.call(
             method, replace(request, datacenter=datacenter, token=self.token)
         )
@@ -146,8 +151,13 @@ class Query:
             " (register the proxy with a token that allows this)" if is_denied else "",
         )
         # These errors last until somebody acts, and waiting for that would keep new intentions from Envoy.
-        if (is_denied or is_chain_error(error)) and failures >= FAILURES_MAX:
+        is_unsignable = any(text in str(error) for text in _REFUSED_BY_CA)
+        if (is_denied or is_unsignable or is_chain_error(error)) and failures >= FAILURES_MAX:
             self._settle()
+        # Other datacenters never know a local token.
+        self.is_token_unknown = ACL_NOT_FOUND in str(error) and not self._is_remote
+        if self.is_token_unknown:
+            self._wake()
 
     def _settle(self) -> None:
         if not self.is_settled:
@@ -155,5 +165,8 @@ class Query:
 
     def _announce(self) -> None:
         self.is_settled = True
+        self._wake()
+
+    def _wake(self) -> None:
         for changed in self.listeners:
             changed.set()

@@ -63,6 +63,35 @@ KINDS: Mapping[str, Kind] = {
 }
 
 
+class _ReadingToken:
+    """Chooses the token for a proxy's queries: that of its registration, or Envoy's if that was deleted.
+
+    Otherwise the proxy would enforce its last intentions for ever.
+    """
+
+    def __init__(self, proxy_id: str, of_envoy: str) -> None:
+        self._proxy_id, self._of_envoy = proxy_id, of_envoy
+        self._clock = asyncio.get_running_loop().time
+        self._unknown, self._retry_at = "", 0.0
+
+    def token(self, registered: str) -> str:
+        """An unknown token is tried again from time to time, since it may only have been replicated late."""
+        is_replaced = registered == self._unknown and self._clock() < self._retry_at
+        return self._of_envoy if is_replaced else registered
+
+    def replace(self, registered: str) -> bool:
+        """Notes that the servers do not know the token in use. Returns True if there is another one."""
+        if self.token(registered) == self._of_envoy:
+            return False
+        log.warning(
+            "the token with which proxy %s was registered does not exist, so that of its Envoy is used: "
+            "register the proxy with a valid token",
+            self._proxy_id,
+        )
+        self._unknown, self._retry_at = registered, self._clock() + RIGHTS_S
+        return True
+
+
 class ProxySource:
     """Computes what each proxy of this agent is told."""
 
@@ -88,14 +117,17 @@ class ProxySource:
         answers, assembly = Answers(self._queries), Assembly(self._shared)
         unsubscribe = self._state.subscribe(answers.changed.set)
         run, last, problems = self._queries.turns.run, None, set[str]()
+        reading = _ReadingToken(proxy_id, token or self._default_token())
         try:
             while True:
                 answers.changed.clear()
                 proxy = await self._permitted(proxy_id, token)
                 kind = KINDS[proxy.kind]
-                own_token = self._state.service_token(proxy_id) or self._default_token()
+                registered = self._state.service_token(proxy_id) or self._default_token()
                 collecting = kind.snapshot(proxy, self._surroundings, answers)
-                snapshot = await run(answers.compute(own_token, collecting))
+                snapshot = await run(answers.compute(reading.token(registered), collecting))
+                if answers.is_token_unknown and reading.replace(registered):
+                    continue
                 if snapshot is not None and snapshot != last:
                     resources = await run(kind.resources(snapshot, assembly))
                     for problem in set(resources.problems) - problems:

@@ -42,9 +42,10 @@ def _service(
     agent: Surroundings,
     answers: Answers,
 ) -> Steps[ExternalService | None]:
-    """Returns None if the gateway's token may not act for the service."""
+    """Returns None while the service has no certificate, or the gateway's token may not act for it."""
     name, subsets = link.service.name, {}
-    leaf, protocol = answers.get(questions.leaf, name, ()), answers.get(questions.protocol, name)
+    leaf = answers.get_addition(questions.leaf, name, ())
+    protocol = answers.get(questions.protocol, name)
     access = answers.get(questions.access, name, agent.default_allows)
     for label, subset in {"": ServiceResolverSubset(), **(resolver.subsets or {})}.items():
         found = answers.get(questions.instances, name, agent.datacenter, subset, False)

@@ -26,6 +26,8 @@ class Upstreams:
 
     def __init__(self, answers: Answers, datacenter: str, trust_domain: str) -> None:
         self._answers, self._datacenter, self._trust_domain = answers, datacenter, trust_domain
+        self._owners: dict[str, str] = {}
+        """The service that each cluster leads to, by the cluster's name."""
 
     def collect(self, wanted: catalog.Upstream, default_mode: str = "") -> Steps[Upstream | None]:
         """Returns None while its chain is not known. `default_mode` is the proxy's gateway mode."""
@@ -35,13 +37,18 @@ class Upstreams:
         chain = self._answers.get(questions.chain, wanted.destination_name, overrides)
         if chain is None:
             return None
-        targets = {}
+        targets, renamed = {}, {}
         for key, target in (chain.targets or {}).items():
             found = self._answers.get(
                 questions.instances, target.service, target.datacenter, target.subset, True
             )
             targets[key] = self._target(target, found)
+            # The service `v1.db` has the name of the subset `v1` of `db`, and must not get its calls.
+            if self._owners.setdefault(target.name, target.service) != target.service:
+                renamed[key] = replace(target, name=f"{target.name}~{target.service}")
             yield
+        if renamed:
+            chain = replace(chain, targets={**(chain.targets or {}), **renamed})
         return Upstream(chain, targets, wanted.config)
 
     def _of_query(self, wanted: catalog.Upstream, overrides: DiscoveryChainRequest) -> Upstream:
