@@ -1,4 +1,7 @@
-"""A gRPC service that echoes, and its client: `grpc_ping.py serve|ping PORT`."""
+"""A gRPC service that echoes, and its client: `grpc_ping.py serve|ping PORT`.
+
+With `serve PORT NAME`, it answers with that name instead.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +14,12 @@ SERVICE = "fgrpc.PingServer"
 """The name that Consul's cases look for in statistics."""
 
 
-def _echo(request: bytes, _context: object) -> bytes:
-    return request
+def serve(port: str, name: str = "") -> None:
+    def answer(request: bytes, _context: object) -> bytes:
+        return name.encode() or request
 
-
-def serve(port: str) -> None:
     handler = grpc.method_handlers_generic_handler(
-        SERVICE, {"Ping": grpc.unary_unary_rpc_method_handler(_echo)}
+        SERVICE, {"Ping": grpc.unary_unary_rpc_method_handler(answer)}
     )
     server = grpc.server(ThreadPoolExecutor(1), [handler])
     server.add_insecure_port(f"127.0.0.1:{port}")
@@ -32,4 +34,4 @@ def ping(port: str) -> None:
 
 
 if __name__ == "__main__":
-    {"serve": serve, "ping": ping}[sys.argv[1]](sys.argv[2])
+    {"serve": serve, "ping": ping}[sys.argv[1]](*sys.argv[2:])

@@ -32,7 +32,7 @@ T = TypeVar("T")
 CENTRAL = {"enable_central_service_config": True}
 HTTP = {"Config": {"protocol": "http"}}
 VERSIONS = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}
-_GRPC_PING = [sys.executable, str(Path(__file__).with_name("grpc_ping.py"))]
+GRPC_PING = [sys.executable, str(Path(__file__).with_name("grpc_ping.py"))]
 _numbers = itertools.count(1)
 
 
@@ -104,11 +104,11 @@ class Case(contextlib.ExitStack):
 
     def grpc_service(self, name: str) -> Instance:
         port = self.mesh.port()
-        self.callback(self.world.run(self.host(), name, [*_GRPC_PING, "serve", str(port)]).kill)
+        self.callback(self.world.run(self.host(), name, [*GRPC_PING, "serve", str(port)]).kill)
         return self.service(name, proxy={"Config": {"protocol": "grpc"}}, Port=port)
 
     def grpc_ping(self, port: int) -> None:
-        argv = self.world.network.command(self.host(), [*_GRPC_PING, "ping", str(port)])
+        argv = self.world.network.command(self.host(), [*GRPC_PING, "ping", str(port)])
         becomes(lambda: subprocess.run(argv, stdout=subprocess.PIPE, check=False).stdout, b"hello")
 
     def client(self, port: int) -> Api:

@@ -1,18 +1,19 @@
 """A mesh whose callers prefer another datacenter, and the failures that it has to survive.
 
 Callers in `dc1` use the instances `home` in `dc2`, and fail over to the instances `spare`. There is a route
-for each protocol and each mode of gateways, so that one failure tests all four.
+for each protocol and each mode of gateways, so that one failure tests all of them.
 """
 
 from __future__ import annotations
 
 import contextlib
 import itertools
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 
-from mesh_cases import becomes
+from mesh_cases import GRPC_PING, HTTP, becomes
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.mesh import PATIENCE_S, Instance, Mesh, call, upstream
@@ -20,31 +21,47 @@ from proconsul.testing.datacenters.process import Process
 from proconsul.testing.worlds import Api, DatacenterSpec, Host, NetnsNetwork, Worlds, WorldSpec
 
 PROTOCOLS, MODES = ("tcp", "http"), ("local", "remote")
-ROUTES = tuple(itertools.product(PROTOCOLS, MODES))
 CALL_TIMEOUT_S = 2.0
 
 
 class Services:
     """Each service has the name of its protocol. They run on the client of their datacenter."""
 
-    def __init__(self, mesh: Mesh, spare_datacenter: str) -> None:
+    def __init__(self, mesh: Mesh, spare_datacenter: str, protocols: Sequence[str]) -> None:
         assert isinstance(mesh.world.network, NetnsNetwork)
         self.mesh, self.world, self.network = mesh, mesh.world, mesh.world.network
-        for name in PROTOCOLS:
+        self.protocols, self.routes = protocols, list(itertools.product(protocols, MODES))
+        for name in protocols:
             mesh.configure("service-defaults", name, Protocol=name)
-            mesh.configure(
-                "service-resolver", name, Failover={"*": {"Datacenters": [spare_datacenter]}}
-            )
+        self.fail_over_to(spare_datacenter)
         self.home, self.spare = self.start("home", "dc2"), self.start("spare", spare_datacenter)
         self.callers = {}
         for mode in MODES:
-            upstreams = [upstream(name, "dc2", mode) for name in PROTOCOLS]
+            upstreams = [upstream(name, "dc2", mode) for name in protocols]
             self.callers[mode] = mesh.service(self.world.host("dc1-c1"), f"web-{mode}", *upstreams)
 
     def start(self, label: str, datacenter: str) -> list[Instance]:
         """Starts an instance of each service."""
         host = self.world.clients(datacenter)[0]
-        return [self.mesh.service(host, name, instance=f"{label}-{name}") for name in PROTOCOLS]
+        return [self._instance(host, protocol, label) for protocol in self.protocols]
+
+    def _instance(self, host: Host, protocol: str, label: str) -> Instance:
+        name = f"{label}-{protocol}"
+        if protocol != "grpc":
+            # The application speaks only HTTP/1.1. Its sidecar accepts HTTP/2 all the same.
+            proxy = HTTP if protocol == "http2" else None
+            return self.mesh.service(host, protocol, instance=name, proxy=proxy)
+        port = self.mesh.port()
+        server = self.world.run(host, f"{name}-server", [*GRPC_PING, "serve", str(port), label])
+        instance = self.mesh.service(host, protocol, instance=name, Port=port)
+        instance.application.kill()
+        return replace(instance, application=server)
+
+    def fail_over_to(self, *datacenters: str) -> None:
+        for name in self.protocols:
+            self.mesh.configure(
+                "service-resolver", name, Failover={"*": {"Datacenters": datacenters}}
+            )
 
     def call(self, protocol: str, mode: str) -> str:
         """Returns the label of the instance that answers, or the error."""
@@ -54,6 +71,8 @@ class Services:
             lambda limit: self.network.connect(caller.host, address, limit), CALL_TIMEOUT_S
         )
         try:
+            if protocol == "grpc":
+                return _grpc_call(client)
             return str(call(client, body="hello")["name"]).removesuffix(f"-{protocol}")
         except OSError as error:
             return repr(error)
@@ -64,8 +83,8 @@ class Services:
         def wait(route: tuple[str, str]) -> None:
             becomes(lambda: {(*route, self.call(*route)) for _ in range(3)}, {(*route, label)})
 
-        with ThreadPoolExecutor(len(ROUTES)) as pool:
-            list(pool.map(wait, ROUTES))
+        with ThreadPoolExecutor(len(self.routes)) as pool:
+            list(pool.map(wait, self.routes))
 
     def are_whole(self) -> None:
         """Waits until the federation works, all checks pass, and calls go home."""
@@ -123,12 +142,19 @@ class Services:
 
 @contextlib.contextmanager
 def running_services(
-    worlds: Worlds, spare_datacenter: str, check_interval: str
+    worlds: Worlds, spare_datacenter: str, check_interval: str, protocols: Sequence[str] = PROTOCOLS
 ) -> Iterator[Services]:
     names = sorted({"dc1", "dc2", spare_datacenter})
     with worlds(WorldSpec(tuple(DatacenterSpec(name, clients=1) for name in names))) as world:
         proof.whole(world, PATIENCE_S)
-        yield Services(Mesh(world, check_interval), spare_datacenter)
+        yield Services(Mesh(world, check_interval), spare_datacenter, protocols)
+
+
+def _grpc_call(client: Api) -> str:
+    """Calls through the sidecar's bridge from HTTP/1.1. A message has a header of five bytes."""
+    headers = {"Content-Type": "application/grpc", "TE": "trailers"}
+    status, _, answer = client.request("POST", "/fgrpc.PingServer/Ping", bytes(5), headers=headers)
+    return answer[5:].decode() if status == 200 else f"HTTP {status}"
 
 
 def _start_and_wait(processes: list[Process]) -> None:
@@ -175,6 +201,11 @@ def dead_servers(services: Services) -> Failure:
 
 def dead_instances(services: Services) -> Failure:
     return killed(*(part for home in services.home for part in (home.envoy, home.application)))
+
+
+def dead_applications(services: Services) -> Failure:
+    """Their sidecars keep running, and no check notices."""
+    return killed(*(home.application for home in services.home))
 
 
 def silent_instances(services: Services) -> Failure:

@@ -16,9 +16,9 @@ from typing import NamedTuple
 
 import pytest
 from mesh_failures import (
-    ROUTES,
     Failure,
     Services,
+    dead_applications,
     dead_datacenter,
     dead_gateway,
     dead_instances,
@@ -34,6 +34,7 @@ from proconsul.testing.worlds import Worlds
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
 
+PROTOCOLS = ("tcp", "http", "http2", "grpc")
 CALL_INTERVAL_S = 0.05
 FAILOVER_S_MAX = 1.0
 HOME_S_MAX = 45.0
@@ -48,7 +49,9 @@ class Call(NamedTuple):
 
 @pytest.fixture(scope="module")
 def services(worlds: Worlds) -> Iterator[Services]:
-    with running_services(worlds, spare_datacenter="dc3", check_interval="10s") as services:
+    with running_services(
+        worlds, spare_datacenter="dc3", check_interval="10s", protocols=PROTOCOLS
+    ) as services:
         yield services
 
 
@@ -62,7 +65,7 @@ def _traffic(
     services: Services, interval_s: float = CALL_INTERVAL_S
 ) -> Iterator[dict[tuple[str, str], list[Call]]]:
     """Starts calls on all routes at a fixed rate, whether or not earlier ones have ended."""
-    calls: dict[tuple[str, str], list[Call]] = {route: [] for route in ROUTES}
+    calls: dict[tuple[str, str], list[Call]] = {route: [] for route in services.routes}
     stopped = threading.Event()
 
     def call(route: tuple[str, str]) -> None:
@@ -71,10 +74,10 @@ def _traffic(
 
     def keep_calling() -> None:
         while not stopped.wait(interval_s):
-            for route in ROUTES:
+            for route in services.routes:
                 pool.submit(call, route)
 
-    with ThreadPoolExecutor(200) as pool:
+    with ThreadPoolExecutor(400) as pool:
         pool.submit(keep_calling)
         try:
             time.sleep(1)
@@ -98,6 +101,7 @@ def _first(calls: list[Call], answer: str, since: float) -> float:
 @pytest.mark.parametrize(
     ("failure", "lasts_s"),
     [
+        (dead_applications, 15),
         (dead_instances, 15),
         (silent_instances, 15),
         (dead_gateway, 15),
@@ -128,6 +132,30 @@ def test_calls_fail_over_within_a_second(
         # A request on a connection that was already open may have been executed, and is not repeated.
         assert [call for call in _lost(calls) if call.began > failed + FAILOVER_S_MAX] == []
         assert _first(calls, "home", repaired) < HOME_S_MAX
+
+
+def test_datacenters_are_tried_in_the_order_of_the_resolver(services: Services) -> None:
+    """The callers' own datacenter is the last one, although it is the nearest."""
+    with contextlib.ExitStack() as changes:
+        for instance in services.start("last", "dc1"):
+            changes.callback(services.mesh.remove, instance)
+        services.fail_over_to("dc3", "dc1")
+        changes.callback(services.fail_over_to, "dc3")
+        with services.maintenance(services.home):
+            with services.maintenance(services.spare):
+                services.are_answered_by("last")
+            services.are_answered_by("spare")
+        services.are_answered_by("home")
+        with _traffic(services) as by_route, dead_gateway(services):
+            services.are_answered_by("spare")
+            failed = time.monotonic()
+            with killed(services.world.envoy(services.world.host("dc3-g1"))):
+                services.are_answered_by("last")
+            services.are_answered_by("spare")
+    for route, calls in by_route.items():
+        first_s = min(call.ended for call in calls if call.answer == "last") - failed
+        print(f"[measured] second failover, {' '.join(route)}: {first_s:.2f} s")
+        assert 0 < first_s < FAILOVER_S_MAX
 
 
 def test_no_call_is_lost_when_the_catalog_confirms_a_failover(services: Services) -> None:

@@ -195,3 +195,22 @@ def test_a_call_needs_an_intention_if_acls_deny_by_default(case: Case) -> None:
     s1.reaches(case.s2, s2.id)
     case.mesh.primary.delete(intention)
     s1.is_refused(case.s2)
+
+
+def test_intentions_reach_a_sidecar_whose_registration_token_was_deleted(case: Case) -> None:
+    s1, s2 = case.service(case.s1, upstream(case.s2)), case.service(case.s2)
+    s1.reaches(case.s2, s2.id)
+    primary = case.mesh.primary
+    (token,) = (
+        token
+        for token in primary.get("/v1/acl/tokens")
+        if {"ServiceName": case.s2} in token.get("ServiceIdentities", ())
+    )
+    s2.envoy.kill()
+    case.envoy("other-token", f"-sidecar-for={s2.id}", case.mesh.token(case.s2))
+    s1.reaches(case.s2, s2.id)
+    primary.delete(f"/v1/acl/token/{token['AccessorID']}")
+    intention = case.mesh.intention(case.s1, case.s2, "deny")
+    s1.is_refused(case.s2)
+    primary.delete(intention)
+    s1.reaches(case.s2, s2.id)

@@ -12,6 +12,7 @@ import pytest
 from mesh_failures import (
     Failure,
     Services,
+    dead_applications,
     dead_datacenter,
     dead_gateway,
     dead_instances,
@@ -51,7 +52,9 @@ def test_calls_go_on_and_fail_over_without_servers_and_agents(services: Services
     services.follow_the_catalog()
 
 
-@pytest.mark.parametrize("failure", [dead_instances, dead_gateway, silent_gateway, dead_datacenter])
+@pytest.mark.parametrize(
+    "failure", [dead_applications, dead_instances, dead_gateway, silent_gateway, dead_datacenter]
+)
 def test_calls_fail_over_and_go_home(
     services: Services, failure: Callable[[Services], Failure]
 ) -> None:

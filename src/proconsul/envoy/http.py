@@ -18,7 +18,7 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import (
 
 from proconsul.envoy.clusters import duration
 from proconsul.envoy.listeners import network_filter
-from proconsul.envoy.names import stat_prefix
+from proconsul.envoy.names import UNREACHED_HEADER, stat_prefix
 from proconsul.envoy.resources import FROM_AGENT, Resource, packed
 
 RBAC_FILTER = "envoy.filters.http.rbac"
@@ -39,6 +39,10 @@ def http_filter(name: str, protocol: str, routes: str, *, is_guarded: bool = Fal
     if is_guarded:
         add(name=RBAC_FILTER, typed_config=packed(rbac_pb2.RBAC(rules={})))
         manager.normalize_path.value = True  # else `/a/../admin` passes a rule (CVE-2024-10005)
+        manager.local_reply_config.mappers.add(
+            filter={"response_flag_filter": {"flags": ["UF", "UH"]}},  # no connection, or no host
+            headers_to_add=[{"header": {"key": UNREACHED_HEADER, "value": "1"}}],
+        )
     if protocol == "grpc":
         statistics = grpc_stats_pb2.FilterConfig(stats_for_all_methods={"value": True})
         add(name="envoy.filters.http.grpc_stats", typed_config=packed(statistics))

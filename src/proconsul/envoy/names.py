@@ -15,6 +15,8 @@ from proconsul.domain.server_names import server_name
 
 _LABELS = re.compile(r"(?:[!-)+-\-0-~]{1,63}\.)+")
 """Printable ASCII without space, `*` and `/`."""
+UNREACHED_HEADER = "x-proconsul-unreached"
+"""A proxy adds it to its own error if it could not connect to the application. The caller then retries."""
 SHADOWED = "a subset of another service has the same server name, so rename one of them"
 """A gateway cannot tell the service `v1.db` from the subset `v1` of `db`. The subset wins, so that a mere
 registration cannot take away its calls."""

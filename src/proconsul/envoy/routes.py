@@ -15,7 +15,7 @@ from proconsul.domain.config_entries.kinds import (
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, DiscoveryRoute
 from proconsul.envoy.clusters import duration
 from proconsul.envoy.listeners import CONNECT_BACKOFF_S, attempts_of
-from proconsul.envoy.names import entry_cluster
+from proconsul.envoy.names import UNREACHED_HEADER, entry_cluster
 from proconsul.util.steps import Steps
 
 
@@ -23,6 +23,8 @@ def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Steps
     """Returns the routes of requests for a service."""
     nodes, attempts = chain.nodes or {}, attempts_of(chain)
     host = route_components_pb2.VirtualHost(name=chain.service_name, domains=domains)
+    # An application that passes the header on would make its own callers repeat an executed request.
+    host.response_headers_to_remove.append(UNREACHED_HEADER)
     for route in nodes[chain.start_node].routes or [DiscoveryRoute(next_node=chain.start_node)]:
         definition = route.definition or ServiceRoute()
         match = (definition.match and definition.match.http) or ServiceRouteHTTPMatch()
@@ -86,9 +88,11 @@ def _set_options(action: Any, destination: ServiceRouteDestination, attempts: in
         action.timeout.CopyFrom(duration(max(destination.request_timeout_ns, 0) / 1e9))
     # A request that has reached no instance can always be sent again, and failover depends on that.
     retries = action.retry_policy
-    retries.retry_on = "connect-failure,refused-stream"
+    retries.retry_on = "connect-failure,refused-stream,reset-before-request,retriable-headers"
+    retries.retriable_headers.add(name=UNREACHED_HEADER, present_match=True)
     retries.num_retries.value = destination.num_retries or attempts - 1
     retries.retry_back_off.base_interval.CopyFrom(duration(CONNECT_BACKOFF_S[0]))
+    retries.retry_back_off.max_interval.CopyFrom(duration(CONNECT_BACKOFF_S[1]))
     if destination.retry_on_status_codes:
         retries.retry_on += ",retriable-status-codes"
         retries.retriable_status_codes.extend(destination.retry_on_status_codes)

@@ -60,11 +60,25 @@ def accepting(service: str, *, callers: Any, alpn: Sequence[str] = ()) -> Any:
     return _socket(context)
 
 
-def calling(service: str, sni: str, identities: Iterable[str], alpn: Sequence[str]) -> Any:
-    """Returns the transport socket by which `service` calls one of the SPIFFE `identities`, or anybody."""
+def calling(
+    service: str,
+    sni: str,
+    identities: Iterable[str],
+    alpn: Sequence[str],
+    *,
+    awaits_application: bool = False,
+) -> Any:
+    """Returns the transport socket by which `service` calls one of the SPIFFE `identities`, or anybody.
+
+    With `awaits_application`, the handshake fails if the called Envoy cannot connect to its TCP application.
+    That Envoy answers the first message at once, but reads no second one before it has connected. So the
+    caller begins with a curve that Envoy does not prefer, and is asked again (RFC 8446, 4.1.4).
+    """
     # The catalog finds a service regardless of case.
     called = validation({"exact": uri, "ignore_case": True} for uri in identities)
     context = tls_pb2.UpstreamTlsContext(common_tls_context=_common(service, alpn, called), sni=sni)
+    if awaits_application:
+        context.common_tls_context.tls_params.ecdh_curves.extend(("P-256", "X25519"))
     return _socket(context)
 
 

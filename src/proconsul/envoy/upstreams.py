@@ -15,6 +15,7 @@ from envoy.extensions.clusters.aggregate.v3 import cluster_pb2 as aggregate_pb2
 from msgspec import Struct
 
 from proconsul.domain.discovery_chain.compile import CONNECT_TIMEOUT_NS
+from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, DiscoveryResolver
 from proconsul.domain.mesh_rules import failover_order
 from proconsul.envoy import clusters, tls
@@ -27,7 +28,9 @@ from proconsul.envoy.settings import Settings
 from proconsul.util.steps import Steps
 
 FAILOVER_TIMEOUT_S = 0.75
-"""The default connect timeout if there is another endpoint. It covers two round trips, for TCP and TLS."""
+"""The default connect timeout if there is another endpoint. TCP and TLS take up to three round trips."""
+PING_AFTER_S = 0.1
+"""A request for HTTP/2 comes with a ping if the connection has been silent for this time."""
 _LIMITS = {
     "max_connections": "max_connections",
     "max_pending_requests": "max_pending_requests",
@@ -79,6 +82,10 @@ class _Cluster(Struct, frozen=True):
     protocol: str
     connect_timeout_s: float
     has_fallback: bool
+    """True if a later cluster has healthy endpoints."""
+    has_other_instances: bool
+    """True if a second attempt leads to another instance, and not only through another gateway."""
+    fails_over: bool
     config: Mapping[str, Any] | None
     is_plain: bool
 
@@ -135,6 +142,8 @@ def _add_stage(
         protocol=upstream.chain.protocol,
         connect_timeout_s=FAILOVER_TIMEOUT_S if is_hurried else resolver.connect_timeout_ns / 1e9,
         has_fallback=has_fallback,
+        has_other_instances=has_fallback or (has_choice and not targets[0].is_routed_by_sni),
+        fails_over=has_fallback or len(targets) > 1,
         config=upstream.config,
         is_plain=upstream.is_plain,
     )
@@ -170,13 +179,17 @@ def _cluster(wanted: _Cluster, targets: Sequence[Target]) -> Part:
             yield assignment(cluster.eds_cluster_config.service_name or cluster.name, priorities)[0]
         return
     cluster = clusters.new_cluster(wanted.name, wanted.connect_timeout_s, wanted.protocol)
+    awaits = wanted.protocol not in HTTP_PROTOCOLS and wanted.has_other_instances
     cluster.transport_socket.CopyFrom(
-        tls.calling(wanted.source, wanted.sni, wanted.identities, alpn)
+        tls.calling(wanted.source, wanted.sni, wanted.identities, alpn, awaits_application=awaits)
     )
     cluster.common_lb_config.healthy_panic_threshold.value = 0  # critical instances get no calls
-    if wanted.protocol in clusters.HTTP2_PROTOCOLS and wanted.has_fallback:
+    if wanted.protocol in clusters.HTTP2_PROTOCOLS and wanted.fails_over:
         # All calls share one connection, so only a ping shows that the route is dead.
-        pings = {"connection_idle_interval": {"seconds": 1}, "timeout": {"seconds": 2}}
+        pings = {
+            "connection_idle_interval": clusters.duration(PING_AFTER_S),
+            "timeout": cluster.connect_timeout,
+        }
         clusters.use_http2(cluster, connection_keepalive=pings)
     _set_ejection(cluster.outlier_detection, settings.block("passive_health_check"), wanted)
     for ours, theirs in _LIMITS.items():
