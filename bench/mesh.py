@@ -75,12 +75,12 @@ def _callers(
 
 
 async def changes(stack: ExitStack, options: argparse.Namespace) -> None:
-    """Prints how long a change takes to reach all sidecars of a service."""
+    """Prints how long a change takes to reach all sidecars of an agent."""
     remote, local = federation(stack, options.servers, options.servers)
     far, near = remote.servers[0], local.servers[0]
     near.fill([instance("near", number) for number in range(INSTANCES)])
     far.fill([instance("far", number) for number in range(INSTANCES)])
-    intention = {"SourceName": "nobody", "DestinationName": "web", "Action": "deny"}
+    intention = {"SourceName": "nobody", "DestinationName": "*", "Action": "deny"}
     path = "/v1/connect/intentions/" + far.call("POST", "/v1/connect/intentions", intention)["ID"]
 
     async def deny(streams: Sequence[Stream], turn: int) -> float:
@@ -97,8 +97,9 @@ async def changes(stack: ExitStack, options: argparse.Namespace) -> None:
         remote.client: {"intention, primary datacenter": deny},
     }
     _row(f"until {options.proxies} sidecars have it, ms", "median", "p99", "agent CPU")
+    services = [f"web{number % options.callers}" for number in range(options.proxies)]
     for client, by_label in cases.items():
-        proxies = _callers(client, ["web"] * options.proxies, ("near", "dc2"), ("far", "dc1"))
+        proxies = _callers(client, services, ("near", "dc2"), ("far", "dc1"))
         async with connected(proxies) as streams:
             for label, change in by_label.items():
                 times_ms, before_s = [], client.cpu_s()
@@ -193,6 +194,9 @@ def main() -> None:
     parser.add_argument("--only", choices=parts)
     parser.add_argument("--servers", type=int, default=3, help="per datacenter, for `changes`")
     parser.add_argument("--proxies", type=int, default=100)
+    parser.add_argument(
+        "--callers", type=int, default=1, help="services that the proxies belong to"
+    )
     parser.add_argument("--changes", type=int, default=100, help="of each kind")
     parser.add_argument("--rounds", type=int, default=5, help="of `traffic`, 4 s each")
     parser.add_argument("--services", type=int, default=10_000, help="per datacenter")
