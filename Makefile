@@ -41,7 +41,8 @@ e2e: setup peers
 
 # What CI has no time for: PostgreSQL under Patroni through failures of ours, what the tests of people's programs expect
 # tried on Consul itself, gossip of 500 members instead of 200, Raft in 5,000 simulated worlds, five minutes of fuzzing,
-# how fast the mesh fails over, and the times in which federations and quorums heal
+# how fast the mesh fails over, the times in which federations and quorums heal, and our profiles in Go's pprof
+soak: PEERS_ARGS = --soak
 soak: setup peers
 	$(PEERS_PYTEST) -p no:xdist -raP tests/interop/soak_*.py tests/e2e/soak_*.py $(ARGS)
 	PROCONSUL_QUIET_MACHINE=1 $(PEERS_PYTEST) -p no:xdist $(patsubst %,tests/e2e/test_%.py,restarts blackhole \
@@ -92,7 +93,7 @@ lock:
 
 # 75: a registry cannot be reached. Tests whose peer is missing skip, and say so; in CI they fail
 peers:
-	@scripts/get-peers >/dev/null || test $$? = 75 -o -z "$$CI" || exit 1
+	@scripts/get-peers $(PEERS_ARGS) >/dev/null || test $$? = 75 -o -z "$$CI" || exit 1
 
 clean:
 	rm -rf .venv .peers build dist

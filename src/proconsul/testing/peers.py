@@ -55,6 +55,11 @@ def node() -> str:
     return shutil.which("node") or missing("no node: apt-get install nodejs")
 
 
+def go() -> str:
+    """Returns the path of Go, whose `pprof` reads profiles."""
+    return shutil.which("go") or missing("no go: apt-get install golang-go")
+
+
 def postgresql() -> Path:
     """Returns the directory of PostgreSQL's programs, from Debian's package or from the path."""
     found = [Path(initdb) for initdb in Path("/usr/lib/postgresql").glob("*/bin/initdb")]
