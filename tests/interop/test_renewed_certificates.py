@@ -104,3 +104,28 @@ def test_calls_to_servers_and_checks_present_it(tmp_path: Path) -> None:
                 return _presented(listener, peer)
 
             assert until(presented_by_a_call, 20) == after
+
+
+def test_the_dialler_through_gateways_presents_it(tmp_path: Path) -> None:
+    """A gateway only passes bytes on, so the test answers in its place as a server of the primary."""
+    authority = TestAuthority(tmp_path)
+    files, renewed = authority.server("s2", "dc2"), authority.server("renewed", "dc2")
+    peer = authority.server("s1", "dc1")
+    before, after = (Path(pair.certificate).read_text() for pair in (files, renewed))
+    with (
+        closing(Agents(tmp_path / "agents")) as agents,
+        socket.create_server(("127.0.0.1", 0)) as gateway,
+    ):
+        server = agents.server(
+            OURS, "s2", datacenter="dc2", primary_datacenter="dc1",
+            primary_gateways=[f"127.0.0.1:{gateway.getsockname()[1]}"],
+            connect={"enabled": True, "enable_mesh_gateway_wan_federation": True},
+            ca_file=files.ca, cert_file=files.certificate, key_file=files.key,
+            verify_incoming_rpc=True, verify_outgoing=True, verify_server_hostname=True,
+        )  # fmt: skip
+        assert until(lambda: _presented(gateway, peer)) == before
+        until(server.members)
+        shutil.copy(renewed.certificate, files.certificate)
+        shutil.copy(renewed.key, files.key)
+        server.put("/v1/agent/reload")
+        until(lambda: _presented(gateway, peer) == after)
