@@ -22,14 +22,16 @@ class Joint(Generic[T]):
     __slots__ = ("_askers", "_compute", "_turns", "_work")
 
     def __init__(self, turns: Turns, compute: Callable[[], Steps[T]]) -> None:
-        self._turns, self._compute = turns, compute
+        self._turns = turns
+        self._compute: Callable[[], Steps[T]] | None = compute
+        """None once it has returned. It often refers to our owner, and that cycle would keep the result."""
         self._work: asyncio.Future[T] | None = None
         self._askers = 0
 
     def __await__(self) -> Generator[Any, None, T]:
         work = self._work
         if work is None:
-            work = self._work = self._turns.begin(self._compute())
+            work = self._work = self._turns.begin(self._computed())
         if work.done():
             return work.result()
         self._askers += 1
@@ -41,6 +43,12 @@ class Joint(Generic[T]):
             self._askers -= 1
             if not self._askers and not work.done():
                 asyncio.get_running_loop().call_later(LEFT_S, self._drop)
+
+    def _computed(self) -> Steps[T]:
+        assert self._compute is not None
+        result = yield from self._compute()
+        self._compute = None
+        return result
 
     def _drop(self) -> None:
         if not self._askers and self._work is not None and not self._work.done():

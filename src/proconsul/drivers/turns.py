@@ -228,6 +228,9 @@ class Turns:
             return await work
         finally:
             work.cancel()  # if the caller is closed while it waits; does nothing if the work is done
+            del (
+                work
+            )  # an error refers to this frame, and the cycle would keep the data of the steps
 
     def begin(self, steps: Steps[T]) -> asyncio.Future[T]:
         """Does the same as `run`, for several callers that wait. Cancelling the result ends the work."""
@@ -330,7 +333,10 @@ class Turns:
         except StopIteration as done:
             result.set_result(done.value)
         except Exception as error:  # noqa: BLE001 - raised again in the caller
-            result.set_exception(error)
+            # The traceback begins behind this frame, which would form a cycle with the error.
+            trace = error.__traceback__
+            result.set_exception(error.with_traceback(trace and trace.tb_next))
+            del trace
             result.exception()  # reads the error, so that Python does not warn if nobody waits
         took_s = self._clock() - started
         work.used_s += took_s

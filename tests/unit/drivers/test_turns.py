@@ -4,7 +4,9 @@ import asyncio
 import gc
 import itertools
 import time
+import weakref
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -285,3 +287,37 @@ def test_an_error_that_nobody_waits_for_any_more_is_not_complained_of() -> None:
 
     asyncio.run(run())
     assert complaints == []
+
+
+class Question:
+    """Owns a computation that refers to it, as shared reads do."""
+
+    def __init__(self, turns: Turns, clock: Clock) -> None:
+        self.clock, self.joint = clock, Joint(turns, self.answered)
+
+    def answered(self) -> Steps[str]:
+        return work(self.clock, 10)
+
+    def refused(self) -> Steps[str]:
+        yield from self.answered()
+        raise ValueError("refused")
+
+
+def test_the_data_of_finished_and_failed_work_is_freed_without_the_garbage_collector() -> None:
+    async def main() -> None:
+        clock = Clock()
+        turns = Turns(clock=clock)
+        question = Question(turns, clock)
+        await question.joint
+        with suppress(ValueError):
+            await turns.run(question.refused())
+        kept = weakref.ref(question)
+        del question
+        await asyncio.sleep(0)  # the loop still holds the future that woke this task
+        assert kept() is None
+
+    gc.disable()
+    try:
+        uvloop.run(main())
+    finally:
+        gc.enable()

@@ -160,9 +160,12 @@ class XdsServer:
             )
         self._streams += 1
         try:
-            await _Stream(self, self._watch, context).run()
+            status, reason = await _Stream(self, self._watch, context).run()
         finally:
             self._streams -= 1
+        # gRPC keeps the frames that `abort` passes through, so they must not hold any request.
+        if status is not grpc.StatusCode.OK:
+            await context.abort(status, reason)
 
 
 class _Stream:
@@ -182,18 +185,19 @@ class _Stream:
         self._end: tuple[grpc.StatusCode, str] | None = None
         self._proxy_id = ""
 
-    async def run(self) -> None:
-        """Serves until one side ends the stream. Its gRPC status says why it ended."""
+    async def run(self) -> tuple[grpc.StatusCode, str]:
+        """Serves until one side ends the stream. Returns the status and the text that say why."""
         client.set(("xds", self._context.peer().rpartition(":")[0]))
         budget_s.set(Cost.ROWS.computing_s)
         try:
             async with self._server.first_requests:
                 self._proxy_id, first = await self._decoded(await self._first_request())
         except WireError as error:
-            await self._context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
+            return grpc.StatusCode.INVALID_ARGUMENT, str(error)
         if not self._proxy_id:
-            await self._context.abort(
-                grpc.StatusCode.INVALID_ARGUMENT, "the first request has no node id (the proxy's)"
+            return (
+                grpc.StatusCode.INVALID_ARGUMENT,
+                "the first request has no node id (the proxy's)",
             )
         log.info("proxy %s connected", self._proxy_id)
         async with TaskScope(f"xds/{self._proxy_id}") as scope:
@@ -202,8 +206,7 @@ class _Stream:
             await self._send()
         status, reason = self._end or (grpc.StatusCode.OK, "")
         log.info("proxy %s disconnected%s", self._proxy_id, f": {reason}" if reason else "")
-        if status is not grpc.StatusCode.OK:
-            await self._context.abort(status, reason)
+        return status, reason
 
     async def _decoded(self, data: bytes) -> tuple[str, Request]:
         return await self._server.turns.run(request_steps(data))
