@@ -247,9 +247,8 @@ def delete_service(tx: Transaction, node: str, service_id: str) -> None:
     row = get_service(t, node, service_id)
     if row is None:
         return
-    for check in list(t.checks.get(key[0], {}).values()):
-        if check.service_id.lower() == key[1]:
-            delete_check(tx, node, check.check_id)
+    for check_id in _checks_of_instance(tx, *key):
+        delete_check(tx, node, check_id)
     tx.bump(CHECKS)
     t.node_changes(key[0])
     tx.ungroup(t.services, key[0], key[1])
@@ -262,6 +261,20 @@ def delete_service(tx: Transaction, node: str, service_id: str) -> None:
         tx.raise_to(service_index(row.service), tx.index)
     else:
         _extinct(tx, row.service)
+
+
+def _checks_of_instance(tx: Transaction, node: str, service_id: str) -> list[str]:
+    """Returns the IDs of an instance's checks. This command may have deleted some already.
+
+    A node may have thousands of checks, so they are searched once for all services that the command names.
+    """
+    found = tx.checks_by_service.get(node, {})
+    if service_id not in found:
+        found = tx.checks_by_service[node] = {key: [] for key in (service_id, *tx.service_ids)}
+        for check_id, check in tx.t.checks.get(node, {}).items():
+            if (owner := check.service_id.lower()) in found:
+                found[owner].append(check_id)
+    return found[service_id]
 
 
 def _delete_services_of(tx: Transaction, key: str) -> None:
@@ -396,6 +409,7 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> None:
         _unlink_check(tx, existing)
     key = (node, check.check_id.lower())
     t.node_changes(node)
+    tx.checks_by_service.pop(node, None)
     tx.put(tx.group(t.checks, node), key[1], check)
     if check.service_name:
         tx.put(tx.group(t.check_services, check.service_name.lower()), key, None)

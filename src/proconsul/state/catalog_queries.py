@@ -143,6 +143,10 @@ class CatalogQueries:
         """A service of a node; both names in any case of letters, as writes find them."""
         return get_service(self._tables(), node, service_id)
 
+    def instance_ids(self, node: str) -> list[str]:
+        """The IDs of a node's services, in lower case."""
+        return list(self._tables().services.get(node.lower(), ()))
+
     def has_service(self, name: str) -> bool:
         """Whether a service has instances, in any case of letters."""
         return bool(self._tables().service_names.get(name.lower()))

@@ -73,7 +73,13 @@ def service_vanished(tx: Transaction, name: str) -> None:
 
 def _typical_names(tx: Transaction) -> Iterator[str]:
     """Yields the names of all services that are not proxies, as they are spelt."""
-    names = {tx.t.services[node][at].service: None for node, at in tx.t.service_kinds.get("", ())}
+    typical, names = tx.t.service_kinds.get("", {}), set[str]()
+    for instances in tx.t.service_names.values():
+        spellings = set(instances.values())
+        if len(spellings) > 1:
+            names.update(name for key, name in instances.items() if key in typical)
+        elif any(key in typical for key in instances):  # usually decided by the first instance
+            names |= spellings
     return (name for name in sorted(names) if name != CONSUL_SERVICE)
 
 

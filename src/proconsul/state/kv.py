@@ -17,7 +17,7 @@ from proconsul.domain.kv import DirEntry
 from proconsul.state.errors import StateError
 from proconsul.state.tables import KVS, TOMBSTONES, Tables, Transaction, successor
 from proconsul.state.watch import Answer, Watch, WatchRegistry, kv_key, kv_prefix_key
-from proconsul.util.steps import Steps, chosen, mapped
+from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, mapped
 
 SCOPES_WATCHED_MAX = 64
 """How many scopes a query watches one by one. With more of them, it watches the whole prefix."""
@@ -95,21 +95,22 @@ def delete(tx: Transaction, key: str) -> None:
     tx.bump(KVS)
 
 
-def delete_all(tx: Transaction, keys: list[str]) -> None:
-    """`delete` for many keys, all of which are there, in ascending order."""
-    if not keys:
-        return
+def delete_locked(tx: Transaction, session: str) -> list[str]:
+    """Deletes all keys that a session has locked, and returns them in order."""
     t = tx.t
+    keys = sorted(t.session_keys.get(session, ()))
+    if not keys:
+        return []
+    tx.remove(t.session_keys, session)
     if t.kv_views or t.tombstone_views:
         for key in keys:
             t.kv_views.keep(key)
             t.tombstone_views.keep(key)
     tx.put_all(t.tombstones, t.tombstone_keys, dict.fromkeys(keys, tx.index))
     tx.bump(TOMBSTONES)
-    for row in tx.remove_all(t.kvs, t.kv_keys, keys).values():
-        if row.session:
-            tx.ungroup(t.session_keys, row.session, row.key)
+    tx.remove_all(t.kvs, t.kv_keys, keys)
     tx.bump(KVS)
+    return keys
 
 
 def _drop(tx: Transaction, row: DirEntry) -> None:
@@ -286,8 +287,11 @@ class KvQueries:
                 at = key.find(separator, len(prefix))
                 return key if at < 0 else key[: at + len(separator)]
 
-            keys = yield from mapped(keys, cut)
-            keys = list(dict.fromkeys(keys))
+            distinct: dict[str, None] = {}
+            for first in range(0, len(keys), ROWS_PER_STEP):
+                distinct.update(dict.fromkeys(map(cut, keys[first : first + ROWS_PER_STEP])))
+                yield
+            keys = list(distinct)
         return Answer(index, keys, watch)
 
     def _seen(self, prefix: str, scopes: Sequence[Scope] | None) -> tuple[int, Watch]:

@@ -46,31 +46,41 @@ def insert(tx: Transaction, session: Session) -> None:
     """Put a finished row; the caller sets the table's index."""
     existing = tx.t.sessions.get(session.id)
     if existing is not None:
-        tx.ungroup(tx.t.node_sessions, existing.node.lower(), session.id)
+        _remove(tx, existing)
+    node = session.node.lower()
     tx.put(tx.t.sessions, session.id, session)
-    tx.put(tx.group(tx.t.node_sessions, session.node.lower()), session.id, session)
-    tx.touch(SESSIONS, ("session", session.id), ("node-sessions", session.node.lower()))
+    tx.put(tx.group(tx.t.node_sessions, node), session.id, session)
+    for check_id in session.check_ids():
+        tx.put(tx.group(tx.t.check_sessions, (node, check_id.lower())), session.id, None)
+    tx.touch(SESSIONS, ("session", session.id), ("node-sessions", node))
 
 
-def destroy(tx: Transaction, session_id: str) -> None:
-    """Remove a session and release or delete the keys that it locked."""
-    session = tx.t.sessions.get(session_id)
-    if session is None:
+def _remove(tx: Transaction, session: Session) -> None:
+    node = session.node.lower()
+    tx.remove(tx.t.sessions, session.id)
+    tx.ungroup(tx.t.node_sessions, node, session.id)
+    for check_id in session.check_ids():
+        tx.ungroup(tx.t.check_sessions, (node, check_id.lower()), session.id)
+    tx.touch(SESSIONS, ("session", session.id), ("node-sessions", node))
+
+
+def destroy(tx: Transaction, *session_ids: str) -> None:
+    """Removes sessions with their prepared queries, and releases or deletes the keys that they locked."""
+    rows = tx.t.sessions
+    ended = {key: rows[key] for key in sorted(session_ids) if key in rows}
+    if not ended:
         return
-    tx.remove(tx.t.sessions, session_id)
-    tx.ungroup(tx.t.node_sessions, session.node.lower(), session_id)
+    for session in ended.values():
+        _remove(tx, session)
+        if session.behavior == BEHAVIOR_DELETE:
+            keys = kv.delete_locked(tx, session.id)
+        else:
+            keys = kv.release_all(tx, session.id)
+        if keys and session.lock_delay_ns > 0:
+            tx.lock_delays.append((keys, session.lock_delay_ns))
     tx.bump(SESSIONS)
-    tx.touch(SESSIONS, ("session", session_id), ("node-sessions", session.node.lower()))
-    if session.behavior == BEHAVIOR_DELETE:
-        keys = sorted(tx.t.session_keys.get(session_id, ()))
-        kv.delete_all(tx, keys)
-    else:
-        keys = kv.release_all(tx, session_id)
-    if session.lock_delay_ns > 0:
-        tx.lock_delays += ((key, session.lock_delay_ns) for key in keys)
-    for key, query in list(QUERIES.rows(tx.t).items()):
-        if query.session == session_id:
-            QUERIES.delete(tx, key)
+    for key in [key for key, query in QUERIES.rows(tx.t).items() if query.session in ended]:
+        QUERIES.delete(tx, key)
 
 
 def delete_alone(tx: Transaction, session_id: str) -> None:
@@ -78,24 +88,18 @@ def delete_alone(tx: Transaction, session_id: str) -> None:
     session = tx.t.sessions.get(session_id)
     if session is None:
         raise StateError("failed to delete session: failed deleting session: not found")
-    tx.remove(tx.t.sessions, session_id)
-    tx.ungroup(tx.t.node_sessions, session.node.lower(), session_id)
+    _remove(tx, session)
     tx.bump(SESSIONS)
-    tx.touch(SESSIONS, ("session", session_id), ("node-sessions", session.node.lower()))
 
 
 def delete_of_node(tx: Transaction, node: str) -> None:
     """Remove the sessions of a node (lower case)."""
-    for session in sorted(_of_node(tx.t, node), key=lambda row: row.id):
-        destroy(tx, session.id)
+    destroy(tx, *tx.t.node_sessions.get(node, ()))
 
 
 def delete_of_check(tx: Transaction, node: str, check_id: str) -> None:
     """Remove the sessions of a node (lower case) that depend on a check."""
-    wanted = check_id.lower()
-    for session in sorted(_of_node(tx.t, node), key=lambda row: row.id):
-        if any(wanted == name.lower() for name in session.check_ids()):
-            destroy(tx, session.id)
+    destroy(tx, *tx.t.check_sessions.get((node, check_id.lower()), ()))
 
 
 def _of_node(t: Tables, node: str) -> list[Session]:

@@ -41,7 +41,7 @@ class Store:
     def __init__(self) -> None:
         self._tables = Tables()
         self._watches = WatchRegistry()
-        self.on_lock_delay: Callable[[str, int], None] | None = None
+        self.on_lock_delay: Callable[[list[str], int], None] | None = None
         """Told of keys that lost their lock with a session, and for how many ns to wait."""
         tables, watches = self._current, self._watches
         self.catalog = CatalogQueries(tables, watches)
@@ -90,8 +90,8 @@ class Store:
             tx.rollback()
             raise
         if self.on_lock_delay is not None:
-            for key, delay_ns in tx.lock_delays:
-                self.on_lock_delay(key, delay_ns)
+            for keys, delay_ns in tx.lock_delays:
+                self.on_lock_delay(keys, delay_ns)
         self._watches.fire(tx.touched, tx.trees)
         for rows in tx.dropped:
             self._watches.run(_freed(rows))

@@ -7,7 +7,7 @@ and remembers which questions it concerns.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
@@ -79,6 +79,7 @@ class Tables:
         "ca_provider_states",
         "ca_roots",
         "check_services",
+        "check_sessions",
         "checks",
         "config_entries",
         "config_references",
@@ -148,6 +149,8 @@ class Tables:
         self.session_keys: dict[str, dict[str, None]] = {}
         self.node_sessions: dict[str, dict[str, Session]] = {}
         """By node, in lower case, and ID."""
+        self.check_sessions: dict[InstanceKey, dict[str, None]] = {}
+        """By node and check: the IDs of the sessions that end when it fails."""
         self.federation_states: dict[str, FederationState] = {}
         self.ca_roots: dict[str, CARoot] = {}
         self.ca_config: dict[str, CAConfiguration] = {}
@@ -235,7 +238,10 @@ def _copied_node(
 class Transaction:
     """One command's changes to the tables. Either all of them stay or none."""
 
-    __slots__ = ("_undo", "dropped", "index", "lock_delays", "preserve", "t", "touched", "trees")
+    __slots__ = (
+        "_undo", "checks_by_service", "dropped", "index", "lock_delays", "preserve", "service_ids", "t",
+        "touched", "trees",
+    )  # fmt: skip
 
     def __init__(self, tables: Tables, index: int, *, preserve: bool = False) -> None:
         self.t = tables
@@ -244,12 +250,16 @@ class Transaction:
         self.preserve = preserve
         """Whether rows keep the indexes they bring along (a restore)."""
         self.touched: set[Hashable] = set()
-        self.lock_delays: list[tuple[str, int]] = []
+        self.lock_delays: list[tuple[list[str], int]] = []
         """Keys that lost their locks with a session, and for how many ns nobody may lock them."""
         self.dropped: list[dict[str, Any]] = []
         """Many rows that were deleted together: to free them takes longer than to delete them."""
         self.trees: list[list[str]] = []
         """Many keys of the key-value store that changed together, in order: not in `touched` one by one."""
+        self.service_ids: Sequence[str] = ()
+        """The services that the operations of this command name, in lower case."""
+        self.checks_by_service: dict[str, dict[str, list[str]]] = {}
+        """By node and service ID: the IDs of their checks, as far as they have been searched."""
         self._undo: list[tuple[Callable[..., Any], tuple[Any, ...]]] = []
 
     def put(self, table: dict[K, V], key: K, row: V) -> None:

@@ -73,6 +73,7 @@ def apply(tx: Transaction, ops: list[TxnOp]) -> Outcome:
     """Apply to `tx`, which the caller must roll back if there are errors."""
     results: Results = []
     errors: list[TxnError] = []
+    tx.service_ids = [op.service.service.id.lower() for op in ops if op.service is not None]
     for at, op in enumerate(ops):
         try:
             results += _dispatch(tx, op)

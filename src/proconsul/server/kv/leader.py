@@ -28,13 +28,16 @@ class LockDelays:
         """`clock` is monotonic, in seconds."""
         self._clock = clock
         self._until: dict[str, float] = {}
+        self._sweep_at = DELAYS_SWEEP
+        """Twice what the last sweep left, so that sweeping costs a constant time for each delay."""
 
-    def begin(self, key: str, delay_ns: int) -> None:
-        """Notes that the session that held the lock on `key` has ended."""
+    def begin(self, keys: list[str], delay_ns: int) -> None:
+        """Notes that the session that held the locks on `keys` has ended."""
         now = self._clock()
-        if len(self._until) >= DELAYS_SWEEP:
-            self._until = {k: until for k, until in self._until.items() if until > now}
-        self._until[key] = now + min(delay_ns / 1e9, LOCK_DELAY_S_MAX)
+        if len(self._until) >= self._sweep_at:
+            self._until = {key: until for key, until in self._until.items() if until > now}
+            self._sweep_at = max(DELAYS_SWEEP, 2 * len(self._until))
+        self._until.update(dict.fromkeys(keys, now + min(delay_ns / 1e9, LOCK_DELAY_S_MAX)))
 
     def holds(self, key: str) -> bool:
         """Returns True if `key` must not be locked now."""

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import time
+
 from proconsul.server.kv.leader import DELAYS_SWEEP, LockDelays
+from proconsul.testing.durations import assert_brief
 
 
 def test_locks_rest_for_a_bounded_time() -> None:
     now = [100.0]
     delays = LockDelays(lambda: now[0])
-    delays.begin("a", 15_000_000_000)
-    delays.begin("b", 3_600_000_000_000)
+    delays.begin(["a"], 15_000_000_000)
+    delays.begin(["b"], 3_600_000_000_000)
     assert delays.holds("a")
     assert not delays.holds("c")
     now[0] += 15
@@ -18,6 +21,18 @@ def test_locks_rest_for_a_bounded_time() -> None:
     now[0] += 45
     assert not delays.holds("b")  # a minute at the most
     for i in range(DELAYS_SWEEP + 1):
-        delays.begin(str(i), 1)
+        delays.begin([str(i)], 1)
         now[0] += 1
     assert len(delays._until) < DELAYS_SWEEP
+
+
+def test_a_delay_costs_no_more_when_thousands_of_others_are_running() -> None:
+    """Each one used to look through all others, which took ten seconds here."""
+
+    def beginning() -> float:
+        delays, began = LockDelays(lambda: 0.0), time.thread_time()
+        for number in range(20_000):
+            delays.begin([str(number)], 15_000_000_000)
+        return time.thread_time() - began
+
+    assert_brief(beginning, 1.0)
