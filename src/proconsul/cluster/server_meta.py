@@ -45,8 +45,7 @@ class ServerMeta(Struct, frozen=True):
 
 def parse_server(name: str, address: str, tags: Mapping[str, str]) -> ServerMeta | None:
     """Returns the server that a Serf member describes; None if it is not one, or its tags are malformed."""
-    build = _VERSION.search(tags.get("build", ""))
-    if tags.get("role") != "consul" or build is None:
+    if tags.get("role") != "consul" or (build := _VERSION.search(tags.get("build", ""))) is None:
         return None
     try:
         numbers = {key: int(tags[key]) for key in _NUMBERS if key in tags}

@@ -32,7 +32,7 @@ def excess_in_service(service: NodeService) -> str | None:
     proxy = service.proxy
     upstreams = [upstream.config for upstream in proxy.upstreams or ()]
     settings = [proxy.config, upstreams, service.connect.sidecar_service]
-    if any(settings) and _holds_more(settings, SETTINGS_MAX):
+    if any(settings) and holds_more(settings, SETTINGS_MAX):
         return f"Proxy: the settings hold more than {SETTINGS_MAX} values"
     return excess(
         Tags=service.tags,
@@ -44,7 +44,7 @@ def excess_in_service(service: NodeService) -> str | None:
 
 def excess_in_entry(entry: ConfigEntry) -> str | None:
     """Returns an error text if a config entry is too large. A write of it updates services and gateways."""
-    if _holds_more(entry, SETTINGS_MAX):
+    if holds_more(entry, SETTINGS_MAX):
         return f"the config entry holds more than {SETTINGS_MAX} values"
     return excess(**{
         name: value
@@ -53,7 +53,7 @@ def excess_in_entry(entry: ConfigEntry) -> str | None:
     })  # fmt: skip
 
 
-def _holds_more(value: object, values_max: int) -> bool:
+def holds_more(value: object, values_max: int) -> bool:
     """Returns True if lists and maps have more than `values_max` items in total, at all levels."""
     count, left = 0, [value]
     while left:

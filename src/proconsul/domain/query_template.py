@@ -27,6 +27,8 @@ NAME_CHARS_MAX = 1024
 """Everybody may ask for any name, and the expression checks each of its characters."""
 EFFORT_MAX = 400_000
 """The limit of the expression for one name, about 20 ms, since everybody may ask repeatedly."""
+INTERPOLATIONS_MAX = 1024
+"""The limit of `$` in all texts of a template. Each may be replaced by the whole name."""
 _VARIABLES = ("name.full", "name.prefix", "name.suffix", "agent.segment")
 _INTERPOLATION = re.compile(
     r"""\$\{ \s* (?: (?P<variable>[A-Za-z_][\w.\-]*)
@@ -63,6 +65,7 @@ class CompiledTemplate:
             raise TemplateError(f"Bad Template.Type '{template.type}'")
         self._query = query
         self._texts: dict[str, list[_Part]] = {}
+        self._interpolations = 0
         _rewritten(query.service, self._parse)
         self._regexp: Regexp | None = None
         if template.regexp:
@@ -73,6 +76,11 @@ class CompiledTemplate:
                 raise kind(f"Bad Regexp: {error}") from error
 
     def _parse(self, path: str, text: str) -> str:
+        self._interpolations += text.count("$")
+        if self._interpolations > INTERPOLATIONS_MAX:
+            raise UnsupportedTemplate(
+                f"Service{path}: a template may have {INTERPOLATIONS_MAX} interpolations at most"
+            )
         if text not in self._texts:
             self._texts[text] = _parts(path, text)
         return text

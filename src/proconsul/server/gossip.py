@@ -120,7 +120,8 @@ class ServerGossip:
     def _lan_event(self, event: PoolEvent) -> None:
         if isinstance(event, MemberEvent):
             self._route(AREA_LAN, event)
-            self.look_for_missing()
+            if servers_of(event.members):  # clients may join in thousands
+                self.look_for_missing()
         self._on_event(False, event)
 
     def _wan_event(self, event: PoolEvent) -> None:
@@ -149,7 +150,7 @@ class ServerGossip:
     # -- filling the WAN pool --------------------------------------------------------------
 
     def look_for_missing(self) -> None:
-        """Makes `fill_wan_pool` check the pool now, because LAN members or the leader changed."""
+        """Makes `fill_wan_pool` check the pool now, because LAN servers or the leader changed."""
         self._lan_changed.set()
 
     async def fill_wan_pool(self) -> None:

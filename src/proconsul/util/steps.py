@@ -86,6 +86,13 @@ def mapped(rows: Iterable[T], make: Callable[[T], R]) -> Steps[list[R]]:
     return made
 
 
+def emptied(rows: list[Any]) -> Steps[None]:
+    """Removes all rows, in steps. Freeing a hundred thousand objects at once takes tens of milliseconds."""
+    while rows:
+        del rows[-ROWS_PER_STEP:]
+        yield
+
+
 def ordered(rows: list[T], key: Callable[[T], Any] = lambda row: row) -> Steps[list[T]]:
     """Returns `sorted(rows, key=key)`, in steps.
 

@@ -98,3 +98,9 @@ def test_an_expression_that_takes_long_for_a_name_ends_with_an_error() -> None:
     compiled = template(ServiceQuery(service="${match(1)}"), regexp="()" * 900 + "x", name="")
     with pytest.raises(UnsupportedTemplate, match="takes too long for a name of 1024 characters"):
         rendered(compiled, "a" * 1024)
+
+
+def test_a_template_cannot_repeat_the_name_without_limit() -> None:
+    template(ServiceQuery(tags=["${name.full}" * 512] * 2))
+    with pytest.raises(UnsupportedTemplate, match=r"Tags\[2\].*1024 interpolations at most"):
+        template(ServiceQuery(tags=["${name.full}" * 512] * 3))

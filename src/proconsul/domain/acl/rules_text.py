@@ -7,16 +7,21 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 
 from proconsul.domain.acl.rules import PolicyRules, Resource, Rule, Rules, RulesError, Syntax
-from proconsul.util.steps import ROWS_PER_STEP, Steps, mapped
+from proconsul.util.steps import ROWS_PER_STEP, Steps, emptied, mapped
 from proconsul.wire.hcl import HclError, Item, Items, Kind, Literal, Node, Values, parse_in_steps
 
 
 def read_rules(text: str, syntax: Syntax) -> Steps[PolicyRules]:
     """Returns the rules as they are written, without checking them. Raises `RulesError`."""
     try:
-        return (yield from _decoded((yield from parse_in_steps(text)), syntax))
+        root = yield from parse_in_steps(text)
+        rules = yield from _decoded(root, syntax)
     except HclError as error:
         raise RulesError(f"Failed to parse ACL rules: {error}") from None
+    items = list(root.items)
+    del root
+    yield from emptied(items)
+    return rules
 
 
 def _decoded(root: Items, syntax: Syntax) -> Steps[PolicyRules]:
@@ -100,6 +105,7 @@ def _rules(fields: Mapping[str, Items], key: str, resource: Resource) -> Steps[t
         nested += more_nested
         values += more_values
     rules = yield from _numbered(nested, path, resource)
+    yield from emptied(nested)
     for value in values:
         if isinstance(value, Literal):
             raise HclError(f"At {value.token.at}: unknown slice type: *ast.LiteralType")

@@ -9,7 +9,7 @@ from __future__ import annotations
 from itertools import groupby
 
 from proconsul.domain.acl.rules import RulesError
-from proconsul.util.steps import Steps, finished, mapped
+from proconsul.util.steps import Steps, emptied, finished, mapped
 from proconsul.wire.hcl import HclError, Item, Items, Literal, Node, Token, Values, parse_in_steps
 
 _RENAMED = {
@@ -27,10 +27,12 @@ def translate_legacy_rules(text: str) -> str:
 def translation_steps(text: str) -> Steps[str]:
     """Does the same as `translate_legacy_rules`, in steps."""
     try:
-        root = yield from parse_in_steps(text)
+        items = list((yield from parse_in_steps(text)).items)
     except HclError as error:
         raise RulesError(f"Failed to parse rules: {error}") from None
-    return "\n\n".join((yield from mapped(root.items, lambda item: _item(item, ""))))
+    translated = yield from mapped(items, lambda item: _item(item, ""))
+    yield from emptied(items)
+    return "\n\n".join(translated)
 
 
 def _item(item: Item, indent: str, width: int = 0) -> str:

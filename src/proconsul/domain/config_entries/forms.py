@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Any
 
 import msgspec
@@ -113,8 +112,3 @@ def _viewed(value: Any) -> Any:
     if isinstance(value, float):
         return number(round(value, 2))
     return value
-
-
-def views(entries: Iterable[c.ConfigEntry]) -> list[dict[str, Any]]:
-    """Returns the JSON of several entries."""
-    return [view(entry) for entry in entries]

@@ -41,7 +41,9 @@ def parse_json(body: bytes) -> Any:
 def json_steps(body: bytes) -> Steps[Any]:
     """Does the same as `parse_json`, in steps."""
     _check_values(body)
+    yield
     value = yield from _decoded(body)
+    yield
     if body.count(b"{") + body.count(b"[") > NESTING_MAX and is_deeper(value, NESTING_MAX):
         raise GoDecodeError("exceeded max depth")
     return value

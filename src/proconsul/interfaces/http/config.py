@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from proconsul.domain.bounds import ITEMS_MAX, holds_more
 from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.forms import ConfigEntryError, entry_steps, make, view, views
+from proconsul.domain.config_entries.forms import ConfigEntryError, entry_steps, make, view
 from proconsul.domain.config_entries.messages import (
     ConfigEntryDeleteResponse,
     ConfigEntryRequest,
@@ -18,7 +19,7 @@ from proconsul.domain.mesh_requests import ConfigEntryQuery
 from proconsul.drivers.http import Response
 from proconsul.interfaces.http.api import Answer, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
-from proconsul.interfaces.http.long_json import Rows
+from proconsul.interfaces.http.long_json import Rows, each
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import Ask
 from proconsul.util.goquote import go_quote
@@ -67,7 +68,10 @@ def config(api: HttpApi, ask: Ask) -> Answer:
 
 def _list(api: HttpApi, ask: Ask, kind: str) -> Answer:
     def render(out: IndexedConfigEntries) -> Answer:
-        return api.shared_rows(ask, out, Rows(out.entries, views), api.meta(out))
+        rows = Rows(out.entries, each(view))
+        if holds_more(out.entries, ITEMS_MAX):  # then each entry is shown in a step of its own
+            rows = Rows(out.entries, lambda part: map(view, part), deep=True)
+        return api.shared_rows(ask, out, rows, api.meta(out))
 
     request = ConfigEntryQuery(kind=kind, **query_options(ask, api.config))
     return api.query("ConfigEntry.List", request, render)

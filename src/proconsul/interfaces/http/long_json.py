@@ -146,11 +146,12 @@ def _write_rows(body: _Body, rows: Rows[Any], newline: bytes) -> Steps[None]:
                 body.add(separator + inner)
                 yield from _write(body, row, inner)
                 separator = b","
+                yield
         else:
             for group in _few(shown):
                 body.add(separator + _value(group, newline)[1 : -1 - len(newline)])
                 separator = b","
-        yield
+                yield
     body.add(newline + end)
 
 

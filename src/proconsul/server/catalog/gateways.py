@@ -72,6 +72,7 @@ class Gateways:
             rows += [ServiceInfo(r.node, r.service, r.checks, service) for r in found.value]
             if not found.value:
                 rows.append(ServiceInfo(gateway_service=service))
+            yield
         rows = yield from chosen(rows, lambda row: _sees(authorizer, row))
         return Answer(index, {"dump": rows or None}, watch)
 

@@ -42,7 +42,8 @@ def servers_of(members: Iterable[Member]) -> list[tuple[Member, ServerMeta]]:
     with the same ID are alive, the first one that joined counts.
     """
     found: dict[str, tuple[Member, ServerMeta]] = {}
-    for member in sorted(members, key=lambda member: member.status is MemberStatus.ALIVE):
+    servers = [member for member in members if member.tags.get("role") == "consul"]
+    for member in sorted(servers, key=lambda member: member.status is MemberStatus.ALIVE):
         if (server := server_of(member)) is not None:
             key = server.id.lower() or server.name
             before = found.pop(key, (member, server))

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import is_byte_field, is_nil
+from proconsul.domain.bounds import excess
 from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.txn import (
@@ -90,7 +91,10 @@ class Txn:
         if op.kv is not None:
             _check_kv(op.kv)
         elif op.node is not None and op.node.verb != GET:
-            check_node(op.node.node.node, op.node.node.id)
+            node = op.node.node
+            check_node(node.node, node.id)
+            if problem := excess(Meta=node.meta, TaggedAddresses=node.tagged_addresses):
+                raise RequestError(problem)
         elif op.service is not None and op.service.verb != GET:
             service = prepared_service(op.service.service)
             return replace(op, service=replace(op.service, service=service))
