@@ -28,6 +28,7 @@ from bench.hold.http_bodies import HTTP_BODIES
 from bench.hold.http_connections import HTTP_CONNECTIONS
 from bench.hold.http_reads import HTTP_READS
 from bench.hold.http_writes import HTTP_WRITES
+from bench.hold.large_commands import LARGE_COMMANDS
 from bench.hold.rpc_calls import RPC_CALLS
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Target
@@ -41,7 +42,7 @@ OURS = (sys.executable, "-m", "proconsul.cli.main")
 CONSUL = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))
 SCENARIOS = (
     *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *DNS_QUESTIONS, *GOSSIP_MESSAGES,
-    *TLS_HANDSHAKES, *XDS_REQUESTS,
+    *TLS_HANDSHAKES, *XDS_REQUESTS, *LARGE_COMMANDS,
 )  # fmt: skip
 
 

@@ -133,7 +133,7 @@ class Cluster:
                 "node_name": f"agent{number}", "bind_addr": host, "client_addr": host,
                 "data_dir": str(self.directory / host / "data"), "retry_join": list(self.servers),
                 "retry_interval": "1s", "acl": _ACL, "log_level": "info",
-                "ports": {"https": HTTPS_PORT, "grpc": GRPC_PORT},
+                "ports": {"https": HTTPS_PORT, "grpc": GRPC_PORT}, "connect": {"enabled": True},
                 "ca_file": shown.ca, "cert_file": shown.certificate, "key_file": shown.key, **role,
             }  # fmt: skip
             path = self.directory / host / "agent.json"

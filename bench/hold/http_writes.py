@@ -17,7 +17,7 @@ _LARGE_VALUE = b"x" * 500_000
 _TREE = f"/v1/kv/{OWN_KEYS}?recurse"
 
 
-def _in_turn(
+def in_turn(
     target: Target, requests: list[tuple[str, str, bytes]], connections: int, who: str = WRITER
 ) -> str:
     """Sends the requests over so many connections, one after the other on each."""
@@ -43,16 +43,16 @@ def _tree(keys: int) -> Send:
                 for number in range(first, min(first + OPERATIONS_MAX, keys))
             ]
             requests.append(("PUT", "/v1/txn", json.dumps(operations).encode()))
-        written = _in_turn(target, requests, 4)
-        return f"{written}, then {_in_turn(target, [('DELETE', _TREE, b'')], 1)}"
+        written = in_turn(target, requests, 4)
+        return f"{written}, then {in_turn(target, [('DELETE', _TREE, b'')], 1)}"
 
     return send
 
 
 def _large_values(target: Target) -> str:
     requests = [("PUT", f"/v1/kv/{OWN_KEYS}{number}", _LARGE_VALUE) for number in range(200)]
-    written = _in_turn(target, requests, 20)
-    return f"{written}, then {_in_turn(target, [('DELETE', _TREE, b'')], 1)}"
+    written = in_turn(target, requests, 20)
+    return f"{written}, then {in_turn(target, [('DELETE', _TREE, b'')], 1)}"
 
 
 def _local_instances(count: int) -> Send:
@@ -69,7 +69,7 @@ def _local_instances(count: int) -> Send:
         ended = [
             ("PUT", f"/v1/agent/service/deregister/own-{number}", b"") for number in range(count)
         ]
-        return f"{_in_turn(target, made, 10)}, then {_in_turn(target, ended, 10)}"
+        return f"{in_turn(target, made, 10)}, then {in_turn(target, ended, 10)}"
 
     return send
 
@@ -78,23 +78,23 @@ def _referring_entries(count: int) -> Send:
     """So many resolvers that lead to one service, whose protocol is changed then."""
 
     def send(target: Target) -> str:
-        def in_turn(requests: list[tuple[str, str, bytes]], connections: int = 4) -> str:
-            return _in_turn(target, requests, connections, MANAGER)
+        def managed(requests: list[tuple[str, str, bytes]], connections: int = 4) -> str:
+            return in_turn(target, requests, connections, MANAGER)
 
         spokes = [f"spoke-{number}" for number in range(count)]
-        made = in_turn(
-            [_entry("service-resolver", spoke, Redirect={"Service": "hub"}) for spoke in spokes]
+        made = managed(
+            [entry("service-resolver", spoke, Redirect={"Service": "hub"}) for spoke in spokes]
         )
-        protocols = [_entry("service-defaults", "hub", Protocol=one) for one in ("http", "grpc")]
-        changed = in_turn(protocols * 3, 1)
-        in_turn([("DELETE", f"/v1/config/service-resolver/{spoke}", b"") for spoke in spokes])
-        in_turn([("DELETE", "/v1/config/service-defaults/hub", b"")], 1)
+        protocols = [entry("service-defaults", "hub", Protocol=one) for one in ("http", "grpc")]
+        changed = managed(protocols * 3, 1)
+        managed([("DELETE", f"/v1/config/service-resolver/{spoke}", b"") for spoke in spokes])
+        managed([("DELETE", "/v1/config/service-defaults/hub", b"")], 1)
         return f"{made}, then {changed}"
 
     return send
 
 
-def _entry(kind: str, name: str, **fields: object) -> tuple[str, str, bytes]:
+def entry(kind: str, name: str, **fields: object) -> tuple[str, str, bytes]:
     """The request that writes a config entry."""
     return "PUT", "/v1/config", json.dumps({"Kind": kind, "Name": name, **fields}).encode()
 

@@ -1,0 +1,97 @@
+"""Small requests that change thousands of rows, and requests about a large service mesh.
+
+What they write is deleted again, so that later requests meet the same state.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+from collections.abc import Iterable
+
+from bench.hold.http_writes import entry, in_turn
+from bench.hold.scenario import Scenario
+from bench.hold.senders import Target, exchange, http
+from bench.hold.state import MANAGER, OPERATIONS_MAX, READER
+
+_NODE = {"Node": "large", "Address": "10.255.0.1"}
+_INSTANCES, _SESSIONS, _LOCKS, _INTENTIONS = 10_000, 2_000, 10_000, 2_000
+
+
+def _write(target: Target, operations: Iterable[dict[str, object]]) -> None:
+    left = iter(operations)
+    while portion := list(itertools.islice(left, OPERATIONS_MAX)):
+        target.cluster.ask("PUT", "/v1/txn", portion, host=target.leader)
+
+
+def _put(target: Target, path: str, body: object, count: int = 1) -> str:
+    return in_turn(target, [("PUT", path, json.dumps(body).encode())] * count, 1, MANAGER)
+
+
+def _read(target: Target, *paths: str) -> str:
+    requests = [http("GET", path, token=target.token(READER), close=True) for path in paths]
+    return exchange({target.leader: requests})
+
+
+def _large_node(target: Target) -> str:
+    _put(target, "/v1/catalog/register", _NODE)
+    ids = [f"large-{number}" for number in range(_INSTANCES)]
+    services = ({"ID": name, "Service": name[:9], "Tags": [name]} for name in ids)
+    checks = ({"Node": "large", "CheckID": name, "ServiceID": name} for name in ids)
+    _write(target, ({"Service": {"Verb": "set", "Node": "large", "Service": s}} for s in services))
+    _write(target, ({"Check": {"Verb": "set", "Check": check}} for check in checks))
+    _put(target, "/v1/catalog/register", {**_NODE, "Check": {"CheckID": "disk"}})
+    return _put(target, "/v1/catalog/deregister", _NODE)
+
+
+def _sessions(target: Target) -> str:
+    _put(target, "/v1/catalog/register", _NODE)
+    made = _put(target, "/v1/session/create", {"Node": "large", "NodeChecks": []}, _SESSIONS)
+    critical = [{"CheckID": f"check-{number}"} for number in range(100)]
+    _put(target, "/v1/catalog/register", {**_NODE, "Checks": critical})
+    return f"{made}, then {_put(target, '/v1/catalog/deregister', _NODE)}"
+
+
+def _locks(target: Target) -> str:
+    owner = {"Node": "node-0", "NodeChecks": [], "Behavior": "delete"}
+    session = target.cluster.ask("PUT", "/v1/session/create", owner, host=target.leader)["ID"]
+    keys = (f"{session}/{number}" for number in range(_LOCKS))
+    _write(target, ({"KV": {"Verb": "lock", "Key": key, "Session": session}} for key in keys))
+    return _put(target, f"/v1/session/destroy/{session}", {})
+
+
+def _gateway_for_all(target: Target) -> str:
+    wildcard = entry("terminating-gateway", "all", Services=[{"Name": "*"}])
+    made = in_turn(target, [wildcard], 1, MANAGER)
+    read = _read(
+        target, "/v1/catalog/gateway-services/all", "/v1/internal/ui/gateway-services-nodes/all"
+    )
+    in_turn(target, [("DELETE", "/v1/config/terminating-gateway/all", b"")], 1, MANAGER)
+    return f"{made}, then {read}"
+
+
+def _intentions(target: Target) -> str:
+    sources = [{"Name": f"service-{number}", "Action": "allow"} for number in range(100)]
+    names = [f"service-{number}" for number in range(_INTENTIONS // len(sources))]
+    entries = [entry("service-intentions", name, Sources=sources) for name in names]
+    made = in_turn(target, entries, 1, MANAGER)
+    read = _read(
+        target,
+        "/v1/connect/intentions",
+        "/v1/config/service-intentions",
+        "/v1/connect/intentions/match?by=source&" + "&".join(f"name={name}" for name in names),
+        "/v1/connect/intentions/check?source=service-1&destination=service-2",
+        "/v1/internal/mesh/why?source=service-1&destination=service-2",
+    )
+    ended = [("DELETE", f"/v1/config/service-intentions/{name}", b"") for name in names]
+    in_turn(target, ended, 1, MANAGER)
+    return f"{made}, then {read}"
+
+
+LARGE_COMMANDS = (
+    Scenario("a node with 10,000 instances, then deregistered", MANAGER, _large_node),
+    Scenario("a node with 2,000 sessions, then deregistered", MANAGER, _sessions),
+    Scenario("a session with 10,000 locks, then destroyed", MANAGER, _locks),
+    Scenario("a gateway for every service, then read", MANAGER, _gateway_for_all),
+    Scenario("2,000 intentions, then read", MANAGER, _intentions),
+)
