@@ -306,7 +306,7 @@ HARMLESS = (
     "i/o timeout", "no known leader", "Error pushing", "shutting down", "server is dead",
     "Got a ping", "couldn't join", "Join cluster failed", "failed to get conn", "other probes failed",
     "Failed to re-join any", "has failed, no acks", "socket connection failed",
-    "stream closed", "use of closed network connection", "session shutdown",
+    "stream closed", "use of closed network connection", "session shutdown", "this agent is not ready",
 )  # fmt: skip
 
 

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import socket
+from contextlib import closing
 from pathlib import Path
 
 import pytest
-from agent_support import OURS, QUICK, THEIRS, Agents, needs_consul, ready, until
+from acl_support import MASTER, acl_ready, acls
+from agent_support import OURS, QUICK, THEIRS, AgentProcess, Agents, needs_consul, ready, until
 
+GAVE_UP = "the HTTP port opens although this agent is not ready"
 DNS_QUESTION = b"\1\2\1\0\0\1\0\0\0\0\0\0\2vm\4node\6consul\0\0\1\0\1"
 
 
@@ -34,6 +37,63 @@ def test_a_server_alone_is_ready_when_its_http_port_answers(
         assert socket.inet_aton(agent.address) in answer
     finally:
         agents.close()
+
+
+def _starts_in_time(agent: AgentProcess) -> bool:
+    """Starts the agent again and waits for its port. False if it gave up waiting, as on a busy machine."""
+    agent.stop()
+    (agent.path / "log").write_text("")
+    agent.start()
+    until(lambda: agent.ask("GET", "/v1/agent/checks"), step=0.002)
+    until(lambda: "agent running!" in agent.log(), step=0.002)
+    return GAVE_UP not in agent.log()
+
+
+@pytest.mark.parametrize(
+    "command", [OURS, pytest.param(THEIRS, marks=needs_consul)], ids=["ours", "Consul"]
+)
+def test_an_agent_that_finds_a_leader_is_ready_when_its_http_port_answers(
+    tmp_path: Path, command: tuple[str, ...]
+) -> None:
+    def start_and_check(agent: AgentProcess, version: str) -> None:
+        agent.config["node_meta"] = {"version": version}
+        until(lambda: _starts_in_time(agent))
+        (node,) = first.get(f"/v1/internal/ui/nodes?filter=Node=={agent.name}")
+        assert node["Meta"]["version"] == version
+        assert [(c["CheckID"], c["Status"]) for c in node["Checks"]] == [("serfHealth", "passing")]
+        assert agent.leader() == f"{first.address}:8300"
+
+    with closing(Agents(tmp_path)) as agents:
+        # The second server gets no vote, so that the first one leads whatever happens to it.
+        autopilot = {"server_stabilization_time": "1h"}
+        first = ready(agents.server(command, "first", autopilot=autopilot))
+        start_and_check(agents.make(OURS, "second", server=True, start_join=[first.address]), "1")
+        client = agents.make(OURS, "client", retry_join=[first.address])
+        start_and_check(client, "1")
+        until(lambda: "alive: first" in (client.path / "data/serf/local.snapshot").read_text())
+        del client.config["retry_join"]  # It has only its saved peers now.
+        start_and_check(client, "2")
+
+
+def test_an_agent_does_not_wait_for_what_needs_an_operator(tmp_path: Path) -> None:
+    with closing(Agents(tmp_path)) as agents:
+        waiting = agents.server(OURS, "waiting", bootstrap_expect=3)
+        denying = acl_ready(agents.server(OURS, "denying", **acls(agent=MASTER)))
+        until(waiting.members)
+        for agent in (
+            agents.make(OURS, "nobody-to-join"),
+            agents.make(OURS, "refused", retry_join=[f"{waiting.address}:1"]),
+            agents.make(OURS, "no-quorum", retry_join=[waiting.address]),
+            agents.make(OURS, "no-token", retry_join=[denying.address]),
+        ):
+            until(lambda agent=agent: _starts_in_time(agent))
+
+
+def test_the_port_opens_with_a_warning_if_the_address_to_join_is_silent(tmp_path: Path) -> None:
+    with closing(Agents(tmp_path)) as agents, socket.create_server(("127.0.0.1", 0)) as silent:
+        agent = agents.make(OURS, "client", retry_join=[f"127.0.0.1:{silent.getsockname()[1]}"])
+        until(agent.start().members)
+        until(lambda: f"{GAVE_UP}: no server has answered" in agent.log())
 
 
 def test_agents_without_a_quorum_answer_and_tell_that_they_have_no_leader(tmp_path: Path) -> None:

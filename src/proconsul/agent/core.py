@@ -19,6 +19,7 @@ from proconsul.drivers.tls_config import TlsContexts
 from proconsul.drivers.turns import Turns
 from proconsul.rpc.grounds import Grounds
 from proconsul.rpc.limits import Rates
+from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.snapshot_stream import Answer
 from proconsul.server.acl.resolver import TokenResolver
 
@@ -34,6 +35,8 @@ class AgentCore(Protocol):
     turns: Turns
     """The shared time of the event loop, for answers that take long to compute."""
     router: Router
+    pool: ConnectionPool
+    """For questions to one particular server."""
     acl: TokenResolver
     limit: CallLimit
     """Counts the calls that HTTP and DNS clients cause (`limits.rpc_rate`)."""
@@ -106,7 +109,7 @@ class AgentCore(Protocol):
         ...
 
     def is_ready(self) -> bool:
-        """Whether the catalog can be read and written, and has this node with its `serfHealth`."""
+        """Whether calls can be answered: a client knows a server, and a server's state has its own node."""
         ...
 
     def certificates(self) -> Sequence[Use]:

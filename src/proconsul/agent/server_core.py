@@ -32,7 +32,7 @@ class ServerCore:
     ) -> None:
         """`on_failure` is called when the disk or the state machine fails: the server has to stop."""
         server = self.server = Server(config, metrics, self._member_event, on_failure)
-        self.limit = limit
+        self.limit, self.pool = limit, server.network.connections
         self.tls, self.turns, self.router, self.acl = (
             server.tls, server.turns, server.router, server.acl
         )  # fmt: skip
@@ -86,13 +86,13 @@ class ServerCore:
         return len(self.server.raft.configuration()[0].servers) == 1
 
     def is_ready(self) -> bool:
-        """Whether we lead, and have registered ourselves."""
+        """Whether this server leads or has caught up with a leader, and its state has its `serfHealth`."""
         server = self.server
-        node = server.config.identity.node_name
-        return (
-            server.ready_for_consistent_reads
-            and server.store.catalog.check(node, SERF_CHECK_ID) is not None
-        )
+        if server.store.catalog.check(server.config.identity.node_name, SERF_CHECK_ID) is None:
+            return False
+        if server.raft.is_leader:
+            return server.ready_for_consistent_reads
+        return server.readiness.has_caught_up()
 
     def certificates(self) -> list[Use]:
         """The certificate between agents, and those of the mesh's CA."""

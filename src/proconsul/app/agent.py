@@ -27,14 +27,15 @@ from proconsul.agent.tokens import AgentTokens
 from proconsul.app import build
 from proconsul.app.auto_reload import reload_when_changed
 from proconsul.app.http import HttpInterface, watch_plans
-from proconsul.app.joining import Joining, wait_until_ready
+from proconsul.app.joining import Joining
+from proconsul.app.readiness import wait_alone, wait_for_cluster
 from proconsul.app.secure_ports import SecurePorts
 from proconsul.app.telemetry import metric_names, pushes
 from proconsul.app.xds import serve_xds
 from proconsul.config.load import load_config
 from proconsul.config.model import AgentConfig
 from proconsul.config.reload import reloadable
-from proconsul.drivers import logs, memory
+from proconsul.drivers import logs, memory, systemd
 from proconsul.drivers.runtime import RuntimeMetrics
 from proconsul.drivers.scope import TaskScope
 from proconsul.util.errors import ConfigError, ProconsulError
@@ -108,8 +109,8 @@ class _Process:
                 return self._exit_status
             await agent.start(services, checks)
             await self._serve_dns(agent)
-            await wait_until_ready(agent, self._ended)
-            await self._serve_http(agent)
+            if not await self._serve_http(agent):
+                return self._exit_status
             self._start_loops(agent)
             self._write_pid()
             log.info("agent: Consul agent running! node=%s", config.node_name)
@@ -160,7 +161,8 @@ class _Process:
             token = lambda: self._config.acl.tokens.dns or self._tokens.default  # noqa: E731
             self._dns = await start_dns(agent, self._config, token)
 
-    async def _serve_http(self, agent: Agent) -> None:
+    async def _serve_http(self, agent: Agent) -> bool:
+        """Joins, and opens the port when the agent is ready. False if the process is to end before."""
         config = self._config
         plans = watch_plans(config)
         if config.addresses.https or config.addresses.grpc_tls:
@@ -168,8 +170,26 @@ class _Process:
             agent.certificates.uses.append(self._secure.use())
             _ = self._scope.spawn("certificates", agent.certificates.look())
         self._http = HttpInterface(agent, config, self._secure, self._scope)
+        ready = self._scope.spawn("readiness", self._join_until_ready(agent))
+        await self._until_end(agent, ready)
+        if self._ended.is_set():
+            return False
         await self._http.start()
         self._http.watch(plans)
+        return True
+
+    async def _join_until_ready(self, agent: Agent) -> None:
+        core, joining = agent.core, self._joining
+        if core.is_alone():
+            await wait_alone(agent)
+            joining.start(core)
+        else:
+            joining.start(core)
+            await wait_for_cluster(agent, lambda: not joining.has_tried or core.lan.is_rejoining())
+
+    async def _notify_systemd(self) -> None:
+        await self._joining.joined.wait()
+        systemd.notify(systemd.READY)
 
     def _start_loops(self, agent: Agent) -> None:
         config, scope = self._config, self._scope
@@ -181,7 +201,7 @@ class _Process:
             _ = scope.supervise(f"metrics/{setting}", push.run)
         if self._automatic is not None:
             self._automatic.start(agent.connect.leaves, agent.cache, scope)
-        self._joining.start(agent.core)
+        _ = scope.spawn("systemd", self._notify_systemd())
         if config.addresses.grpc or config.addresses.grpc_tls:
             _ = scope.supervise("xds", partial(serve_xds, agent, config, self._secure, self._ended))
 
@@ -219,11 +239,15 @@ class _Process:
         self._exit_status = 1
         self._ended.set()
 
-    async def _until_end(self, agent: Agent) -> None:
+    async def _until_end(self, agent: Agent, *others: asyncio.Task[None]) -> None:
+        """Waits until the process is to end, or one of the `others` is done."""
         left = self._scope.spawn("left", agent.stopped.wait())
         ended = self._scope.spawn("ended", self._ended.wait())
-        await asyncio.wait((left, ended), return_when=asyncio.FIRST_COMPLETED)
-        self._ended.set()
+        await asyncio.wait((left, ended, *others), return_when=asyncio.FIRST_COMPLETED)
+        if left.done():
+            self._ended.set()
+        left.cancel()
+        ended.cancel()
 
     def _write_pid(self) -> None:
         path = self._config.pid_file

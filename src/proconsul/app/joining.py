@@ -1,4 +1,4 @@
-"""Joins the pools, finds the gateways that the configuration names, and waits until a server is ready."""
+"""Joins the pools, and finds the gateways that the configuration names."""
 
 from __future__ import annotations
 
@@ -6,11 +6,9 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from proconsul.agent.agent import Agent
 from proconsul.agent.core import AgentCore
 from proconsul.cluster.retry_join import Resolver, RetryJoinError, retry_join
 from proconsul.config.model import AgentConfig, Join
-from proconsul.drivers import systemd
 from proconsul.drivers.gossip.pool import GossipPool
 from proconsul.drivers.scope import TaskScope
 from proconsul.util.errors import ProconsulError
@@ -24,6 +22,10 @@ class Joining:
     def __init__(self, config: AgentConfig, scope: TaskScope, fail: Callable[[str], None]) -> None:
         self._config, self._scope, self._fail = config, scope, fail
         self._resolver: Resolver | None = None
+        self.has_tried = not (config.join_lan.start_join or config.join_lan.retry_join)
+        """False until the first attempt to join the LAN pool has ended, if there is anybody to join."""
+        self.joined = asyncio.Event()
+        """Is set when the LAN pool has been joined, or there is nobody to join."""
 
     def start(self, core: AgentCore) -> None:
         """Join the LAN pool, and reach the other datacenters directly or through gateways."""
@@ -50,10 +52,16 @@ class Joining:
         return self._resolver
 
     async def _join_lan(self, pool: GossipPool) -> None:
-        if await self._join("LAN", pool, self._config.join_lan):
-            systemd.notify(systemd.READY)
+        def tried() -> None:
+            self.has_tried = True
 
-    async def _join(self, name: str, pool: GossipPool, join: Join) -> bool:
+        if await self._join("LAN", pool, self._config.join_lan, tried):
+            self.joined.set()
+        tried()
+
+    async def _join(
+        self, name: str, pool: GossipPool, join: Join, on_retry: Callable[[], None] = lambda: None
+    ) -> bool:
         """Returns False if it was given up, which ends the agent."""
         try:
             if join.start_join:
@@ -72,38 +80,9 @@ class Joining:
                 self.resolver(),
                 interval_s=join.retry_interval_s,
                 attempts_max=join.retry_max,
+                on_retry=on_retry,
             )
         except RetryJoinError as error:
             self._fail(str(error))
             return False
         return True
-
-
-log = logging.getLogger("proconsul.agent")
-
-READY_S_MAX = 10.0
-"""After this time the port opens anyway, so that operators can look for the fault."""
-POLL_S = 0.01
-
-
-async def wait_until_ready(agent: Agent, ended: asyncio.Event) -> None:
-    """Wait until a server that is alone leads, and its catalog has the node with `serfHealth`.
-
-    Programs take the first answer from the HTTP port as the sign that the agent is ready. All other agents
-    depend on servers elsewhere, so this returns at once for them: operators need the port to join them and to
-    find out what is missing. It also returns early when the process is to end.
-    """
-    if not agent.core.is_alone():
-        return
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + READY_S_MAX
-    while not (agent.core.is_ready() or ended.is_set() or agent.stopped.is_set()):
-        if loop.time() > deadline:
-            log.warning(
-                "the HTTP port opens although this server is not ready: no leader, or the node is not "
-                "in the catalog after %d s",
-                READY_S_MAX,
-            )
-            return
-        await asyncio.sleep(POLL_S)
-    await agent.anti_entropy.settled()

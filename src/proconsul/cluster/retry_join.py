@@ -46,12 +46,13 @@ async def retry_join(
     *,
     interval_s: float,
     attempts_max: int = 0,
+    on_retry: Callable[[], None] = lambda: None,
 ) -> None:
     """Joins `entries` and tries again until it succeeds, at least every `interval_s`.
 
     When a whole datacenter starts, servers may start seconds after the agents that look for them. Without
     `attempts_max`, the first attempts are therefore faster: their delay doubles from 0.5 s. Raises
-    `RetryJoinError` after `attempts_max` attempts (0: never).
+    `RetryJoinError` after `attempts_max` attempts (0: never). `on_retry()` is called before each delay.
     """
     if not entries:
         return
@@ -76,6 +77,7 @@ async def retry_join(
                 delay,
                 error,
             )
+            on_retry()
             await asyncio.sleep(delay)
             delay = min(delay * 2, interval_s)
         else:

@@ -379,6 +379,10 @@ class GossipPool:
         """Returns how many nodes memberlist considers alive, including this one."""
         return self._machine().node.alive_count()
 
+    def is_rejoining(self) -> bool:
+        """Returns True while the members that were known before the start are being tried."""
+        return self._machine().rejoiner.is_trying
+
     def local(self) -> Member:
         """Returns this node."""
         member = self._machine().roster.get(self._config.node_name)

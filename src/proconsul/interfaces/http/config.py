@@ -69,7 +69,7 @@ def config(api: HttpApi, ask: Ask) -> Answer:
 def _list(api: HttpApi, ask: Ask, kind: str) -> Answer:
     def render(out: IndexedConfigEntries) -> Answer:
         rows = Rows(out.entries, each(view))
-        if holds_more(out.entries, ITEMS_MAX):  # then each entry is shown in a step of its own
+        if holds_more(list(out.entries), ITEMS_MAX):  # then each entry gets a step of its own
             rows = Rows(out.entries, lambda part: map(view, part), deep=True)
         return api.shared_rows(ask, out, rows, api.meta(out))
 

@@ -32,6 +32,7 @@ from proconsul.server.catalog.gateways import Gateways
 from proconsul.server.catalog.health import Health, wanted_tags
 from proconsul.server.catalog.internal import Internal
 from proconsul.server.catalog.near import near
+from proconsul.server.catalog.removal import deregister_node
 from proconsul.server.catalog.write_rights import vet_deregister, vet_register
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, count_query, scan
@@ -55,7 +56,11 @@ class Catalog:
         check_node(request.node, request.id)
         if not request.address and not request.skip_node_update:
             raise RequestError("Must provide address if SkipNodeUpdate is not set")
-        if problem := excess(Checks=request.checks, TaggedAddresses=request.tagged_addresses):
+        if problem := excess(
+            Checks=request.checks,
+            NodeMeta=request.node_meta,
+            TaggedAddresses=request.tagged_addresses,
+        ):
             raise RequestError(problem)
         service = request.service
         if service is not None:
@@ -83,7 +88,10 @@ class Catalog:
         if not call.authorizer.is_unrestricted():
             await self._context.settled(MessageType.DEREGISTER, request)
         vet_deregister(request, call.authorizer, self._context.store.catalog)
-        await self._context.apply(MessageType.DEREGISTER, request)
+        if request.service_id or request.check_id:
+            await self._context.apply(MessageType.DEREGISTER, request)
+        else:
+            await deregister_node(self._context, request)
         return Empty()
 
     async def list_datacenters(self, _request: o.DatacentersRequest, _call: Call) -> list[str]:

@@ -17,6 +17,7 @@ from proconsul.drivers.gossip.pool import GossipPool
 from proconsul.drivers.raft.node import RaftNode
 from proconsul.drivers.timing import timed
 from proconsul.server.catalog import reconcile
+from proconsul.server.catalog.removal import deregister_node
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.raft_members import RaftMembers
 from proconsul.util.errors import ProconsulError
@@ -83,6 +84,7 @@ class MemberReconciler:
             await self._guarded(self._reconcile, member, reaped)
             if reaped or member.status in (MemberStatus.LEFT, MemberStatus.FAILED):
                 await self._guarded(self._register_successors, member)
+            await asyncio.sleep(0)  # a member that needs no write does not suspend this task
 
     async def _guarded(self, work: Callable[..., Awaitable[None]], *arguments: object) -> None:
         """Logs errors, so that one bad member does not stop the work on the others."""
@@ -174,4 +176,4 @@ class MemberReconciler:
         request = reconcile.gone(node, context.store, context.datacenter)
         if request is not None and not reconcile.is_renamed(node, self._lan.members()):
             log.info("deregistering member: member=%s reason=%s", node, reason)
-            await context.apply(MessageType.DEREGISTER, request)
+            await deregister_node(context, request)

@@ -32,7 +32,7 @@ class Serf:
         self.node = SerfNode(config, rng, previous or Snapshot())
         self.memberlist = self.node.memberlist
         self.roster = self.node.roster
-        self._rejoiner = Rejoiner(self.node)
+        self.rejoiner = Rejoiner(self.node)
         self._joins: set[int] = set()
         self._timers: dict[str, float] = {}
         self._leave_sent = False
@@ -46,7 +46,7 @@ class Serf:
         self._timers["reap"] = now + self.config.reap_interval_s
         self._timers["reconnect"] = now + self.config.reconnect_interval_s
         self._timers["queues"] = now + self.config.queue_check_interval_s
-        self._rejoiner.start()
+        self.rejoiner.start()
 
     def handle_packet(self, data: bytes, source: tuple[str, int], now: float) -> None:
         """Handles a datagram."""
@@ -223,7 +223,7 @@ class Serf:
                 self._timers["reap"] = self.node.now + config.reap_interval_s
             case "reconnect":
                 if self.node.state is SerfState.ALIVE:
-                    self._rejoiner.reconnect()
+                    self.rejoiner.reconnect()
                 self._timers["reconnect"] = self.node.now + config.reconnect_interval_s
             case "queues":
                 self.node.trim_broadcasts()
@@ -251,7 +251,7 @@ class Serf:
             case JoinDone(sid, error):
                 node.joins_ignoring_old.discard(sid)
                 if sid not in self._joins:
-                    self._rejoiner.join_done(sid, error)
+                    self.rejoiner.join_done(sid, error)
                     return False
                 self._joins.discard(sid)
                 if error is None and node.state is SerfState.ALIVE:

@@ -15,6 +15,8 @@ class Rejoiner:
         self._node = node
         self._untried: list[tuple[str, str]] = []
         self._rejoin_sid: int | None = None
+        self.is_trying = False
+        """True until a node of the snapshot has answered, or all have failed."""
 
     def start(self) -> None:
         """Tries the nodes in the snapshot one after the other, in random order, until one answers."""
@@ -30,6 +32,7 @@ class Rejoiner:
         self._rejoin_sid = None
         if error is None:
             self._untried.clear()
+            self.is_trying = False
             self._node.log.info("re-joined through a previously known node")
             return
         self._try_next()
@@ -47,6 +50,7 @@ class Rejoiner:
                 continue
             node.log.info("attempting re-join to previously known node %s: %s", name, text)
             self._rejoin_sid = node.memberlist.join(name, address, node.now)
+        self.is_trying = self._rejoin_sid is not None
 
     def reconnect(self) -> None:
         """Tries a failed member with a probability such that the cluster tries each once per interval."""
