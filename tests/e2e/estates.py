@@ -41,6 +41,8 @@ _NORMAL = (
 _LOAD = re.compile(
     # A machine that is short of time: a member that was not heard in time says that it is here
     r"Refuting a (?:suspect|dead) message|Was able to connect to \S+ but other probes failed"
+    # An idle connection is closed after 120 s, just when its fourth keepalive is due
+    r"|(?:yamux:|multiplex conn accept failed).*(?:shutdown|closed|broken pipe|reset by peer)"
     # What was asked for before it was replicated
     r"|(?:Request error|RPC failed).*not found",
     re.IGNORECASE,

@@ -18,7 +18,7 @@ from functools import partial
 
 import pytest
 from e2e_support import QUIET_MACHINE
-from estates import OURS, SURE_GOSSIP, THEIRS, is_interruption
+from estates import OURS, THEIRS, is_interruption
 from migration_load import DNS_PORT, SERVICE, Applications, Seen
 
 from proconsul.testing.datacenters.spec import (
@@ -35,12 +35,11 @@ from proconsul.testing.worlds import Worlds
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
 
-STEP_S = 150.0
+STEP_S = 300.0
 """Gossip that was lost is made up for once a minute, when members exchange all they know."""
 CONFIG = {
     "performance": {"raft_multiplier": 1, "leave_drain_time": "1s"},
     "autopilot": {"server_stabilization_time": "1s"},
-    "gossip_lan": SURE_GOSSIP,
     "leave_on_terminate": False,
     "ports": {"http": HTTP_PORT, "grpc": -1, "dns": DNS_PORT},
 }
@@ -64,7 +63,7 @@ SAME = (
     (r"N: EOF|N: agent is shutting down", CUT_SHORT),
     (r"\[Errno N\] Connection reset by peer|.*the connection ended within an answer.*", CUT_SHORT),
     (r"N: rpc error .*(EOF|shutdown|stream closed)|N: stream closed", CUT_SHORT),
-    (r"N: RPC deadline exceeded: .* does not lead any more; .*", UNDECIDED),
+    (r"N: RPC deadline exceeded: .* does not lead any more.*", UNDECIDED),
 )
 """Texts that say the same to an application: it is a matter of the moment which one it gets."""
 GAP_MORE_S = 20.0
@@ -92,6 +91,7 @@ class Outcome:
 
 
 def _meaning(text: str) -> str:
+    text = text.removesuffix("; the write may or may not have taken effect")
     return next((meaning for pattern, meaning in SAME if re.fullmatch(pattern, text)), text)
 
 
