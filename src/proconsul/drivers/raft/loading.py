@@ -52,7 +52,11 @@ def _choose(store: Store, snapshots: FileSnapshotStore) -> Snapshot | None:
             return snapshot
     if apart is not None:
         return apart
-    if store.first_index() != 1 and snapshot_directories(snapshots.path):
+    if (
+        store.first_index() != 1
+        and snapshots.path.exists()
+        and snapshot_directories(snapshots.path)
+    ):
         # Starting without a snapshot would lose committed state.
         raise SnapshotError(
             f"no snapshot in {snapshots.path} is intact: restore the directory from a backup, or "

@@ -227,17 +227,30 @@ class FileSnapshotStore:
 class MemorySnapshotStore(FileSnapshotStore):
     """A store that ends with the process, for `-dev` servers and tests.
 
-    Its files are in a new directory below the system's temporary one.
+    Its files are in a directory below the system's temporary one. That is created for the first snapshot, so
+    that a process which is killed earlier leaves nothing behind.
     """
 
     def __init__(self) -> None:
-        self._directory = tempfile.TemporaryDirectory(prefix="proconsul-snapshots-")
-        super().__init__(self._directory.name, retain=1)
+        self.path = Path(tempfile.gettempdir(), f"proconsul-snapshots-{os.urandom(16).hex()}")
+        self._retain = 1
+
+    @override
+    def create(self, meta: SnapshotMeta) -> Sink:
+        try:
+            self.path.mkdir(mode=0o700, exist_ok=True)
+        except OSError as error:
+            raise SnapshotError(f"snapshot path {self.path} not accessible: {error}") from error
+        return super().create(meta)
+
+    @override
+    def list(self) -> list[Snapshot]:
+        return super().list() if self.path.exists() else []
 
     @override
     def close(self) -> None:
         """Deletes all snapshots."""
-        self._directory.cleanup()
+        shutil.rmtree(self.path, ignore_errors=True)
 
 
 def _milliseconds(path: Path) -> int:
