@@ -126,8 +126,8 @@ WRITES: list[tuple[str, Any]] = [
     ("session/renew/" + UNKNOWN, None),
     ("agent/service/register", WEB), ("agent/service/register", {"ID": "web2", "Name": "db"}),
     ("agent/service/register", PROXY),
-    ("agent/check/register", {"Name": "mine", "TTL": "9s"}),
-    ("agent/check/register", {"Name": "its", "TTL": "9s", "ServiceID": "web1"}),
+    ("agent/check/register", {"Name": "mine", "TTL": "1h"}),
+    ("agent/check/register", {"Name": "its", "TTL": "1h", "ServiceID": "web1"}),
     ("agent/check/pass/none", None), ("agent/service/deregister/none", None),
     ("agent/check/deregister/none", None),
     ("agent/service/maintenance/web1?enable=false", None),
@@ -305,7 +305,7 @@ CLIENT_READS = [
 ]
 CLIENT_WRITES: list[tuple[str, Any]] = [
     ("agent/service/register", {"ID": "web2", "Name": "web"}),
-    ("agent/check/register", {"Name": "mine", "TTL": "9s"}),
+    ("agent/check/register", {"Name": "mine", "TTL": "1h"}),
     ("agent/maintenance?enable=false", None),
     ("kv/web/a", "1"),
 ]

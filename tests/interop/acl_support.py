@@ -50,7 +50,7 @@ def call(
     if body is not None and not isinstance(body, str):
         body = json.dumps(body)
     headers = {"X-Consul-Token": token} if token else {}
-    connection = http.client.HTTPConnection(agent.address, 8500, timeout=15)
+    connection = http.client.HTTPConnection(agent.address, 8500, timeout=60)
     try:
         connection.request(method, target, body, headers)
         response = connection.getresponse()
@@ -72,7 +72,10 @@ def answer(
 
 def acl_ready(agent: AgentProcess) -> AgentProcess:
     """Wait until it knows the management token and leads."""
-    until(lambda: call(agent, "GET", "/v1/acl/token/self")[0] == 200 and agent.leader(), 30)
+    until(lambda: call(agent, "GET", "/v1/acl/token/self")[0] == 200 and agent.leader())
+    until(
+        lambda: answer(agent, "GET", "/v1/acl/token/self", token="anonymous")
+    )  # It is created later.
     return agent
 
 
@@ -98,7 +101,7 @@ def cli(
     env |= {"CONSUL_HTTP_ADDR": f"{agent.address}:8500", "CONSUL_HTTP_TOKEN": MASTER}
     if command is not OURS:
         done = subprocess.run(
-            [*command, *args], env=env, capture_output=True, timeout=30, check=False, text=True,
+            [*command, *args], env=env, capture_output=True, timeout=60, check=False, text=True,
             input=stdin,
         )  # fmt: skip
         return done.returncode, done.stdout, done.stderr

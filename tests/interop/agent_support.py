@@ -1,7 +1,6 @@
 """Whole agents for tests: ours and real Consul's, each a process on a loopback address of its own.
 
-Standard ports on addresses of 127.40.0.0/14: an address is taken once its RPC port could be bound,
-so that test processes beside each other do not meet.
+They use the standard ports, on addresses of 127.40.0.0/16 that no other test process has.
 """
 
 from __future__ import annotations
@@ -16,15 +15,17 @@ import subprocess
 import sys
 import time
 import urllib.parse
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from itertools import count
 from pathlib import Path
 from typing import Any, TypeVar
 
 import pytest
 
+from proconsul.testing.ports import free_port
+
 T = TypeVar("T")
+Side = TypeVar("Side")
 ROOT = Path(__file__).resolve().parents[2]
 CONSUL = Path(os.environ.get("PROCONSUL_CONSUL_BIN", ROOT / ".peers/root/usr/bin/consul"))
 OURS = (sys.executable, "-m", "proconsul.cli.main")
@@ -41,18 +42,24 @@ needs_consul = [
     pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/8"),
 ]
 QUICK = {"raft_multiplier": 1, "leave_drain_time": "100ms"}
-DYING = {"gossip_lan": {"probe_interval": "500ms", "probe_timeout": "400ms", "suspicion_mult": 3}}
-"""How soon members that die are found dead: after 2 s, not 5; for tests that wait for that."""
-PATIENCE_S = 60.0
+STEADY = {**QUICK, "raft_multiplier": 3, "rpc_hold_timeout": "20s"}
+"""For quorums: with `QUICK`, a leader resigns if the machine pauses for 0.5 s. Calls outlast elections."""
+KEEP_DEAD = {"cleanup_dead_servers": False}
+"""Otherwise it depends on the speed of a restart whether autopilot removes the server meanwhile."""
+DYING = {"gossip_lan": {"probe_interval": "500ms", "probe_timeout": "400ms", "suspicion_mult": 6}}
+"""How soon members that die are found dead: after 3.5 s, not 5; for tests that wait for that."""
+PATIENCE_S = 90.0
 """An agent starts within 3 s on an idle machine, and within half a minute on a very busy one."""
-_numbers = count(os.getpid() * 131)
 
 
 def free_address() -> str:
-    """A loopback address where nobody listens on port 8300."""
+    """Returns a loopback address of the caller's own.
+
+    All have the same length, since tests compare tables whose columns are as wide as an address.
+    """
     while True:
-        number = next(_numbers)
-        address = f"127.{40 + number // 62_500 % 4}.{number // 250 % 250}.{number % 250 + 2}"
+        number = free_port()  # No other process gets this number.
+        address = f"127.40.{100 + number // 100 % 100}.{100 + number % 100}"
         with socket.socket() as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
@@ -63,14 +70,21 @@ def free_address() -> str:
 
 
 def until(check: Callable[[], T], seconds: float = PATIENCE_S, step: float = 0.05) -> T:
-    """What `check` returns once that is true; assertion and connection errors count as not yet."""
+    """Returns the first true result of `check`. Failed assertions and incomplete answers mean not yet."""
     deadline = time.monotonic() + seconds
     while True:
         failure: Exception | None = None
         found: T | None = None
         try:
             found = check()
-        except (AssertionError, OSError, http.client.HTTPException, ValueError, KeyError) as error:
+        except (
+            AssertionError,
+            OSError,
+            http.client.HTTPException,
+            ValueError,
+            LookupError,
+            TypeError,
+        ) as error:
             failure = error
         if found:
             return found
@@ -94,6 +108,8 @@ class AgentProcess:
             "log_level": "debug",
             "ports": {"dns": -1},
             "performance": QUICK,
+            "retry_interval": "1s",
+            "retry_interval_wan": "1s",
             **config,
         }
         self._process: subprocess.Popen[bytes] | None = None
@@ -125,7 +141,7 @@ class AgentProcess:
             return 0
         self._process.send_signal(number)
         try:
-            return self._process.wait(30)
+            return self._process.wait(60)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
@@ -143,7 +159,7 @@ class AgentProcess:
         assert self._process is not None
         self._process.send_signal(signal.SIGCONT)
 
-    def wait_exit(self, seconds: float = 30.0) -> int:
+    def wait_exit(self, seconds: float = 60.0) -> int:
         """Wait until it ends by itself; its status."""
         assert self._process is not None
         status = self._process.wait(seconds)
@@ -159,7 +175,7 @@ class AgentProcess:
         return [x for x in self.log().splitlines() if "[ERROR]" in x or "[WARN]" in x]
 
     def ask(
-        self, method: str, target: str, body: Any = None, timeout: float = 15.0
+        self, method: str, target: str, body: Any = None, timeout: float = 60.0
     ) -> tuple[int, dict[str, str], bytes]:
         """One HTTP request: status, headers, body. Structures are sent as JSON."""
         if body is not None and not isinstance(body, bytes):
@@ -172,7 +188,7 @@ class AgentProcess:
         finally:
             connection.close()
 
-    def get(self, target: str, timeout: float = 15.0) -> Any:
+    def get(self, target: str, timeout: float = 60.0) -> Any:
         """The JSON answer of a GET, which must succeed."""
         status, _, body = self.ask("GET", target, timeout=timeout)
         assert status == 200, (status, body, target)
@@ -190,7 +206,7 @@ class AgentProcess:
 
     def leader(self) -> str:
         """The leader's address as this agent says, "" for none."""
-        return str(self.get("/v1/status/leader", timeout=3))
+        return str(self.get("/v1/status/leader"))
 
     def members(self) -> dict[str, int]:
         """LAN members by name: 1 alive, 2 leaving, 3 left, 4 failed."""
@@ -201,7 +217,7 @@ class AgentProcess:
         env = {k: v for k, v in os.environ.items() if not k.startswith(("CONSUL_", "PROCONSUL"))}
         env["CONSUL_HTTP_ADDR"] = f"{self.address}:8500"
         done = subprocess.run(
-            [*command, *args], env=env, capture_output=True, timeout=30, check=False, text=True
+            [*command, *args], env=env, capture_output=True, timeout=60, check=False, text=True
         )
         return done.returncode, done.stdout, done.stderr
 
@@ -223,6 +239,10 @@ class Agents:
         """A started server, alone in its datacenter unless configured otherwise."""
         if "bootstrap_expect" not in config:
             config.setdefault("bootstrap", True)
+        if command is OURS or not config.get(
+            "bootstrap"
+        ):  # Consul waits for an election even alone.
+            config.setdefault("performance", STEADY)
         return self.make(command, name, server=True, **config).start()
 
     def client(
@@ -230,9 +250,7 @@ class Agents:
     ) -> AgentProcess:
         """A started client that joins."""
         joins = [server.address for server in to]
-        return self.make(
-            command, name, retry_join=joins, retry_interval="1s", **config
-        ).start()  # fmt: skip
+        return self.make(command, name, retry_join=joins, **config).start()
 
     def close(self) -> None:
         """End all processes."""
@@ -246,6 +264,24 @@ def ready(agent: AgentProcess, seconds: float = PATIENCE_S) -> AgentProcess:
     return agent
 
 
+def synced(agent: AgentProcess) -> AgentProcess:
+    """Waits until the node is complete: the leader writes its check and the agent the rest, in any order."""
+    until(lambda: "serfHealth" in str(agent.get(f"/v1/health/node/{agent.name}")))
+    until(lambda: agent.get(f"/v1/catalog/node/{agent.name}")["Node"]["TaggedAddresses"])
+    return agent
+
+
+def agreed(read: Callable[[Side], T], sides: Sequence[Side]) -> T:
+    """Returns what `read` gives once it is the same for all sides. It is for state that arrives later."""
+
+    def answers() -> list[T]:
+        found = [read(side) for side in sides]
+        assert all(answer == found[0] for answer in found), found
+        return found
+
+    return until(answers)[0]
+
+
 @contextmanager
 def both_alone(path: Path) -> Iterator[tuple[AgentProcess, AgentProcess]]:
     """Ours and a real one of the same node name, each a `-dev` server alone, ready."""
@@ -257,9 +293,7 @@ def both_alone(path: Path) -> Iterator[tuple[AgentProcess, AgentProcess]]:
             del agent.config["data_dir"]
             agent.start("-dev")
         for agent in pair:
-            ready(agent)
-            # The agent itself brings its node into the catalog, its leader that check
-            until(lambda agent=agent: "serfHealth" in str(agent.get("/v1/health/node/vm")))
+            synced(agent)
         yield pair
     finally:
         agents.close()

@@ -13,8 +13,10 @@ from typing import Any, NamedTuple
 
 import dnslib
 
+from proconsul.testing.ports import free_port
+
 PORT = 8600
-TIMEOUT_S = 5.0
+TIMEOUT_S = 60.0
 
 
 class Ask(NamedTuple):
@@ -45,7 +47,7 @@ def exchange(
     port: int = PORT,
     timeout_s: float = TIMEOUT_S,
 ) -> bytes:
-    """The answer to a message; nothing if none comes within a moment."""
+    """The answer to a message. Raises TimeoutError if none comes."""
     kind = socket.SOCK_STREAM if tcp else socket.SOCK_DGRAM
     with socket.socket(socket.AF_INET, kind) as sock:
         sock.settimeout(timeout_s)
@@ -137,7 +139,7 @@ class _Streams(socketserver.StreamRequestHandler):
 @contextmanager
 def recursor(address: str = "127.0.0.1") -> Iterator[str]:
     """A name server for `ZONE`, NXDOMAIN for all else: its address and port."""
-    with socketserver.ThreadingTCPServer((address, 0), _Streams) as streams:
+    with socketserver.ThreadingTCPServer((address, free_port(address)), _Streams) as streams:
         streams.daemon_threads = True
         where = streams.server_address
         with socketserver.ThreadingUDPServer(where, _Datagrams) as datagrams:

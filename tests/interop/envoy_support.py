@@ -103,7 +103,7 @@ async def running_envoy(proxy_id: str, xds_port: int, folder: Path) -> AsyncIter
         process.wait()
 
 
-async def eventually(check: Callable[[], bool], what: str, timeout_s: float = 10.0) -> None:
+async def eventually(check: Callable[[], bool], what: str, timeout_s: float = 60.0) -> None:
     deadline = asyncio.get_running_loop().time() + timeout_s
     while not check():
         assert asyncio.get_running_loop().time() < deadline, f"not within {timeout_s} s: {what}"
@@ -188,14 +188,14 @@ class Client:
 
 
 async def connect(
-    gateway: tuple[str, int], context: ssl.SSLContext, name: str, timeout_s: float = 10.0
+    gateway: tuple[str, int], context: ssl.SSLContext, name: str, timeout_s: float = 60.0
 ) -> Client:
     async with asyncio.timeout(timeout_s):
         return Client(*await asyncio.open_connection(*gateway, ssl=context, server_hostname=name))
 
 
 async def connect_when_ready(
-    gateway: tuple[str, int], context: ssl.SSLContext, name: str, timeout_s: float = 10.0
+    gateway: tuple[str, int], context: ssl.SSLContext, name: str, timeout_s: float = 60.0
 ) -> Client:
     deadline = asyncio.get_running_loop().time() + timeout_s
     while True:

@@ -19,7 +19,7 @@ from proconsul.drivers.gossip.pool import GossipPool, PoolEvent
 from proconsul.drivers.gossip.transport import SocketTransport
 from proconsul.testing.ports import free_ports
 
-DEADLINE_S = 30.0
+DEADLINE_S = 60.0
 
 
 def consul_binary() -> str:
@@ -142,6 +142,7 @@ class Ours:
                 dead_node_reclaim_s=30.0,
                 probe_interval_s=0.3,
                 probe_timeout_s=0.2,
+                suspicion_mult=10,
             ),
             tags=tags or {},
             leave_propagate_delay_s=0.5,

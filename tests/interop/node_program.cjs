@@ -9,7 +9,7 @@ const consul = new Consul({ host, headers: { "x-consul-token": token } });
 
 /** Calls until the answer is good enough, since agents bring services into the catalog a moment later. */
 async function until(call, isGood) {
-  for (const deadline = Date.now() + 10_000; ; ) {
+  for (const deadline = Date.now() + 60_000; ; ) {
     const answer = await call();
     if (isGood(answer)) return answer;
     if (Date.now() > deadline) throw new Error(`not in time: ${JSON.stringify(answer)}`);

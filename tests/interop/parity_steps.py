@@ -77,7 +77,7 @@ TXN = [
 ]  # fmt: skip
 
 SESSIONS = [
-    put("session/create", {"Name": "n", "TTL": "30s", "Behavior": "delete", "LockDelay": "1s"}, {"s1": "ID"}),
+    put("session/create", {"Name": "n", "TTL": "600s", "Behavior": "delete", "LockDelay": "1s"}, {"s1": "ID"}),
     put("session/create", {}, {"s2": "ID"}), put("session/create", {"TTL": "1s"}), put("session/create", {"Behavior": "x"}),
     put("session/create", {"Node": "nobody"}), put("session/create", {"LockDelay": "x"}), put("session/create", {"Checks": ["nothing"]}),
     put("kv/locked?acquire={s1}", "1"), *get("kv/locked"), put("kv/locked?acquire={s2}", "1"), put("kv/locked?release={s2}", "1"),
@@ -239,19 +239,19 @@ OPERATORS = [
 ]  # fmt: skip
 
 AGENT = [
-    put("agent/service/register", {"Name": "mine", "ID": "mine1", "Port": 7, "Tags": ["a"], "Meta": {"k": "v"}, "Check": {"TTL": "30s"}, "Weights": {"Passing": 3, "Warning": 2}}),
+    put("agent/service/register", {"Name": "mine", "ID": "mine1", "Port": 7, "Tags": ["a"], "Meta": {"k": "v"}, "Check": {"TTL": "600s"}, "Weights": {"Passing": 3, "Warning": 2}}),
     put("agent/service/register", {"Name": "mine", "Connect": {"SidecarService": {}}, "Port": 8}), put("agent/service/register", {"Name": "", "Port": 7}),
     put("agent/service/register", {"Name": "x", "Port": 7, "Checks": [{"HTTP": "http://x"}]}), put("agent/service/register", {"Name": "x", "Kind": "connect-proxy"}),
     put("agent/check/pass/service:mine1?note=fine"), put("agent/check/warn/service:mine1"), put("agent/check/fail/service:mine1"), put("agent/check/pass/nothing"),
     put("agent/check/update/service:mine1", {"Status": "warning", "Output": "o"}), put("agent/check/update/service:mine1", {"Status": "x"}),
-    put("agent/check/register", {"Name": "disk", "TTL": "30s", "Notes": "n"}), put("agent/check/register", {"Name": "x", "ServiceID": "nothing", "TTL": "1s"}),
+    put("agent/check/register", {"Name": "disk", "TTL": "600s", "Notes": "n"}), put("agent/check/register", {"Name": "x", "ServiceID": "nothing", "TTL": "1s"}),
     put("agent/check/register", {"Name": "alias", "AliasService": "mine1"}), put("agent/check/register", {"Name": "x", "Args": ["true"], "Interval": "1s"}),
     *get("agent/services", 'agent/services?filter=Service=="mine"', "agent/services?filter=bad==", "agent/service/mine1", "agent/service/nothing",
          "agent/checks?filter=CheckID==disk", "agent/health/service/id/mine1", "agent/health/service/name/mine", "agent/health/service/name/mine?format=text",
          "agent/health/service/id/nothing", "agent/members?segment=x"),
     put("agent/service/maintenance/mine1?enable=true&reason=r"), *get("agent/health/service/id/mine1"), put("agent/service/maintenance/mine1?enable=false"),
     put("agent/service/maintenance/nothing?enable=true"), put("agent/maintenance?enable=true&reason=r"), *get("agent/checks?filter=CheckID==_node_maintenance"),
-    put("agent/maintenance?enable=false"), put("agent/check/deregister/disk"), put("agent/check/deregister/nothing"), put("agent/service/deregister/mine1"),
+    put("agent/maintenance?enable=false"), put("agent/check/deregister/disk"), put("agent/check/deregister/alias"), put("agent/check/deregister/nothing"), put("agent/service/deregister/mine1"),
     put("agent/service/deregister/mine"), put("agent/service/deregister/nothing"), put("agent/join/"), put("agent/force-leave/nobody"), put("agent/force-leave/"),
     put("agent/service/register", {"Name": "p", "Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": "x", "Upstreams": [
         {"LocalBindPort": 3}, {"DestinationName": "a"}, {"DestinationName": "a", "DestinationType": "b"}, {"DestinationName": "a", "LocalBindPort": 3},

@@ -70,7 +70,7 @@ def running(
     finally:
         process.terminate()
         try:
-            process.wait(20)
+            process.wait(60)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
@@ -78,7 +78,7 @@ def running(
 
 def fetch(address: str, port: int, path: str, host: str = "") -> tuple[int, str]:
     """Status and text of a GET, for a virtual host if one is named."""
-    connection = http.client.HTTPConnection(address, port, timeout=5)
+    connection = http.client.HTTPConnection(address, port, timeout=60)
     try:
         connection.request("GET", path, headers={"Host": host} if host else {})
         response = connection.getresponse()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from agent_support import OURS, QUICK, THEIRS, AgentProcess, Agents, until
+from agent_support import KEEP_DEAD, OURS, STEADY, THEIRS, AgentProcess, Agents, until
 
 Letters = dict[str, tuple[str, ...]]
 PROGRAMS: Letters = {"o": OURS, "t": THEIRS}
@@ -22,15 +22,16 @@ class Cluster:
     """Servers by name, on addresses of their own, that expect each other."""
 
     def __init__(
-        self, agents: Agents, mixture: str, patience: int = 4, impatience: int = 1, **config: Any
+        self, agents: Agents, mixture: str, patience: int = 5, impatience: int = 3, **config: Any
     ) -> None:
+        config["autopilot"] = KEEP_DEAD | config.get("autopilot", {})
         self.servers = [
             agents.make(
                 PROGRAMS[letter], f"s{i}", server=True, bootstrap_expect=len(mixture),
                 connect={"enabled": True}, retry_interval="1s",
-                # The impatient are the first to lead: the kind that the mixture has most of.
+                # The impatient are usually the first to lead: the kind that the mixture has most of.
                 performance={
-                    **QUICK, "raft_multiplier": impatience if letter == mixture[1] else patience,
+                    **STEADY, "raft_multiplier": impatience if letter == mixture[1] else patience,
                 }, **config,
             )
             for i, letter in enumerate(mixture)
@@ -39,31 +40,22 @@ class Cluster:
             server.config["retry_join"] = [s.address for s in self.servers]
             server.start()
 
-    def leader(self, among: list[AgentProcess] | None = None, seconds: float = 40) -> AgentProcess:
+    def leader(self, among: list[AgentProcess] | None = None) -> AgentProcess:
         """Whom all of `among` (all servers) call the leader."""
-        among = among or self.servers
-
-        def agreed() -> AgentProcess | None:
-            said = {server.leader() for server in among}
-            return next((s for s in among if said == {f"{s.address}:8300"}), None)
-
-        return until(agreed, seconds)
+        return leader_of(among or self.servers)
 
     def led_by(self, *, ours: bool) -> None:
-        """Restart leaders of the other kind: the impatient kind follows them."""
-        while (leader := self.leader()).ours is not ours:
-            leader.stop()
-            self.leader([server for server in self.servers if server is not leader])
-            leader.start()
-            self.settled()
+        """Restart leaders of the other kind until this kind leads."""
+        pass_leadership(self.servers, to_ours=ours)
+        self.settled()
 
     def settled(self) -> None:
         """Three voters, alive, with their nodes in the catalog."""
         self.leader()
         for server in self.servers:
-            until(lambda s=server: voters(s) == self.names(), 60)
-            until(lambda s=server: set(s.members().items()) == {(n, 1) for n in self.names()}, 60)
-        until(lambda: len(self.servers[0].get("/v1/health/service/consul?passing")) == 3, 60)
+            until(lambda s=server: voters(s) == self.names())
+            until(lambda s=server: set(s.members().items()) == {(n, 1) for n in self.names()})
+        until(lambda: len(self.servers[0].get("/v1/health/service/consul?passing")) == 3)
 
     def names(self) -> set[str]:
         return {server.name for server in self.servers}
@@ -85,7 +77,30 @@ class Cluster:
                     assert value == other[key], f"{key} at {server.name}: {value} != {other[key]}"
             return first
 
-        return until(equal, 20, 0.2)
+        return until(equal, step=0.2)
+
+
+def leader_of(servers: list[AgentProcess]) -> AgentProcess:
+    """Waits until all the servers name one of them as their leader, and returns it."""
+
+    def named() -> AgentProcess | None:
+        said = {server.leader() for server in servers}
+        return next((server for server in servers if said == {f"{server.address}:8300"}), None)
+
+    return until(named)
+
+
+def pass_leadership(servers: list[AgentProcess], *, to_ours: bool) -> None:
+    """Restarts leaders until one of the wanted program is elected."""
+    while (leader := leader_of(servers)).ours is not to_ours:
+        leader.stop()
+        leader_of([server for server in servers if server is not leader])
+        leader.start()
+
+
+def insist(server: AgentProcess, target: str, body: Any) -> None:
+    """Repeats an idempotent write until it is acknowledged, since any election may interrupt it."""
+    until(lambda: server.put(target, body))
 
 
 def _comparable(target: str, answer: tuple[int, bytes, str | None]) -> Any:
@@ -93,6 +108,11 @@ def _comparable(target: str, answer: tuple[int, bytes, str | None]) -> Any:
         # Consul collects tags in a map: their order changes from one answer to the next.
         return answer[0], sorted(answer[1]), answer[2]
     return answer
+
+
+def term_of(server: AgentProcess) -> int:
+    """Returns the server's Raft term."""
+    return int(server.get("/v1/agent/self")["Stats"]["raft"]["term"])
 
 
 def voters(server: AgentProcess) -> set[str]:
@@ -105,18 +125,18 @@ def voters(server: AgentProcess) -> set[str]:
 def write_something(server: AgentProcess, tag: str) -> None:
     """Writes of all sorts, through any server."""
     for i in range(8):
-        assert until(lambda i=i: server.put(f"/v1/kv/{tag}/{i}?flags={i}", f"value {i}"), 20)
+        insist(server, f"/v1/kv/{tag}/{i}?flags={i}", f"value {i}")
     server.ask("DELETE", f"/v1/kv/{tag}/3")
-    server.put(
-        "/v1/catalog/register",
+    insist(
+        server, "/v1/catalog/register",
         {
             "Node": "n1", "Address": "1.1.1.1", "NodeMeta": {"tag": tag},
             "Service": {"Service": "web", "Port": 80, "Tags": ["b", "a"], "Meta": {"k": tag}},
             "Checks": [{"Name": "c", "Status": "passing", "ServiceID": "web", "Notes": tag}],
         },
     )  # fmt: skip
-    server.put(
-        "/v1/catalog/register",
+    insist(
+        server, "/v1/catalog/register",
         {
             "Node": "n1", "Address": "1.1.1.1",
             "Service": {
@@ -136,13 +156,13 @@ def write_what_only_real_ones_write(server: AgentProcess, tag: str) -> None:
         {"Kind": "service-defaults", "Name": "db", "Protocol": "http"},
         {"Kind": "service-resolver", "Name": "db", "ConnectTimeout": "3s"},
     ):
-        server.put("/v1/config", body)
+        insist(server, "/v1/config", body)
     server.ask("DELETE", "/v1/config/service-resolver/db")
     intention = {"SourceName": tag, "DestinationName": "db", "Action": "allow"}
     assert server.ask("POST", "/v1/connect/intentions", intention)[0] == 200
     assert server.ask("POST", "/v1/query", {"Name": tag, "Service": {"Service": "web"}})[0] == 200
-    server.put("/v1/txn", [{"KV": {"Verb": "set", "Key": f"{tag}/txn", "Value": "dA=="}}])
-    session = server.put("/v1/session/create", {"Name": tag, "TTL": "600s"})["ID"]
+    insist(server, "/v1/txn", [{"KV": {"Verb": "set", "Key": f"{tag}/txn", "Value": "dA=="}}])
+    session = until(lambda: server.put("/v1/session/create", {"Name": tag, "TTL": "600s"}))["ID"]
     assert server.put(f"/v1/kv/{tag}/locked?acquire={session}", b"l") is True
     server.put("/v1/operator/autopilot/configuration?cas=0", {"CleanupDeadServers": True})
     server.put("/v1/event/fire/e", b"x")

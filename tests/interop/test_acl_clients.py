@@ -54,7 +54,11 @@ def test_what_a_token_may_do_at_a_client(pair: Pair) -> None:
     assert list(answer(client, "GET", "/v1/agent/services", token=secret)) == ["web"]
     # Consul's client is in legacy mode for a moment, and then asks otherwise.
     until(lambda: answer(client, "GET", "/v1/agent/services", token="") == {})
-    assert call(client, "GET", "/v1/agent/services", token="none")[::2] == (403, "ACL not found")
+    until(
+        lambda: (
+            call(client, "GET", "/v1/agent/services", token="none")[::2] == (403, "ACL not found")
+        )
+    )
     rules = WEB + ' agent "c1" { policy = "read" } key "a" { policy = "write" }'
     path = f"/v1/acl/policy/{policy['ID']}"
     answer(server, "PUT", path, {"Name": "web", "Rules": rules})

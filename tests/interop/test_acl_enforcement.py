@@ -344,9 +344,12 @@ def test_a_secondary_without_tokens_of_its_own_asks_the_primary(
             **config,
         )
     )
-    until(lambda: len(secondary.ask("GET", "catalog/nodes", "master")[1]) == 1, 30)
+    until(lambda: len(secondary.ask("GET", "catalog/nodes", "master")[1]) == 1)
     # The primary keeps back policies that do not count in itself: they must have been replicated
-    until(lambda: secondary.ask("GET", "acl/replication", "master")[1]["ReplicatedIndex"], 30)
+    until(lambda: secondary.ask("GET", "acl/replication", "master")[1]["ReplicatedIndex"])
+    until(lambda: secondary.ask("GET", "acl/replication", "master")[1]["ReplicatedRoleIndex"])
+    until(lambda: primary.ask("GET", "catalog/nodes?dc=dc2", "master")[0] == 200)
+    until(lambda: "lan_ipv4" in str(secondary.ask("GET", "catalog/nodes", "master")))
     for token in ("reads", "elsewhere", "role", "empty", "", "unknown", "root"):
         for path in ("catalog/nodes", "kv/web/x", "kv/x", "acl/policies", "agent/self"):
             far = primary.ask("GET", f"{path}{'&' if '?' in path else '?'}dc=dc2", token)

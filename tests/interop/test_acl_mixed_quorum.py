@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from acl_support import MASTER, acl_ready, acls, answer, call
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
+from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, needs_consul, until
 
 pytestmark = needs_consul
 
@@ -26,12 +26,15 @@ def pair(
     first, second = (OURS, THEIRS) if request.param == "ours-leads" else (THEIRS, OURS)
     agents = Agents(tmp_path_factory.mktemp("acl"))
     try:
-        leader = acl_ready(agents.server(first, "l1", **acls(agent=MASTER)))
+        leader = acl_ready(agents.server(first, "l1", performance=STEADY, **acls(agent=MASTER)))
         follower = agents.server(
             second, "f1", bootstrap=False, retry_join=[leader.address], retry_interval="1s",
             **acls(agent=MASTER),
         )  # fmt: skip
-        yield leader, acl_ready(follower)
+        acl_ready(follower)
+        # A real follower refuses these calls until it has left its legacy mode.
+        until(lambda: answer(follower, "GET", "/v1/acl/policies?stale"))
+        yield leader, follower
     finally:
         agents.close()
 

@@ -122,7 +122,7 @@ def test_the_status_tells_the_truth(pair: Pair) -> None:
     ):
         index = primary.index(f"/v1/acl/{noun}?token={MASTER}")
         until(lambda field=field, index=index: _status(secondary)[field] == index)
-    assert status["LastSuccess"] != ZERO_TIME
+    until(lambda: _status(secondary)["LastSuccess"] != ZERO_TIME)
     assert _status(secondary, "?dc=dc1") == {
         "Enabled": False, "Running": False, "SourceDatacenter": "", "ReplicationType": "",
         "ReplicatedIndex": 0, "ReplicatedRoleIndex": 0, "ReplicatedTokenIndex": 0,
@@ -142,7 +142,7 @@ def test_a_token_that_may_not_write_acls_replicates_no_tokens(pair: Pair) -> Non
     until(lambda: _rows(primary, "policies") == _rows(secondary, "policies"))
     until(lambda: _status(secondary)["LastError"] > before)
     assert len(_rows(secondary, "tokens")) == len(_rows(primary, "tokens")) - 1
-    assert "replication token in use does not grant acl:write" in secondary.log()
+    until(lambda: "replication token in use does not grant acl:write" in secondary.log())
     answer(
         secondary, "PUT", "/v1/agent/token/replication",
         {"Token": MASTER},

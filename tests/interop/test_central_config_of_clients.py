@@ -5,10 +5,11 @@ Costs two agents of Consul's and one of ours, about 5 s.
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, ready, until
+from agent_support import OURS, THEIRS, AgentProcess, Agents, agreed, needs_consul, ready, until
 
 pytestmark = needs_consul
 
@@ -58,13 +59,12 @@ def test_both_clients_show_the_same(tmp_path: Path) -> None:
             until(lambda agent=agent: "grpc" in str(shown(agent, "before")))
             until(lambda agent=agent: "local" in str(shown(agent, "gw")))
         for service in ("before", "after", "gw"):
-            assert shown(pair[0], service) == shown(pair[1], service)
+            agreed(partial(shown, service=service), pair)
         assert server.put("/v1/config", ENTRIES[2] | {"Protocol": "tcp"}) is True
         for agent in pair:
             until(lambda agent=agent: "grpc" not in str(shown(agent, "before")))
-        assert shown(pair[0], "before") == shown(pair[1], "before")
-        rows = until(lambda: server.get("/v1/catalog/service/web-proxy"))
+        agreed(partial(shown, service="before"), pair)
+        until(lambda: len(server.get("/v1/catalog/service/web-proxy")) == 4)
         until(lambda: "grpc" not in str(server.get("/v1/catalog/service/web-proxy")))
-        assert len(rows) == 4
     finally:
         agents.close()

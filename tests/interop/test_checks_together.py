@@ -14,7 +14,16 @@ from typing import Any
 
 import grpc
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, ready, until
+from agent_support import (
+    OURS,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    agreed,
+    needs_consul,
+    synced,
+    until,
+)
 
 pytestmark = needs_consul
 Two = tuple[AgentProcess, AgentProcess]
@@ -83,14 +92,14 @@ def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Two]:
             del agent.config["data_dir"]
             agent.start("-dev")
         for agent in pair:
-            ready(agent)
+            synced(agent)
         yield pair
     finally:
         agents.close()
 
 
 def _script(code: str) -> dict[str, Any]:
-    return {"Args": [sys.executable, "-c", code], "Interval": "1s"}
+    return {"Args": [sys.executable, "-S", "-c", code], "Interval": "1s"}
 
 
 def _kinds(site: str, grpc_site: str) -> dict[str, dict[str, Any]]:
@@ -101,7 +110,7 @@ def _kinds(site: str, grpc_site: str) -> dict[str, dict[str, Any]]:
         "script-1": _script("print('so so'); raise SystemExit(1)"),
         "script-2": _script("import sys; print('bad', file=sys.stderr); sys.exit(2)"),
         "script-long": {**_script("print('x' * 9000)"), "OutputMaxSize": 100},
-        "script-slow": {**_script("import time; print('a', flush=True); time.sleep(9)"), "Timeout": "1s"},
+        "script-slow": {"Args": ["sh", "-c", "echo a; sleep 60"], "Interval": "1s", "Timeout": "1s"},
         "script-missing": {"Args": ["/no/such/program"], "Interval": "1s"},
         "http": web,
         "http-put": {
@@ -153,17 +162,14 @@ def test_same_results(agents: Two, site: str, grpc_site: str) -> None:
         shown = _shown(agent)
         assert set(kinds) <= set(shown), set(kinds) - set(shown)
         assert {i: shown[i]["Status"] for i in SETTLED} == SETTLED
+        # Go and Python say differently that there is no socket.
+        shown["docker"] = {key: shown["docker"][key] for key in ("Status", "Type")}
         return shown
 
-    ours, theirs = (until(partial(settled, agent), 10) for agent in agents)
-    for name in theirs:
-        assert ours[name]["Status"] == theirs[name]["Status"], (ours[name], theirs[name])
-        assert ours[name]["Type"] == theirs[name]["Type"]
-        if name != "docker":  # Go and Python say differently that there is no socket
-            assert ours[name] == theirs[name]
+    results = agreed(settled, agents)
     for agent in agents:
         until(
-            partial(_in_catalog, agent, {name: shown["Status"] for name, shown in theirs.items()})
+            partial(_in_catalog, agent, {name: shown["Status"] for name, shown in results.items()})
         )
 
 
@@ -176,8 +182,8 @@ def test_recovery_shows_in_aliases(agents: Two) -> None:
     for agent in agents:
         agent.put("/v1/agent/check/pass/service:web")
         for name in ("alias-service", "alias-node"):
-            until(partial(_passes, agent, name), 8)
-    assert _shown(agents[0])["alias-node"] == _shown(agents[1])["alias-node"]
+            until(partial(_passes, agent, name))
+    agreed(lambda agent: _shown(agent)["alias-node"], agents)
 
 
 REFUSED: tuple[dict[str, Any], ...] = (

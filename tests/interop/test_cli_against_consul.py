@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import http.client
-import json
 import os
 import subprocess
 import sys
-import time
-import uuid
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
-
-from proconsul.testing.ports import free_ports
+from agent_support import THEIRS, Agents, synced
 
 pytestmark = pytest.mark.peer
 
@@ -24,57 +20,21 @@ _CONSUL = Path(
 )
 
 
-def _node_and_leader(port: int) -> tuple[str, str]:
-    """Name of the agent that listens there, and its leader; empty where nobody answers."""
-    answers = []
-    try:
-        for path in ("/v1/agent/self", "/v1/status/leader"):
-            connection = http.client.HTTPConnection("127.0.0.1", port, timeout=2)
-            connection.request("GET", path)
-            answers.append(json.loads(connection.getresponse().read()))
-            connection.close()
-    except (OSError, ValueError):
-        return "", ""
-    return answers[0]["Config"]["NodeName"], answers[1]
-
-
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The HTTP address of an agent that this test started, and nobody else's."""
     if not _CONSUL.exists():
         pytest.skip(f"no Consul at {_CONSUL}: set PROCONSUL_CONSUL_BIN")
-    http_port, server, lan, wan = free_ports(4)
-    # Tests write and delete: a unique name proves that the port is our agent's, not a stranger's
-    name = f"cli-{uuid.uuid4().hex[:12]}"
-    log = (tmp_path_factory.mktemp("consul") / "log").open("wb")
-    process = subprocess.Popen(
-        [
-            str(_CONSUL), "agent", "-dev", "-node", name, "-http-port", str(http_port),
-            "-server-port", str(server), "-serf-lan-port", str(lan), "-serf-wan-port", str(wan),
-            "-dns-port", "-1", "-grpc-port", "-1",
-        ],
-        stdout=log, stderr=subprocess.STDOUT,
-    )  # fmt: skip
-    try:
-        deadline = time.monotonic() + 30
-        while True:
-            node, leader = _node_and_leader(http_port)
-            if node == name and leader:
-                break
-            if process.poll() is not None or time.monotonic() > deadline:
-                pytest.fail(f"the agent did not start; at its port answers {node or 'nobody'!r}")
-            time.sleep(0.05)
-        yield f"127.0.0.1:{http_port}"
-    finally:
-        process.terminate()
-        process.wait(10)
-        log.close()
+    with closing(Agents(tmp_path_factory.mktemp("consul"))) as agents:
+        server = agents.make(THEIRS, "vm")
+        del server.config["data_dir"]
+        yield f"{synced(server.start('-dev')).address}:8500"
 
 
 def _run(command: list[str], address: str) -> tuple[int, bytes, bytes]:
     env = {k: v for k, v in os.environ.items() if not k.startswith(("CONSUL_", "PROCONSUL"))}
     env["CONSUL_HTTP_ADDR"] = address
-    done = subprocess.run(command, env=env, capture_output=True, timeout=30, check=False)
+    done = subprocess.run(command, env=env, capture_output=True, timeout=60, check=False)
     return done.returncode, done.stdout, done.stderr
 
 

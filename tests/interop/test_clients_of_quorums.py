@@ -18,10 +18,10 @@ from functools import partial
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, ready, until
-from quorum_support import Cluster
+from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, needs_consul, ready, until
+from quorum_support import Cluster, term_of
 
-pytestmark = [*needs_consul, pytest.mark.timeout(180)]
+pytestmark = [*needs_consul, pytest.mark.timeout(360)]
 WEB = {
     "Name": "web", "ID": "web-1", "Port": 80, "Tags": ["b", "a"], "Meta": {"k": "v"},
     "TaggedAddresses": {"wan": {"Address": "9.9.9.9", "Port": 1}},
@@ -62,10 +62,12 @@ def estate(
 ) -> Iterator[Estate]:
     agents = Agents(tmp_path_factory.mktemp("estate"))
     try:
-        cluster = Cluster(agents, request.param, patience=1)
+        cluster = Cluster(agents, request.param, patience=3)
         cluster.settled()
         clients = [
-            agents.client(program, name, *cluster.servers, node_meta={"rack": "7"})
+            agents.client(
+                program, name, *cluster.servers, node_meta={"rack": "7"}, performance=STEADY
+            )
             for program, name in ((THEIRS, "real"), (OURS, "mine"))
         ]
         for client in clients:
@@ -92,7 +94,7 @@ def test_registrations_look_alike(estate: Estate) -> None:
         assert seen.count('"fine"') == 2, "what came after the registration has been synchronised"
         return found
 
-    first, second = until(settled, 15)
+    first, second = until(settled)
     first, second = _nameless(first), _nameless(second)
     assert first["Checks"] == second["Checks"]
     assert first == second
@@ -128,7 +130,7 @@ def test_clients_answer_as_servers_do(estate: Estate) -> None:
         return True
 
     for target in TARGETS:
-        until(partial(same, target), 5)
+        until(partial(same, target))
 
 
 def _sorted(body: bytes) -> Any:
@@ -167,7 +169,7 @@ class Load:
     def _ask(self, kind: str, method: str, target: str, body: bytes | None = None) -> str:
         started = time.monotonic()
         try:
-            status, head, answer = self.client.ask(method, target, body, timeout=30)
+            status, head, answer = self.client.ask(method, target, body, timeout=60)
         except (OSError, http.client.HTTPException) as error:
             self.failed[kind].append(f"{target}: {error!r}")
             return ""
@@ -203,11 +205,12 @@ def under_load(estate: Estate) -> Iterator[tuple[Load, Load]]:
     finally:
         end.set()
         for thread in threads:
-            thread.join(40)
+            thread.join()
 
 
 def test_servers_come_and_go(estate: Estate) -> None:
     cluster = estate.cluster
+    first_term = term_of(cluster.leader())
     with under_load(estate) as (mine, real):
         for number in (signal.SIGKILL, signal.SIGTERM):
             victim = cluster.leader()
@@ -218,11 +221,14 @@ def test_servers_come_and_go(estate: Estate) -> None:
             until(lambda done=done: mine.done > done + 20)  # type: ignore[misc]
             victim.start()
             cluster.leader()
-            until(lambda: len(cluster.leader().get("/v1/health/service/consul?passing")) == 3, 40)
-    # Reads are repeated, for as long as either client waits for a leader (7 s).
+            until(lambda: len(cluster.leader().get("/v1/health/service/consul?passing")) == 3)
+    # Reads are repeated, for as long as either client waits for a leader.
     assert len(mine.failed["read"]) <= len(real.failed["read"]), mine.failed["read"]
-    # A write that is under way when its server dies cannot be repeated: one for each death.
-    assert len(mine.failed["write"]) <= max(2, len(real.failed["write"])), mine.failed["write"]
+    # A write that is under way when its leader goes cannot be repeated: one for each election.
+    elections = term_of(cluster.leader()) - first_term
+    assert len(mine.failed["write"]) <= max(elections, len(real.failed["write"])), mine.failed[
+        "write"
+    ]
     for load in (mine, real):
         keys = set(load.client.get(f"/v1/kv/{load.client.name}/?keys"))
         assert {f"{load.client.name}/{number}" for number in load.written} <= keys

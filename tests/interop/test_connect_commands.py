@@ -76,7 +76,7 @@ def machine(agent: AgentProcess, monkeypatch: pytest.MonkeyPatch) -> Iterator[Ma
 
 
 def get(machine: Machine, port: int, path: str) -> tuple[int, str]:
-    with closing(http.client.HTTPConnection(machine.host, port, timeout=30)) as connection:
+    with closing(http.client.HTTPConnection(machine.host, port, timeout=60)) as connection:
         connection.request("GET", path, headers={"x-client-trace-id": "test"})
         answer = connection.getresponse()
         return answer.status, answer.read().decode()

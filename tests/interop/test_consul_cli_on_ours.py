@@ -119,7 +119,7 @@ def test_join_and_leave(tmp_path_factory: pytest.TempPathFactory) -> None:
         assert client.cli(THEIRS, "join", "127.0.0.1:1")[0] == 1
         ready(client)
         client.stop()
-        until(lambda: server.members()["cli"] == 4, 40)
+        until(lambda: server.members()["cli"] == 4)
         assert server.cli(THEIRS, "force-leave", "cli") == (0, "", "")
         until(lambda: server.members()["cli"] == 3)
         client.start()

@@ -70,7 +70,7 @@ def test_registrations_are_taken_over(tmp_path: Path, first: str) -> None:
         before.stop(signal.SIGKILL)
         after = _start(agents, programs[1], tmp_path, "after")
         assert len(shown[1]) == 7
-        assert _shown(after) == shown
+        until(lambda: _shown(after) == shown)
         after.put("/v1/agent/service/deregister/w%C3%BC%2F1")
         after.put("/v1/agent/service/deregister/side")
         after.put("/v1/agent/maintenance?enable=false")

@@ -1,6 +1,6 @@
 """A datacenter as people run it: no setting of `performance`, three servers, ACLs that deny by default.
 
-Nearly all other tests are in a hurry and set `raft_multiplier` to 1.
+Nearly all other tests are in a hurry and set `raft_multiplier` to 3 or less.
 """
 
 from __future__ import annotations
@@ -14,8 +14,6 @@ TOKEN = "7d1a7f30-0000-4000-8000-c0ffee000001"
 ANSWERS = 40
 HEALTHY_MIN = 30
 """Heartbeats may be late now and then, and often for as long as a machine is busy."""
-VOTE_S = 60.0
-"""It takes some 15 s on a machine that is not busy, as with Consul."""
 
 
 def _healthy_answers(server: AgentProcess) -> int:
@@ -39,8 +37,8 @@ def test_an_idle_datacenter_is_healthy_and_a_fourth_server_gets_its_vote(tmp_pat
         first = agents.server(OURS, "s1", **settings)
         for name in ("s2", "s3"):
             agents.server(OURS, name, retry_join=[first.address], **settings)
-        until(lambda: first.get("/v1/operator/autopilot/health")["Healthy"], 60)
-        until(lambda: _healthy_answers(first) >= HEALTHY_MIN, 60)
+        until(lambda: first.get("/v1/operator/autopilot/health")["Healthy"])
+        until(lambda: _healthy_answers(first) >= HEALTHY_MIN)
 
         agents.server(OURS, "s4", retry_join=[first.address], **settings)
 
@@ -48,6 +46,6 @@ def test_an_idle_datacenter_is_healthy_and_a_fourth_server_gets_its_vote(tmp_pat
             servers = first.get("/v1/operator/raft/configuration")["Servers"]
             return any(server["Node"] == "s4" and server["Voter"] for server in servers)
 
-        until(has_vote, VOTE_S, 0.5)
+        until(has_vote, step=0.5)
     finally:
         agents.close()

@@ -10,7 +10,7 @@ from typing import Any
 
 import dnslib
 import pytest
-from agent_support import OURS, THEIRS, Agents, needs_consul, ready, until
+from agent_support import OURS, THEIRS, Agents, needs_consul, synced
 from dns_questions import DRAWN, EXACT, RAW, catalog
 from dns_support import Ask, counted, exchange, plain, recursor
 from query_requests import ASKED, BAD, BAD_TEMPLATES, BY_DNS, GOOD
@@ -52,10 +52,9 @@ def _started(agents: Agents, where: str) -> list[Any]:
         del agent.config["data_dir"]
         agent.start("-dev")
     for agent in pair:
-        ready(agent)
+        synced(agent)
         for row in catalog():
             assert agent.put("/v1/catalog/register", row) is True
-        until(lambda agent=agent: "serfHealth" in json.dumps(agent.get("/v1/health/node/vm")))
     return pair
 
 
@@ -80,7 +79,7 @@ def test_answers_that_are_drawn_are_cut_as_consul_cuts_them(pair: list[Any]) -> 
     for ask in DRAWN:
         # Names differ in length, and so does what fits: the fewest and the most of a few draws
         ours, theirs = (
-            [counted(exchange(agent.address, ask.packed(), tcp=ask.tcp)) for _ in range(8)]
+            [counted(exchange(agent.address, ask.packed(), tcp=ask.tcp)) for _ in range(32)]
             for agent in pair
         )
         if not any(one in theirs for one in ours):
@@ -92,31 +91,20 @@ def test_messages_that_are_no_questions(pair: list[Any], tmp_path: Path) -> None
     different = []
     for text in RAW:
         message = bytes.fromhex(text.replace(" ", ""))
-        answers = []
-        for agent in pair:
-            try:
-                answers.append(_briefly(agent.address, message))
-            except TimeoutError:
-                answers.append(b"silence")
+        answers = [_header(agent.address, message, 0.3) for agent in pair]
+        if any(answers):  # Then silence of the other may only mean that it is slow.
+            answers = [_header(agent.address, message, 30) for agent in pair]
         if answers[0] != answers[1]:
             different.append((text, *(one.hex() for one in answers)))
     assert not different, "\n".join(map(str, different))
 
 
-def _briefly(address: str, message: bytes) -> bytes:
-    """The answer without a SOA's serial number, as that is the time."""
-    import socket
-
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        sock.connect((address, 8600))
-        sock.send(message)
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as later:
-            later.settimeout(10)
-            later.connect((address, 8600))
-            later.send(Ask("consul", "SOA").packed())
-            later.recv(65535)  # an answer to the first question would be there by now, or soon
-        sock.settimeout(0.3)
-        return sock.recv(65535)[:12]
+def _header(address: str, message: bytes, timeout_s: float) -> bytes:
+    """Returns the header of the answer, or nothing if none comes."""
+    try:
+        return exchange(address, message, timeout_s=timeout_s)[:12]
+    except TimeoutError:
+        return b""
 
 
 def test_what_differs_on_purpose(pair: list[Any]) -> None:

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import dnslib
 import pytest
-from agent_support import OURS, Agents, until
+from agent_support import OURS, Agents, ready
 from dns_support import Ask, exchange
 
 from proconsul.testing import peers
 
 pytestmark = pytest.mark.peer
-START_S = 10.0
+START_S = 60.0
 SETTINGS = """
 server:
   interface: {address}
@@ -49,7 +49,7 @@ def resolver(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     process = None
     try:
         agent = agents.server(OURS, "s1", node_name="s1.rack1.east", ports={"dns": 8600})
-        until(agent.leader)
+        ready(agent)
         for node, service, tags in (
             ("db.rack2.east", "web", ["v1.blue"]),
             ("plain", "api", ["v1"]),
@@ -71,7 +71,7 @@ def resolver(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     finally:
         if process is not None:
             process.terminate()
-            process.wait(10)
+            process.wait(60)
         agents.close()
 
 

@@ -47,7 +47,7 @@ async def backend(name: str) -> AsyncIterator[Endpoint]:
 
 async def answer(address: tuple[str, int], context: ssl.SSLContext) -> tuple[str, str]:
     """Who shows a certificate at `address`, and who answers a request there."""
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(60):
         reader, writer = await asyncio.open_connection(
             *address, ssl=context, server_hostname="web.example"
         )
@@ -74,9 +74,10 @@ def test_requests_succeed_while_everything_behind_the_listener_is_replaced(
     context = ssl.create_default_context(cafile=authority.ca_file)
     address = ("127.0.0.1", free_port("127.0.0.1"))
     answers: list[tuple[str, str]] = []
+    enough = asyncio.Event()
 
     async def ask_again_and_again() -> None:
-        while True:
+        while not enough.is_set():
             answers.append(await answer(address, context))
 
     async def scenario() -> None:
@@ -113,7 +114,8 @@ def test_requests_succeed_while_everything_behind_the_listener_is_replaced(
             count = len(answers)
             await eventually(lambda: len(answers) > count + 20, "answers after the removal")
             assert answers[-1] == ("new", "b")
-            asking.cancel()
+            enough.set()
+            await asking
 
             caplog.clear()
             source.set("web", ResourceSet())
@@ -129,7 +131,7 @@ def test_requests_succeed_while_everything_behind_the_listener_is_replaced(
 
 async def accepting(address: tuple[str, int]) -> None:
     """Waits until somebody listens at `address`."""
-    async with asyncio.timeout(15):
+    async with asyncio.timeout(60):
         while True:
             try:
                 _, writer = await asyncio.open_connection(*address)

@@ -41,7 +41,7 @@ def test_command_becomes_envoy_and_hides_the_token(tmp_path: Path) -> None:
         with (tmp_path / "log").open("wb") as log:
             process = subprocess.Popen(argv, stdout=log, stderr=log)  # noqa: ASYNC220 - at once
         try:
-            async with asyncio.timeout(15):
+            async with asyncio.timeout(60):
                 while True:
                     try:
                         _, writer = await asyncio.open_connection("127.0.23.1", port)

@@ -53,7 +53,7 @@ def test_connect_envoy_finds_the_agents_tls(
     with (tmp_path / "envoy.log").open("wb") as log:
         process = subprocess.Popen(argv, env=env, stdout=log, stderr=log)
     try:
-        until(lambda: socket.create_connection((agent.address, port), 1).close() is None, 30)
+        until(lambda: socket.create_connection((agent.address, port), 1).close() is None)
     finally:
         process.kill()
         process.wait()

@@ -49,7 +49,7 @@ def test_an_agent_starts_with(file: Path, etc: Path, tmp_path: Path) -> None:
         flags.append("-bootstrap-expect=1")
     agent.start(*flags)
     try:
-        until(lambda: "Consul agent running!" in agent.log() or _ended(agent), 30)
+        until(lambda: "Consul agent running!" in agent.log() or _ended(agent))
     finally:
         agent.stop(signal.SIGKILL)
     assert "Consul agent running!" in agent.log(), agent.log()

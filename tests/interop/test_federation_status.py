@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
+import socket
 import subprocess
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 import uvloop
+from agent_support import until
 
 from proconsul.drivers.tls_config import TlsConfig, TlsContexts
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
@@ -27,7 +28,6 @@ from proconsul.testing.sni_gateway import SniGateway
 pytestmark = pytest.mark.peer
 
 Address = tuple[str, int]
-START_S = 30.0
 
 
 @contextmanager
@@ -54,10 +54,12 @@ def consul(directory: Path, files: CertificateFiles) -> Iterator[Address]:
             [binary, "agent", "-config-file", str(path)], stdout=output, stderr=output
         )
     try:
+        # Its RPC port is open long before it is served. HTTP comes last.
+        until(lambda: socket.create_connection(("127.0.0.1", http)).close() is None)
         yield ("127.0.0.1", rpc)
     finally:
         process.terminate()
-        process.wait(20)
+        process.wait(60)
 
 
 @asynccontextmanager
@@ -78,19 +80,7 @@ async def through_a_gateway(
 
         deadline = asyncio.get_running_loop().time() + 60
         prober = Prober("consul", Through(), connect, deadline, lambda _: False)  # type: ignore[arg-type]
-        await listening(at)
         yield prober, Gateway(via)
-
-
-async def listening(at: Address) -> None:
-    """Until the server takes connections."""
-    async with asyncio.timeout(START_S):
-        while True:
-            with contextlib.suppress(OSError):
-                _, writer = await asyncio.open_connection(*at)
-                writer.close()
-                return
-            await asyncio.sleep(0.05)
 
 
 def look(

@@ -15,7 +15,6 @@ import re
 import shutil
 import socket
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -46,6 +45,11 @@ COMPARED = (
 SETUP: tuple[tuple[str, str, str], ...] = (
     ("PUT", "/v1/kv/t/a?flags=42", "he<l>l&o"),
     ("PUT", "/v1/kv/t/b/c", ""),
+    # The agent would send its first coordinate at a random moment, and so change the order of `?near`.
+    (
+        "PUT", "/v1/coordinate/update",
+        '{"Node":"vm","Coord":{"Vec":[0,0,0,0,0,0,0,0],"Error":1.5,"Height":0.00001}}',
+    ),
     ("PUT", "/v1/kv/t/%E2%98%83", "snow"),
     (
         "PUT", "/v1/catalog/register",
@@ -135,7 +139,7 @@ BODIES = (
 
 
 def ask(base: str, method: str, target: str, body: str = "") -> Answer:
-    connection = http.client.HTTPConnection(base, timeout=10)
+    connection = http.client.HTTPConnection(base, timeout=60)
     try:
         connection.request(method, target, body.encode() if body else None)
         response = connection.getresponse()
@@ -170,15 +174,6 @@ def consul(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consul]:
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     base = f"127.0.0.1:{http_port}"
     try:
-        deadline = time.monotonic() + 20
-        while True:
-            try:
-                if b"consul-network-segment" in ask(base, "GET", "/v1/catalog/node/vm")[2]:
-                    break
-            except OSError:
-                pass
-            assert time.monotonic() < deadline, "consul did not come up"
-            time.sleep(0.05)
         fill(base)
         yield Consul(base, rpc_port)
     finally:
@@ -194,7 +189,7 @@ class BackedAgent(FakeAgent):
         self._port = port
 
     async def rpc(self, method: str, request: Any) -> Any:
-        with socket.create_connection(("127.0.0.1", self._port), timeout=10) as peer:
+        with socket.create_connection(("127.0.0.1", self._port), timeout=60) as peer:
             header = msgpack.packb({"ServiceMethod": method, "Seq": 0}, use_bin_type=False)
             peer.sendall(b"\x00" + header + encode(request))
             raw = b""
@@ -286,9 +281,17 @@ def ours_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def fill(base: str) -> None:
-    """The state that is compared."""
+    """Writes the state that is compared, and waits for all that the agent adds by itself."""
+
+    def shows(target: str, text: bytes) -> None:
+        until(lambda: text in ask(base, "GET", target)[2])
+
+    shows("/v1/health/node/vm", b"serfHealth")
+    shows("/v1/catalog/node/vm", b"consul-network-segment")
     for method, target, body in SETUP:
         assert ask(base, method, target, body)[0] == 200
+    shows("/v1/internal/federation-state/dc1", b"gw-1")
+    shows("/v1/coordinate/node/vm", b"Vec")
 
 
 # What differs from agent to agent, wherever it stands: ids, addresses with ports, indexes, times.

@@ -11,6 +11,7 @@ import http.client
 import json
 import re
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import pytest
@@ -210,13 +211,13 @@ def sides(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Side, Side
             for command, name in ((OURS, "ours"), (THEIRS, "theirs"))
         ]
         for side in pair:
-            until(
-                lambda side=side: _synced(side),
-                30,
-            )
-            until(
-                lambda side=side: side.ask(Step("GET", "/v1/agent/connect/ca/roots"))[0] == 200, 30
-            )
+            until(partial(_synced, side))
+            for path in (
+                "agent/connect/ca/roots",
+                "internal/federation-states",
+                "operator/autopilot/health",
+            ):
+                until(partial(side.agent.get, f"/v1/{path}?token={MASTER}"))
         yield pair[0], pair[1]
     finally:
         agents.close()
@@ -299,5 +300,5 @@ def test_what_agents_tell_of_themselves_differs(sides: tuple[Side, Side]) -> Non
     assert {"total", "available"} <= set(hosts[0]["Memory"]) < set(hosts[1]["Memory"])
     assert set(hosts[0]["CPU"][0]) == {"cpu"} < set(hosts[1]["CPU"][0])
     ours, theirs = sides
-    until(lambda: "consul.serf.members" in measured(ours) - measured(theirs), 20)
-    until(lambda: "consul.memberlist.gossip" in measured(theirs) - measured(ours), 20)
+    until(lambda: "consul.serf.members" in measured(ours) - measured(theirs))
+    until(lambda: "consul.memberlist.gossip" in measured(theirs) - measured(ours))

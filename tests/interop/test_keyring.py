@@ -138,7 +138,7 @@ def _the_file_wins_over_the_configured_key(federation: Federation) -> None:
     _, our_client, *_ = federation
     our_client.stop()
     our_client.start()
-    until(lambda: our_client.members() == {"r1": 1, "c1": 1}, 30)
+    until(lambda: our_client.members() == {"r1": 1, "c1": 1})
     assert "keyring doesn't include key provided with -encrypt" in our_client.log()
 
 

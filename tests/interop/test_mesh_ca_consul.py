@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, ready, until
+from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, needs_consul, ready, until
 from mesh_ca_support import accepted, new_key
 from quorum_support import voters
 
-pytestmark = [*needs_consul, pytest.mark.timeout(120)]
+pytestmark = needs_consul
 
 LEAF = "/v1/agent/connect/ca/leaf/"
 ROOTS = "/v1/connect/ca/roots"
@@ -69,10 +69,10 @@ def test_a_secondary_of_the_other_kind(
         client = agents.client(
             client_kind, "c0", two, datacenter="dc2", primary_datacenter="dc1", acl=ACL
         )
-        until(lambda: _active(two)["IntermediateCerts"], 40)
+        until(lambda: _active(two)["IntermediateCerts"])
         assert _roots(two)["TrustDomain"] == _roots(one)["TrustDomain"]
         ready(client)
-        old = until(lambda: client.get(LEAF + "web"), 20)
+        old = until(lambda: client.get(LEAF + "web"))
         assert accepted(old, _pem(one))
         for agent in (one, two, client):
             for target in (LEAF + "web", CONFIG):
@@ -82,10 +82,10 @@ def test_a_secondary_of_the_other_kind(
         config["Config"]["PrivateKey"] = new_key()
         one.put(CONFIG, config)
         assert _active(one)["ID"] != first
-        until(lambda: _active(two)["ID"] == _active(one)["ID"], 30)
-        until(lambda: len(_active(two)["IntermediateCerts"]) >= 2, 30)
+        until(lambda: _active(two)["ID"] == _active(one)["ID"])
+        until(lambda: len(_active(two)["IntermediateCerts"]) >= 2)
         assert accepted(old, _pem(two))
-        fresh = until(lambda: client.get(LEAF + "db"), 20)
+        fresh = until(lambda: client.get(LEAF + "db"))
         assert accepted(fresh, old_pem)
         assert accepted(fresh, _active(one)["RootCert"])
         assert "refused to sign" not in two.log()
@@ -93,7 +93,7 @@ def test_a_secondary_of_the_other_kind(
 
 QUICK = {
     "connect": {"enabled": True}, "autopilot": {"server_stabilization_time": "200ms"},
-    "retry_interval": "1s", "retry_interval_wan": "1s",
+    "performance": STEADY,
 }  # fmt: skip
 
 
@@ -121,13 +121,14 @@ def _reinforced(
 
 
 def _are_voters(first: AgentProcess, others: list[AgentProcess]) -> None:
-    until(lambda: voters(first) == {first.name, *(s.name for s in others)}, 60)
+    servers = [first, *others]
+    until(lambda: all(voters(server) == {s.name for s in servers} for server in servers))
 
 
 def _led(servers: list[AgentProcess]) -> None:
     for server in servers:
         # Answered by a leader that has established itself, and by no other
-        until(lambda s=server: s.ask("GET", "/v1/kv/x?consistent")[0] == 404, 40)
+        until(lambda s=server: s.ask("GET", "/v1/kv/x?consistent")[0] == 404)
 
 
 @pytest.mark.parametrize(("first", "then"), [(OURS, THEIRS), (THEIRS, OURS)])
@@ -143,15 +144,15 @@ def test_whoever_takes_over_carries_on(
         one = ready(agents.server(first, "p0", datacenter="dc1", **common))
         in_dc2 = {"datacenter": "dc2", "retry_join_wan": [one.address], **common}
         two = ready(agents.server(first, "s0", **in_dc2))
-        until(lambda: _active(two)["IntermediateCerts"], 40)
+        until(lambda: _active(two)["IntermediateCerts"])
         firsts = _reinforced(agents, one, then, datacenter="dc1", **common)
         in_dc2["retry_join_wan"] = [one.address, firsts[0].address]
         seconds = _reinforced(agents, two, then, **in_dc2)
         _are_voters(one, firsts)
         _are_voters(two, seconds)
         _rotate(one)
-        until(lambda: _active(two)["ID"] == _active(one)["ID"], 30)
-        until(lambda: len(_active(two)["IntermediateCerts"]) >= 2, 30)
+        until(lambda: _active(two)["ID"] == _active(one)["ID"])
+        until(lambda: len(_active(two)["IntermediateCerts"]) >= 2)
         for leader, others in ((one, firsts), (two, seconds)):
             for other in others:
                 until(lambda s=other, of=leader: s.get(STALE) == of.get(ROOTS))
@@ -162,10 +163,11 @@ def test_whoever_takes_over_carries_on(
         _led([*firsts, *seconds])
         assert _active(seconds[0])["SigningKeyID"] == signer, "it must go on with what there is"
         trusted = _pem(firsts[0])
-        for leaf in (first_leaf, second_leaf, *(s.get(LEAF + "db") for s in (*firsts, *seconds))):
+        later = [until(lambda s=s: s.get(LEAF + "db")) for s in (*firsts, *seconds)]
+        for leaf in (first_leaf, second_leaf, *later):
             assert accepted(leaf, trusted)
         rotated = _rotate(firsts[0])
-        until(lambda: _active(seconds[0])["ID"] == rotated, 40)
+        until(lambda: _active(seconds[0])["ID"] == rotated)
         for leaf in (first_leaf, second_leaf):
             assert accepted(leaf, _pem(firsts[1]))
         for server in (*firsts, *seconds):

@@ -33,7 +33,7 @@ from proconsul.drivers.mesh_keys import generate
 from proconsul.pki.ca import create_root
 from proconsul.testing.ports import free_port
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(90)]
+pytestmark = pytest.mark.peer
 
 HOST = "127.0.27.9"
 CONFIG = "/v1/connect/ca/configuration"
@@ -154,7 +154,7 @@ class Traffic:
         self._thread = threading.Thread(target=self._run, daemon=True)
 
     def once(self) -> bool:
-        with socket.create_connection((HOST, self._port), timeout=5) as stream:
+        with socket.create_connection((HOST, self._port), timeout=60) as stream:
             stream.sendall(b"ping\n")
             return stream.recv(16) == b"ping\n"
 
@@ -189,7 +189,7 @@ def _serial(pem: str) -> str:
 
 def _shows(admin: int, pem: str, where: str, count: int = 1) -> bool:
     """Whether Envoy uses `count` certificates with this serial, as its `where` (`/certs`)."""
-    connection = http.client.HTTPConnection(HOST, admin, timeout=5)
+    connection = http.client.HTTPConnection(HOST, admin, timeout=60)
     try:
         connection.request("GET", "/certs")
         known = json.loads(connection.getresponse().read())["certificates"]

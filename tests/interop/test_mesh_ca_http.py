@@ -12,7 +12,7 @@ import pytest
 from agent_support import OURS, THEIRS, AgentProcess, both_alone, needs_consul
 from mesh_ca_support import accepted, new_key
 
-pytestmark = [*needs_consul, pytest.mark.timeout(120)]
+pytestmark = needs_consul
 
 Pair = tuple[AgentProcess, AgentProcess]
 CONFIG = "/v1/connect/ca/configuration"

@@ -55,7 +55,7 @@ def test_names_are_consuls_with_every_setting(tmp_path: Path) -> None:
             return True
 
         for setting in SETTINGS:
-            until(lambda setting=setting: same(setting), 40)
+            until(lambda setting=setting: same(setting))
     finally:
         agents.close()
 

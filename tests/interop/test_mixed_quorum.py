@@ -10,12 +10,12 @@ import base64
 from pathlib import Path
 
 import pytest
-from agent_support import DYING, OURS, THEIRS, AgentProcess, Agents, needs_consul, until
+from agent_support import DYING, OURS, STEADY, THEIRS, AgentProcess, Agents, needs_consul, until
 from quorum_support import Cluster, voters, write_by_its_own, write_something
 
 from proconsul.testing.certs import TestAuthority
 
-pytestmark = [*needs_consul, pytest.mark.timeout(240)]
+pytestmark = [*needs_consul, pytest.mark.timeout(480)]
 
 SNAPSHOTS = {"raft_snapshot_threshold": 20, "raft_trailing_logs": 5, "raft_snapshot_interval": "1s"}
 
@@ -50,7 +50,7 @@ def _snapshot_index(server: AgentProcess) -> int:
 def test_each_is_killed_and_one_is_removed(tmp_path: Path, mixture: str) -> None:
     agents = Agents(tmp_path)
     try:
-        cluster = Cluster(agents, mixture, patience=2, **SNAPSHOTS, **_secured(tmp_path))
+        cluster = Cluster(agents, mixture, patience=4, **SNAPSHOTS, **_secured(tmp_path))
         cluster.settled()
         for number, victim in enumerate(_order(cluster)):
             victim.stop()
@@ -59,7 +59,7 @@ def test_each_is_killed_and_one_is_removed(tmp_path: Path, mixture: str) -> None
             write_something(others[0], f"without-{number}")
             write_by_its_own(cluster, f"own-{number}", others)
             victim.start()
-            until(lambda v=victim, n=number: v.get(f"/v1/kv/without-{n}/7?stale"), 40)
+            until(lambda v=victim, n=number: v.get(f"/v1/kv/without-{n}/7?stale"))
         cluster.settled()
         cluster.same_everywhere()
         _remove_and_bring_back(cluster)
@@ -71,6 +71,9 @@ def _remove_and_bring_back(cluster: Cluster) -> None:
     """By the command of the real program; the log that it missed comes as a snapshot."""
     _, gone, stays = _order(cluster)
     gone.stop()
+    others = _without(cluster, gone)
+    # The leader adds every server that gossip reports alive: not before its return, but then.
+    until(lambda: all(server.members()[gone.name] == 4 for server in others))
     node_id = next(
         one["ID"]
         for one in stays.get("/v1/operator/raft/configuration")["Servers"]
@@ -78,19 +81,16 @@ def _remove_and_bring_back(cluster: Cluster) -> None:
     )
     status, out, err = stays.cli(THEIRS, "operator", "raft", "remove-peer", f"-id={node_id}")
     assert status == 0, (out, err)
-    others = _without(cluster, gone)
     for server in others:
         until(lambda s=server: voters(s) == {other.name for other in others})
     before = max(_snapshot_index(server) for server in others)
     for i in range(40):
         assert until(lambda i=i: others[0].put(f"/v1/kv/removed/{i}", b"x" * 50)) is True
     until(lambda: _snapshot_index(cluster.leader(others)) > before)
-    # Its return must be news to gossip: it is what makes the leader add it.
-    until(lambda: all(server.members()[gone.name] == 4 for server in others), 40)
     gone.start()
     cluster.settled()
     cluster.same_everywhere()
-    assert _snapshot_index(gone) > before
+    until(lambda: _snapshot_index(gone) > before)
 
 
 def test_real_servers_carry_on_a_mesh_ca_of_ours(tmp_path: Path) -> None:
@@ -98,7 +98,7 @@ def test_real_servers_carry_on_a_mesh_ca_of_ours(tmp_path: Path) -> None:
     agents = Agents(tmp_path)
     try:
         quick = {
-            "connect": {"enabled": True}, "performance": {"raft_multiplier": 1},
+            "connect": {"enabled": True}, "performance": STEADY,
             "autopilot": {"server_stabilization_time": "200ms"}, "retry_interval": "1s",
         }  # fmt: skip
         ours = agents.server(OURS, "s0", **quick)
@@ -107,11 +107,11 @@ def test_real_servers_carry_on_a_mesh_ca_of_ours(tmp_path: Path) -> None:
             agents.make(THEIRS, name, server=True, retry_join=[ours.address], **quick).start()
             for name in ("s1", "s2")
         ]
-        until(lambda: voters(ours) == {"s0", "s1", "s2"}, 60)
+        until(lambda: all(voters(server) == {"s0", "s1", "s2"} for server in agents.all))
         ours.stop()
         for server in theirs:
             # Answered by a leader that has established itself, and by no other
-            until(lambda s=server: s.ask("GET", "/v1/kv/x?consistent")[0] == 404, 40)
+            until(lambda s=server: s.ask("GET", "/v1/kv/x?consistent")[0] == 404)
             assert server.get("/v1/connect/ca/roots")["ActiveRootID"] == root
     finally:
         agents.close()

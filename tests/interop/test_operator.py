@@ -78,7 +78,7 @@ def plain(text: str, address: str) -> str:
 
 
 def ask(agent: AgentProcess, method: str, target: str, body: str) -> tuple[int, str, str]:
-    connection = http.client.HTTPConnection(agent.address, 8500, timeout=10)
+    connection = http.client.HTTPConnection(agent.address, 8500, timeout=60)
     try:
         connection.request(method, target, body)
         answer = connection.getresponse()

@@ -6,10 +6,11 @@ import base64
 import json
 import re
 from collections.abc import Iterator
+from operator import methodcaller
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
+from agent_support import OURS, THEIRS, AgentProcess, Agents, agreed, needs_consul, until
 
 pytestmark = needs_consul
 
@@ -110,8 +111,8 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Secured]]:
             for name, command in (("ours", OURS), ("theirs", THEIRS))
         ]
         for one in pair:
-            until(one.ready, 40)
-            until(lambda one=one: one.fill() is None, 40)  # type: ignore[misc]
+            until(one.ready)
+            until(lambda one=one: one.fill() is None)  # type: ignore[misc]
         yield pair
     finally:
         agents.close()
@@ -121,5 +122,8 @@ def test_each_token_may_the_same(both: list[Secured]) -> None:
     ours, theirs = both
     for name in ours.tokens:
         for method, target, body in REQUESTS:
+            if target == "/v1/event/list":  # Events are listed a moment after they were fired.
+                agreed(methodcaller("plain", method, target, body, name), both)
+                continue
             expected = theirs.plain(method, target, body, name)
             assert ours.plain(method, target, body, name) == expected, (name, method, target, body)

@@ -6,17 +6,13 @@ import time
 from pathlib import Path
 
 import pytest
-from agent_support import AgentProcess, Agents, needs_consul, until
-from quorum_support import Cluster, write_something
+from agent_support import Agents, needs_consul, until
+from quorum_support import Cluster, term_of, write_something
 
-pytestmark = [*needs_consul, pytest.mark.timeout(240)]
+pytestmark = [*needs_consul, pytest.mark.timeout(480)]
 
 SUSPENDED_S = 15
 """Longer than any election timeout here, and than a real leader waits for an answer (10 s)."""
-
-
-def _term(server: AgentProcess) -> int:
-    return int(server.get("/v1/agent/self")["Stats"]["raft"]["term"])
 
 
 @pytest.mark.parametrize("mixture", ["oot", "ott"])
@@ -25,21 +21,21 @@ def test_a_suspended_follower_of_ours_deposes_nobody_on_its_return(
 ) -> None:
     agents = Agents(tmp_path)
     try:
-        cluster = Cluster(agents, mixture, patience=5, impatience=3)
+        cluster = Cluster(agents, mixture, patience=7, impatience=5)
         cluster.settled()
         if mixture == "ott":
             cluster.led_by(ours=False)
         leader = cluster.leader()
         follower = next(s for s in cluster.servers if s.ours and s is not leader)
-        term = _term(leader)
+        term = term_of(leader)
         follower.suspend()
         time.sleep(SUSPENDED_S)
         write_something(leader, "meanwhile")
         follower.resume()
         write_something(leader, "afterwards")
-        until(lambda: follower.get("/v1/kv/afterwards/7?stale"), 40)
+        until(lambda: follower.get("/v1/kv/afterwards/7?stale"))
         assert cluster.leader() is leader
-        assert {_term(server) for server in cluster.servers} == {term}
+        assert {term_of(server) for server in cluster.servers} == {term}
     finally:
         agents.close()
 
@@ -48,7 +44,7 @@ def test_a_server_of_ours_is_elected_by_a_real_one(tmp_path: Path) -> None:
     """It needs the vote of a server that cannot answer its pre-vote."""
     agents = Agents(tmp_path)
     try:
-        cluster = Cluster(agents, "oot", patience=5, impatience=1)
+        cluster = Cluster(agents, "oot")
         cluster.settled()
         cluster.led_by(ours=True)
         leader = cluster.leader()

@@ -30,7 +30,7 @@ def test_a_playbook_of_all_modules_succeeds(tmp_path: Path) -> None:
         variables = json.dumps({"address": server.address, "management": MASTER})
         done = subprocess.run(
             [*command, "playbook", "-i", "localhost,", "-e", variables, PLAYBOOK],
-            env=env, capture_output=True, text=True, timeout=100, check=False,
+            env=env, capture_output=True, text=True, timeout=240, check=False,
         )  # fmt: skip
         assert done.returncode == 0, done.stdout[-3000:] + done.stderr
         assert answer(server, "GET", "/v1/agent/services")["shop"]["Meta"] == {"team": "red"}

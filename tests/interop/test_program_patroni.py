@@ -19,7 +19,7 @@ pytestmark = pytest.mark.peer
 def test_a_member_leads_until_it_stops(tmp_path: Path) -> None:
     with denying_server(tmp_path) as server:
         with member(server, "a", tmp_path):
-            until(lambda: leader(server) == "a", 60)
+            until(lambda: leader(server) == "a")
             until(lambda: registered(server, "master") == ["a"])
         assert leader(server) == ""
         assert answer(server, "GET", "/v1/agent/services") == {}

@@ -43,7 +43,7 @@ def test_a_blocking_query(client: consul.Consul) -> None:
     index, _ = client.kv.get("wait")
     timer = threading.Timer(0.2, lambda: client.kv.put("wait", "after"))
     timer.start()
-    later, entry = client.kv.get("wait", index=index, wait="10s")
+    later, entry = client.kv.get("wait", index=index, wait="10m")
     timer.join()
     assert entry["Value"] == b"after"
     assert int(later) > int(index)

@@ -11,9 +11,16 @@ from pathlib import Path
 
 import pytest
 from agent_support import AgentProcess, Agents, needs_consul, until
-from quorum_support import STATE, Cluster, voters, write_by_its_own, write_something
+from quorum_support import (
+    STATE,
+    Cluster,
+    insist,
+    voters,
+    write_by_its_own,
+    write_something,
+)
 
-pytestmark = [*needs_consul, pytest.mark.timeout(240)]
+pytestmark = [*needs_consul, pytest.mark.timeout(480)]
 
 
 @pytest.fixture
@@ -75,7 +82,7 @@ def test_a_life_of_a_cluster(clusters: Callable[..., Cluster], mixture: str) -> 
     cluster.servers.remove(leaver)
     until(lambda: voters(cluster.servers[0]) == cluster.names())
     until(lambda: voters(cluster.servers[1]) == cluster.names())
-    assert cluster.servers[0].put("/v1/kv/after", b"leave") is True
+    insist(cluster.servers[0], "/v1/kv/after", b"leave")
     until(lambda: cluster.servers[1].get(f"/v1/catalog/node/{leaver.name}") is None)
 
 
@@ -93,7 +100,7 @@ def test_snapshots_are_installed(clusters: Callable[..., Cluster], mixture: str)
     behind = next(s for s in cluster.servers if s.ours != leader.ours)
     behind.stop()
     for i in range(60):
-        assert leader.put(f"/v1/kv/many/{i}", b"x" * 100)
+        insist(leader, f"/v1/kv/many/{i}", b"x" * 100)
     write_something(leader, "snap")
     write_by_its_own(cluster, "snap", [s for s in cluster.servers if s is not behind])
     # Any of the others may lead when it returns

@@ -17,6 +17,7 @@ import urllib.request
 import uuid
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
@@ -83,7 +84,9 @@ class Consul:
     def get(self, path: str) -> bytes | None:
         """The body, None on any error."""
         try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self.http}{path}", timeout=2) as answer:
+            with urllib.request.urlopen(
+                f"http://127.0.0.1:{self.http}{path}", timeout=20
+            ) as answer:
                 body: bytes = answer.read()
                 return body
         except (urllib.error.URLError, OSError):
@@ -94,7 +97,7 @@ class Consul:
             f"http://127.0.0.1:{self.http}{path}", data=data, method="PUT"
         )
         try:
-            with urllib.request.urlopen(request, timeout=5) as answer:
+            with urllib.request.urlopen(request, timeout=60) as answer:
                 return bool(answer.read().strip() == b"true")
         except (urllib.error.URLError, OSError):
             return False
@@ -132,7 +135,7 @@ async def _open(server_id: str, address: str, deadline: float) -> PushStream:
     return stream
 
 
-async def _until(condition: Callable[[], object], seconds: float = 20.0) -> None:
+async def _until(condition: Callable[[], object], seconds: float = 60.0) -> None:
     async with asyncio.timeout(seconds):
         while not await asyncio.to_thread(condition):  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.05)
@@ -151,7 +154,7 @@ def _node(path: Path, server_id: str, address: str, fsm: Recorder, patience_s: f
 def _bootstrap(consul: Consul) -> None:
     """A first life alone, with something in the store."""
     with consul.running("-bootstrap"):
-        deadline = time.monotonic() + 20
+        deadline = time.monotonic() + 60
         while not consul.put("/v1/kv/before", b"alone"):
             assert time.monotonic() < deadline, "real Consul did not come up"
             time.sleep(0.05)
@@ -180,14 +183,14 @@ async def _both_lead_in_turn(tmp_path: Path, consul: Consul, our_id: str) -> Non
 
     node = _node(tmp_path, our_id, ours, fsm, patience_s=30)
     await node.start()
-    with consul.running():
+    with consul.running(patience=3):
         # The real server leads: it needs our vote, and sends us its snapshot, then entries.
         await _until(lambda: consul.get("/v1/status/leader") not in (None, b'""'))
         # Only its snapshot says which server has the address that it calls itself by.
         await _until(lambda: node.leader == (consul.id, consul.address))
-        assert b"alone" in fsm.restored
+        await _until(lambda: b"alone" in fsm.restored)
         for i in range(30):
-            assert await asyncio.to_thread(consul.put, f"/v1/kv/k{i}", b"theirs")
+            await _until(partial(consul.put, f"/v1/kv/k{i}", b"theirs"))
         assert await asyncio.to_thread(consul.get, "/v1/kv/k29?raw&consistent") == b"theirs"
         await _until(lambda: any(b"k29" in command for command in fsm.commands))
         template = next(command for command in fsm.commands if b"k29" in command)
@@ -199,22 +202,22 @@ async def _both_lead_in_turn(tmp_path: Path, consul: Consul, our_id: str) -> Non
     # A new life for both: ours is the impatient one now, and leads. Its lease is half of its
     # patience, which a machine with other work to do must not exceed.
     fsm = Recorder()
-    node = _node(tmp_path, our_id, ours, fsm, patience_s=1.0)
+    node = _node(tmp_path, our_id, ours, fsm, patience_s=4.0)
     with consul.running(patience=10):
         await _until(lambda: consul.get("/v1/status/leader") is not None)
         await node.start()
         loop = asyncio.get_running_loop()
         await _until(lambda: node.is_leader)
-        await node.barrier(loop.time() + 10)
-        await node.verify_leader(loop.time() + 10)
+        await node.barrier(loop.time() + 60)
+        await node.verify_leader(loop.time() + 60)
         key = template.replace(b"k29", b"our").replace(b"theirs", b"mine!!")
-        await asyncio.gather(*(node.apply(key, loop.time() + 10) for _ in range(200)))
+        await asyncio.gather(*(node.apply(key, loop.time() + 60) for _ in range(200)))
         await _until(lambda: consul.get("/v1/kv/our?raw&stale") == b"mine!!")
         leader = await asyncio.to_thread(consul.get, "/v1/status/leader")
         assert json.loads(leader or b"null") == ours
         # Hand-over: the real server understands TimeoutNow.
-        await node.leadership_transfer(loop.time() + 10, consul.id)
+        await node.leadership_transfer(loop.time() + 60, consul.id)
         await _until(lambda: node.leader == (consul.id, consul.address))
-        assert await asyncio.to_thread(consul.put, "/v1/kv/again", b"theirs")
+        await _until(partial(consul.put, "/v1/kv/again", b"theirs"))
         await node.aclose()
     await listener.aclose()

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from agent_support import (
+    KEEP_DEAD,
     OURS,
     THEIRS,
     AgentProcess,
@@ -18,6 +19,7 @@ from agent_support import (
     ready,
     until,
 )
+from quorum_support import insist, leader_of, pass_leadership
 
 pytestmark = needs_consul
 
@@ -42,11 +44,12 @@ def quorum(agents: Agents, *commands: tuple[str, ...]) -> list[AgentProcess]:
                 f"s{number}",
                 bootstrap_expect=len(commands),
                 retry_join=join,
-                retry_interval="1s",
+                autopilot=KEEP_DEAD,
             )
         )
     for server in servers:
-        ready(server, 40)
+        ready(server)
+    until(lambda: all(len(peers(server)) == len(servers) for server in servers))
     return servers
 
 
@@ -67,7 +70,7 @@ def leads(server: AgentProcess) -> bool:
 def test_a_survivor_of_three_goes_on_by_peers_json(agents: Agents) -> None:
     servers = quorum(agents, OURS, OURS, OURS)
     for i in range(5):
-        servers[0].put(f"/v1/kv/{i}", "x")
+        insist(servers[0], f"/v1/kv/{i}", "x")
     survivor = servers[2]
     until(lambda: len(values(survivor)) == 5)
     for server in servers:
@@ -86,40 +89,40 @@ def test_a_survivor_of_three_goes_on_by_peers_json(agents: Agents) -> None:
     assert not (raft / "peers.json").exists()
     assert len(values(survivor)) == 5
     assert list(peers(survivor)) == ["s3"]
-    survivor.put("/v1/kv/after", "1")
+    insist(survivor, "/v1/kv/after", "1")
     # A real server comes to it, is sent the snapshot, and gets its vote.
     fresh = agents.server(
         THEIRS, "fresh", bootstrap_expect=3, retry_join=[survivor.address], retry_interval="1s"
     )
-    ready(fresh, 40)
+    ready(fresh)
     until(lambda: len(values(fresh)) == 6)
-    until(lambda: peers(survivor)["fresh"]["Voter"], 40)
+    until(lambda: peers(survivor)["fresh"]["Voter"])
 
 
 def test_a_server_returns_with_another_address(agents: Agents) -> None:
     servers = quorum(agents, OURS, OURS, OURS)
-    until(lambda: all(leads(s) or s.leader() for s in servers))
-    moved = next(s for s in servers if not leads(s))
+    leader = leader_of(servers)
+    moved = next(s for s in servers if s is not leader)
     rest = [s for s in servers if s is not moved]
-    node_id = peers(rest[0])[moved.name]["ID"]
+    node_id = until(lambda: peers(rest[0])[moved.name]["ID"])
     moved.stop()
-    rest[0].put("/v1/kv/meanwhile", "1")
+    insist(rest[0], "/v1/kv/meanwhile", "1")
     moved.address = free_address()
     moved.config.update(
         bind_addr=moved.address, client_addr=moved.address, retry_join=[rest[0].address]
     )
-    ready(moved.start(), 40)
+    ready(moved.start())
 
     def at_home() -> bool:
         row = peers(rest[0]).get(moved.name, {})
         return row.get("Address") == f"{moved.address}:8300"
 
-    until(at_home, 40)
+    until(at_home)
     row = peers(rest[0])[moved.name]
     assert (row["ID"], row["Voter"]) == (node_id, True)
     assert len(peers(rest[0])) == 3
     until(lambda: "meanwhile" in values(moved))
-    moved.put("/v1/kv/from-there", "1")
+    insist(moved, "/v1/kv/from-there", "1")
 
 
 @pytest.mark.parametrize("at_once", [True, False], ids=["at once", "one after the other"])
@@ -136,7 +139,7 @@ def test_servers_that_swap_addresses_keep_their_votes(agents: Agents, at_once: b
         )
     first.start()
     if not at_once:
-        ready(first, 40)
+        ready(first)
         until(lambda: peers(third)["s1"]["Address"] == f"{first.address}:8300")
         assert len(peers(third)) == 3
     second.start()
@@ -145,47 +148,38 @@ def test_servers_that_swap_addresses_keep_their_votes(agents: Agents, at_once: b
         found = peers(third)
         return all(found[s.name]["Address"] == f"{s.address}:8300" for s in servers)
 
-    until(at_home, 40)
+    until(at_home)
     assert all(row["Voter"] for row in peers(third).values())
     assert not any(
         "removed server" in server.log() or "removing server" in server.log() for server in servers
     )
-    ready(second, 40)
+    ready(second)
 
 
 def test_snapshots_in_a_quorum_of_both(agents: Agents, tmp_path: Path) -> None:
     servers = quorum(agents, THEIRS, THEIRS, OURS)
     ours = servers[2]
     for i in range(5):
-        servers[0].put(f"/v1/kv/{i}", "x")
+        insist(servers[0], f"/v1/kv/{i}", "x")
     until(lambda: len(values(ours)) == 5)
     expected = values(ours)
     path = tmp_path / "archive"
     # Whoever leads: each saves and restores through the other program's server.
     for leader_ours in (leads(ours), not leads(ours)):
-        for _ in range(12):
-            if leads(ours) is leader_ours:
-                break
-            leader = next(s for s in servers if leads(s))
-            leader.stop()
-            rest = [s for s in servers if s is not leader]
-            homes = {f"{s.address}:8300" for s in rest}
-            until(lambda rest=rest, homes=homes: rest[0].leader() in homes, 40)
-            leader.start()
-            until(lambda leader=leader: leader.leader() == ours.leader() != "", 40)
-        assert leads(ours) is leader_ours
+        pass_leadership(servers, to_ours=leader_ours)
+        until(lambda: all(server.get("/v1/kv/0?consistent") for server in servers))
         asked = servers[0] if leader_ours else ours
         assert asked.cli(OURS, "snapshot", "save", str(path))[0] == 0
         assert asked.cli(THEIRS, "snapshot", "save", "-stale", str(path) + ".stale")[0] == 0
         for server in servers:
-            server.put(f"/v1/kv/goes-{server.name}", "away")
+            insist(server, f"/v1/kv/goes-{server.name}", "away")
         status, out, err = asked.cli(OURS, "snapshot", "restore", str(path))
         assert (status, out, err) == (0, "Restored snapshot\n", "")
         for server in servers:
-            until(lambda server=server: values(server) == expected, 40)
+            until(lambda server=server: values(server) == expected)
         refused = asked.ask("PUT", "/v1/snapshot", b"no archive")
         assert (refused[0], refused[2]) == (
             500, b"failed to decompress snapshot: gzip: invalid header",
         )  # fmt: skip
-        ours.put("/v1/kv/on", "1")
+        insist(ours, "/v1/kv/on", "1")
         assert ours.ask("DELETE", "/v1/kv/on")[0] == 200

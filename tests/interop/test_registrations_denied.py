@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
+from agent_support import OURS, THEIRS, AgentProcess, Agents, agreed, needs_consul, until
 
 pytestmark = needs_consul
 MASTER = "7f9b1d2e-0000-4000-8000-000000000001"
@@ -84,9 +84,7 @@ def test_what_may_be_registered_is(
     server, *clients = agents
     for client in clients:
         until(partial(_has_settled, server, client))
-        checks = _master(server, f"/v1/health/node/{client.name}")
-        assert {c["CheckID"] for c in checks} == {"serfHealth", "service:web", "service:db"}
-    assert _blocked(clients[0]) == _blocked(clients[1])
+    agreed(_blocked, clients)
     # What is blocked is not sent again with every other change, only when everything is compared.
     for client in clients:
         before = client.log().count("blocked by ACLs")
@@ -100,6 +98,8 @@ def test_what_may_be_registered_is(
 def _has_settled(server: AgentProcess, client: AgentProcess) -> bool:
     """Whether it sent what it may, and was refused the rest."""
     sent = set(_services(server, client.name)) == {"web", "db"}
+    checks = _master(server, f"/v1/health/node/{client.name}")
+    assert {c["CheckID"] for c in checks} == {"serfHealth", "service:web", "service:db"}
     return sent and "service=denied" in _blocked(client)
 
 

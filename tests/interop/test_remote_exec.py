@@ -9,6 +9,8 @@ import pytest
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, ready, until
 
 pytestmark = needs_consul
+WAIT = "-wait=4s"
+"""The command cannot know who will answer: it ends after this much silence."""
 
 
 @pytest.fixture(scope="module")
@@ -22,7 +24,9 @@ def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[AgentProce
         silent = found.client(OURS, "c2", server, disable_host_node_id=True)
         for agent in (server, client, silent):
             ready(agent)
-        until(lambda: set(client.members()) == {"r1", "c1", "c2"})
+        until(lambda: all(len(agent.members()) == 3 for agent in found.all))
+        # The command's session needs the check of its node.
+        until(lambda: len(server.get("/v1/health/state/passing")) == 3)
         yield [server, client, silent]
     finally:
         found.close()
@@ -37,7 +41,7 @@ def lines(text: str) -> list[str]:
 def test_all_nodes_run_it_whoever_asks(agents: list[AgentProcess]) -> None:
     server, _, silent = agents
     results = [
-        agent.cli(command, "exec", "-wait=500ms", "-verbose", "echo", "one;", "echo", "two", ">&2")
+        agent.cli(command, "exec", WAIT, "-verbose", "echo", "one;", "echo", "two", ">&2")
         for agent, command in ((server, THEIRS), (silent, OURS))
     ]
     for status, out, err in results:
@@ -46,7 +50,7 @@ def test_all_nodes_run_it_whoever_asks(agents: list[AgentProcess]) -> None:
         for line in (f"    {node}: one", f"    {node}: two", f"==> {node}: acknowledged"):
             assert line in results[0][1].splitlines()
     assert "2 / 2 node(s) completed / acknowledged" in results[0][1]
-    assert "ignoring remote exec event, disabled" in silent.log()
+    until(lambda: "ignoring remote exec event, disabled" in silent.log())
     status, _, _ = server.ask("GET", "/v1/kv/_rexec?keys")
     assert status == 404, "nothing is left behind"
 
@@ -54,7 +58,7 @@ def test_all_nodes_run_it_whoever_asks(agents: list[AgentProcess]) -> None:
 def test_failures_and_filters(agents: list[AgentProcess]) -> None:
     server, client, _ = agents
     for agent, command in ((server, THEIRS), (client, OURS)):
-        args = ("exec", "-wait=500ms", "-node=^c", "-shell=false", "sh", "-c", "exit 7")
+        args = ("exec", WAIT, "-node=^c", "-shell=false", "sh", "-c", "exit 7")
         status, out, err = agent.cli(command, *args)
         assert (status, err) == (2, "")
         assert "==> c1: finished with exit code 7" in out

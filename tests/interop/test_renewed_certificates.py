@@ -44,13 +44,14 @@ def test_all_ports_show_it(tmp_path: Path) -> None:
             shutil.copy(new, old)
         assert agent.cli(OURS, "reload")[0] == 0
         assert [_shown(agent.address, port, renewed) for port in (8300, 8501)] == [after] * 2
+        until(lambda: agent.log().count("certificate in use: ") >= 4)
         for use in ("agent TLS", "HTTPS and gRPC"):
             lines = [x for x in agent.log().splitlines() if f"certificate in use: use={use}" in x]
             assert len(lines) == 2, lines
             assert "CN=renewed.server.dc1.consul" in lines[1], lines
-        gauges = until(lambda: agent.get("/v1/agent/metrics")["Gauges"])
-        names = {gauge["Name"] for gauge in gauges}
-        assert "consul.agent.tls.cert.expiry" in names
+        until(
+            lambda: "consul.agent.tls.cert.expiry" in str(agent.get("/v1/agent/metrics")["Gauges"])
+        )
     finally:
         agents.close()
 
@@ -90,11 +91,11 @@ def test_calls_to_servers_and_checks_present_it(tmp_path: Path) -> None:
         )  # fmt: skip
         check = {"Name": "web", "HTTP": url, "Interval": "1s", "TLSSkipVerify": True}
         ready(client).put("/v1/agent/check/register", check)
-        until(lambda: _presented(checked, peer) == before, 20)
+        until(lambda: _presented(checked, peer) == before)
         shutil.copy(renewed.certificate, files.certificate)
         shutil.copy(renewed.key, files.key)
         client.put("/v1/agent/reload")
-        until(lambda: _presented(checked, peer) == after, 20)
+        until(lambda: _presented(checked, peer) == after)
         server.stop()
         with socket.create_server((server.address, 8300)) as listener:
 
@@ -103,7 +104,7 @@ def test_calls_to_servers_and_checks_present_it(tmp_path: Path) -> None:
                     client.ask("GET", "/v1/kv/a", timeout=0.2)
                 return _presented(listener, peer)
 
-            assert until(presented_by_a_call, 20) == after
+            assert until(presented_by_a_call) == after
 
 
 def test_the_dialler_through_gateways_presents_it(tmp_path: Path) -> None:

@@ -78,7 +78,7 @@ def peer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Peer]:
         yield Peer(to, authority, files)
     finally:
         process.terminate()
-        process.wait(20)
+        process.wait(60)
 
 
 async def _leading(to: Destination, files: CertificateFiles) -> None:
@@ -130,7 +130,7 @@ def _pack(value: object) -> bytes:
     return bytes(msgpack.packb(value, use_bin_type=False))
 
 
-def _soon(seconds: float = 10.0) -> float:
+def _soon(seconds: float = 60.0) -> float:
     return asyncio.get_running_loop().time() + seconds
 
 

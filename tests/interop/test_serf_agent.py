@@ -64,7 +64,7 @@ def test_events_and_queries_go_both_ways(tmp_path: Path):
             log = tmp_path / "theirs.log"
             await eventually(lambda: "user-event: ours-says" in log.read_text(), "ours arrives")
 
-            answer = await theirs.cli("query", "-timeout=2s", "-relay-factor=1", "load", "x")
+            answer = await theirs.cli("query", "-timeout=4s", "-relay-factor=1", "load", "x")
             assert "Ack from 'ours'" in answer
             assert "Response from 'ours': re:x" in answer
             assert "Total Responses: 1" in answer
@@ -72,11 +72,11 @@ def test_events_and_queries_go_both_ways(tmp_path: Path):
             assert "Response from" not in await theirs.cli("query", *filtered)
             assert "success" in (await theirs.cli("reachability")).lower()
 
-            params = QueryParams(request_ack=True, timeout_s=1.0)
+            params = QueryParams(request_ack=True, timeout_s=4.0)
             result = await ours.pool.query("anyone", b"", params)
             assert sorted(result.acks) == ["ours", "theirs"]
             assert result.responses == {"ours": b"re:"}
-            only_them = QueryParams(request_ack=True, timeout_s=1.0, filter_nodes=("theirs",))
+            only_them = QueryParams(request_ack=True, timeout_s=4.0, filter_nodes=("theirs",))
             assert (await ours.pool.query("anyone", b"", only_them)).acks == ["theirs"]
 
             await eventually(lambda: "theirs" in ours.pool.coordinates(), "coordinates")
@@ -114,7 +114,7 @@ def test_leaves_kills_and_rejoins_of_either(tmp_path: Path):
                 assert f"alive: theirs {theirs.address}" in snapshot.read_text()
                 async with Ours("ours", snapshot=snapshot, port=port) as again:
                     await eventually(lambda: theirs.sees("ours", "alive"), "we are back")
-                    assert again.status("theirs") is ALIVE
+                    await eventually(lambda: again.status("theirs") is ALIVE, "and see them")
                     await again.pool.leave()
                     await eventually(lambda: theirs.sees("ours", "left"), "we left")
                 assert snapshot.read_text().endswith("leave\n")

@@ -108,10 +108,10 @@ def test_clients_and_secondaries_of_consul_take_permissions_for_denials(agents: 
         ready(agent)
 
     def everybody_allows(*names: str) -> None:
-        until(lambda: all(allowed(agent) == set(names) for agent in everybody), 90)
+        until(lambda: all(allowed(agent) == set(names) for agent in everybody))
 
     everybody_allows("admin")
-    until(lambda: theirs.get("/v1/config/proxy-defaults"), 90)
+    until(lambda: theirs.get("/v1/config/proxy-defaults"))
     assert ours.get(f"{ENTRIES}/db")["Sources"] == primary.get(f"{ENTRIES}/db")["Sources"]
     primary.put(f"{IXN}/exact?source=other&destination=db", {"Action": "allow"})
     everybody_allows("admin", "other")
@@ -131,12 +131,12 @@ def test_a_server_of_consul_joins_only_without_entries(agents: Agents, trailing_
     assert peers(ours) == {"p1"}
     early.stop()
     ours.put("/v1/config", ENTRY)
-    until(lambda: ours.members()["early"] != 1, 90)
+    until(lambda: ours.members()["early"] != 1)
 
     ours.ask("DELETE", f"{ENTRIES}/db")
     ours.put("/v1/kv/last", b"1")
     late = agents.server(THEIRS, "late", **joining)
-    until(lambda: late.get("/v1/kv/last?stale"), 90)
+    until(lambda: late.get("/v1/kv/last?stale"))
     proof = "Installed remote snapshot" if trailing_logs == 1 else "ignoring unknown message type"
     until(lambda: proof in late.log())
     for path, body in (

@@ -9,12 +9,23 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, both_alone, needs_consul, ready, until
+from agent_support import (
+    KEEP_DEAD,
+    OURS,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    both_alone,
+    needs_consul,
+    ready,
+    until,
+)
+from quorum_support import pass_leadership
 
 pytestmark = needs_consul
 
 BODIES = (
-    "", "{}", '{"Name":"n","TTL":"30s","Behavior":"delete","LockDelay":"5s"}', '{"LockDelay":7}',
+    "", "{}", '{"Name":"n","TTL":"300s","Behavior":"delete","LockDelay":"5s"}', '{"LockDelay":7}',
     '{"LockDelay":0}', '{"LockDelay":5000000000}', '{"Checks":[]}', '{"NodeChecks":[]}',
     '{"Checks":null}', '{"Checks":["none"]}', '{"NodeChecks":["serfHealth"],"Checks":["serfHealth"]}',
     '{"Node":"none"}', '{"TTL":"1s"}', '{"TTL":"x"}', '{"TTL":"25h"}', '{"Behavior":"x"}', "{",
@@ -70,7 +81,8 @@ def test_the_same_answers(both: tuple[AgentProcess, AgentProcess]) -> None:
 
 
 def create(agent: AgentProcess, **fields: Any) -> str:
-    return str(agent.put("/v1/session/create", fields)["ID"])
+    """Creates a session as soon as the leader has written the node's check."""
+    return str(until(lambda: agent.put("/v1/session/create", fields))["ID"])
 
 
 def session(agent: AgentProcess, session_id: str) -> Any:
@@ -80,40 +92,26 @@ def session(agent: AgentProcess, session_id: str) -> Any:
 def test_sessions_live_on_when_either_program_takes_over(tmp_path: Path) -> None:
     agents = Agents(tmp_path)
     try:
-        theirs = [
-            agents.server(
-                THEIRS, name, bootstrap_expect=3, retry_interval="1s", session_ttl_min="1s"
-            )
-            for name in ("t1", "t2")
-        ]
-        ours = agents.server(
-            OURS, "o1", bootstrap_expect=3, retry_interval="1s", session_ttl_min="1s",
-            retry_join=[theirs[0].address],
-        )  # fmt: skip
+        common: dict[str, Any] = {
+            "bootstrap_expect": 3,
+            "session_ttl_min": "1s",
+            "autopilot": KEEP_DEAD,
+        }
+        first = agents.server(THEIRS, "t1", **common)
+        theirs = [first, agents.server(THEIRS, "t2", retry_join=[first.address], **common)]
+        ours = agents.server(OURS, "o1", retry_join=[first.address], **common)
         everyone = [*theirs, ours]
         for agent in everyone:
-            agent.cli(OURS, "join", theirs[0].address)
-        for agent in everyone:
-            ready(agent, 40)
+            ready(agent)
         kept = create(theirs[0], Name="kept", TTL="1h")
         by_ours = create(ours, Name="by-ours", TTL="1h", Behavior="delete")
-        short = create(theirs[1], Name="short", TTL="2s", LockDelay="1s")
+        short = create(theirs[1], Name="short", TTL="4s", LockDelay="1s")
         assert ours.put(f"/v1/kv/lock/kept?acquire={kept}", "1") is True
         assert theirs[0].put(f"/v1/kv/lock/ours?acquire={by_ours}", "1") is True
         assert ours.put(f"/v1/kv/lock/short?acquire={short}", "1") is True
-        # Leadership goes round until ours has it.
-        for _ in range(12):
-            leader = next(a for a in everyone if f"{a.address}:8300" == ours.leader())
-            if leader is ours:
-                break
-            leader.stop()
-            rest = [a for a in everyone if a is not leader]
-            until(lambda rest=rest: rest[0].leader() in {f"{a.address}:8300" for a in rest}, 40)
-            leader.start()
-            until(lambda leader=leader: leader.leader() == ours.leader() != "", 40)
-        assert ours.leader() == f"{ours.address}:8300"
+        pass_leadership(everyone, to_ours=True)
         # What has no end stays, what has one ends by our clock, and its lock is free.
-        until(lambda: not session(theirs[0], short), 40)
+        until(lambda: not session(theirs[0], short))
         for agent in everyone:
             until(lambda agent=agent: session(agent, kept)[0]["Name"] == "kept")
             assert session(agent, by_ours)[0]["Name"] == "by-ours"
@@ -121,7 +119,7 @@ def test_sessions_live_on_when_either_program_takes_over(tmp_path: Path) -> None
         assert held["Session"] == kept
         assert theirs[0].put(f"/v1/session/renew/{kept}")[0]["ID"] == kept
         free = create(theirs[1], Name="free")
-        until(lambda: theirs[1].put(f"/v1/kv/lock/short?acquire={free}", "2") is True, 40)
+        until(lambda: theirs[1].put(f"/v1/kv/lock/short?acquire={free}", "2") is True)
         theirs[0].put(f"/v1/session/destroy/{by_ours}")
         until(lambda: theirs[1].ask("GET", "/v1/kv/lock/ours")[0] == 404)
     finally:

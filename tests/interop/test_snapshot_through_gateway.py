@@ -78,7 +78,7 @@ def test_saved_and_restored_from_afar(command: tuple[str, ...], tmp_path: Path) 
             verify_server_hostname=True,
             connect={"enabled": True, "enable_mesh_gateway_wan_federation": True},
         )
-        ready(server, 40)
+        ready(server)
         server.put("/v1/kv/kept", "1")
         uvloop.run(main(server.address))
         assert server.ask("GET", "/v1/kv/kept")[0] == 200

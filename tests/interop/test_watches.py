@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, ready, until
+from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, synced, until
 
 pytestmark = needs_consul
 
@@ -69,7 +69,7 @@ def test_handlers_are_told_the_same(tmp_path: Path, told: http.server.HTTPServer
         for name, command in (("ours", OURS), ("theirs", THEIRS)):
             file = tmp_path / f"{name}.out"
             agent = agents.server(command, name, node_name="vm", watches=watches(name, file, told))
-            ready(agent)
+            synced(agent)
             results.append(_changes(agent, file, told, name))
         assert results[0] == results[1]
         ours = agents.all[0]
@@ -96,14 +96,12 @@ def _changes(
         return [plain(body.decode()) for body in bodies]
 
     # Each tells of what there is at first; one that asks before there is a leader asks later again
-    until(lambda: file.exists() and events.exists() and heard(), 30)
+    until(lambda: file.exists() and events.exists() and heard())
     agent.put("/v1/kv/w/a", "one")
     until(lambda: file.read_text().count("index") == 2)
     agent.put("/v1/event/fire/other")
     agent.put("/v1/event/fire/deploy", "1.2")
     until(lambda: "deploy" in events.read_text())
-    # The leader may have entered the node before the agent itself did, with less about it
-    until(lambda: agent.get("/v1/catalog/node/vm")["Node"]["TaggedAddresses"])
     agent.put("/v1/agent/service/register", {"Name": "web", "Port": 80})
     until(lambda: len(heard()) == 2)
     return plain(file.read_text()), plain(events.read_text()), heard()

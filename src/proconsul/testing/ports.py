@@ -8,14 +8,31 @@ import socket
 
 _FIRST, _COUNT = 22_000, 10_000
 """These are below the ports of outgoing connections, which Linux may take at any moment."""
-_numbers = itertools.count(os.getpid() * 1009)
-"""Test processes that run at the same time begin at different ports."""
+_BLOCK = 100
+
+
+def _claim(offset: int) -> range:
+    """Reserves a block of ports for this process. The result is empty if another process has the block.
+
+    A port looks free until its program has started, and again during a restart. So that no other test process
+    takes it then, the first port of the block stays bound for as long as this process lives.
+    """
+    first = _FIRST + (os.getpid() * _BLOCK + offset) % _COUNT
+    with socket.socket() as claim:
+        try:
+            claim.bind(("127.0.0.1", first))
+        except OSError:
+            return range(0)
+        claim.detach()
+    return range(first + 1, first + _BLOCK)
+
+
+_ports = itertools.chain.from_iterable(map(_claim, range(0, _COUNT, _BLOCK)))
 
 
 def free_port(host: str = "127.0.0.1") -> int:
-    """Returns a free port of `host` for TCP and UDP, and another one at each call."""
-    while True:
-        port = _FIRST + next(_numbers) % _COUNT
+    """Returns a free port of `host` for TCP and UDP that no other call returns, in any running process."""
+    for port in _ports:
         with (
             socket.socket(socket.AF_INET, socket.SOCK_STREAM) as tcp,
             socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp,
@@ -26,6 +43,7 @@ def free_port(host: str = "127.0.0.1") -> int:
             except OSError:
                 continue
             return port
+    raise OSError(f"no port of {host} is free for tests: run fewer of them at the same time")
 
 
 def free_ports(count: int) -> list[int]:
