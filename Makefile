@@ -28,11 +28,15 @@ demo: setup
 
 test: lint unit interop e2e
 
+# The order of tests, Python's hashes and Hypothesis's examples are the same in every run.
+# EXPLORE=n derives others from n
 unit: setup
-	$(BIN)/python -m pytest -n $(PYTEST_JOBS) -q --ignore=tests/interop --ignore=tests/e2e $(ARGS)
+	PYTHONHASHSEED=$(or $(EXPLORE),1) $(BIN)/python -m pytest -n $(PYTEST_JOBS) -q --timeout=300 \
+	  --randomly-seed=$(or $(EXPLORE),1) $(if $(EXPLORE),--hypothesis-seed=$(EXPLORE)) \
+	  --ignore=tests/interop --ignore=tests/e2e $(ARGS)
 
 interop: setup peers
-	$(PEERS_PYTEST) $(BY_FILE) tests/interop $(ARGS)
+	$(PEERS_PYTEST) $(BY_FILE) --timeout=300 tests/interop $(ARGS)
 
 # What measures time has the cores for itself, afterwards. Status 5: ARGS name no test of that kind
 e2e: setup peers
@@ -49,6 +53,7 @@ soak: setup peers
 	  replaced_gateways gateways_change quorum_faults migration federation_migration mixed_estates)
 	PROCONSUL_PROGRAMS_ON=consul $(PEERS_PYTEST) -p no:xdist tests/interop/test_program_*.py
 	PROCONSUL_SIM_MEMBERS=500 $(BIN)/python -m pytest -p no:xdist -q tests/sim/test_gossip_sim.py
+	$(MAKE) unit EXPLORE=$(SEED)
 	$(MAKE) sim fuzz
 
 # All decoders, for so many seconds, with random seeds, which a failure shows; FUZZ_SEED=n repeats one

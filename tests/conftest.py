@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
@@ -17,10 +18,6 @@ if TYPE_CHECKING:
     from proconsul.testing.datacenters.world import World
     from proconsul.testing.worlds import Worlds
 
-# How long an example takes says more about the machine than about the code.
-settings.register_profile("proconsul", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("proconsul")
-
 pytest_plugins = ("pytester", "proconsul.testing.worlds", "proconsul.testing.required")
 
 # Agents that tests start would compile half a second's worth of modules each time.
@@ -28,6 +25,26 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 PATIENCE_S = 120.0
 """The timeout of tests that state none (pyproject.toml)."""
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Hypothesis tries the same examples in every run, unless it is given a seed."""
+    settings.register_profile(
+        "proconsul",
+        derandomize=config.getoption("hypothesis_seed") is None,
+        database=None,
+        # How long an example takes says more about the machine than about the code.
+        deadline=None,
+        suppress_health_check=[HealthCheck.too_slow],
+    )
+    settings.load_profile("proconsul")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _short_collections() -> None:
+    """Hides older objects from the garbage collector, whose pauses would otherwise outlast timeouts."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")

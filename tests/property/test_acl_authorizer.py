@@ -44,7 +44,7 @@ def _built(policies: list[list[tuple[bool, str, str]]], *, allow: bool) -> Polic
     return authorizer(parsed, default_allow=allow)
 
 
-@settings(derandomize=True, max_examples=300, deadline=None)
+@settings(max_examples=300, deadline=None)
 @given(POLICIES, NAMES, st.booleans())
 def test_the_exact_rule_or_the_longest_prefix_decides(
     policies: list[list[tuple[bool, str, str]]], name: str, allow: bool
@@ -57,7 +57,7 @@ def test_the_exact_rule_or_the_longest_prefix_decides(
     assert may.key_write(name) is ("w" in grants)
 
 
-@settings(derandomize=True, max_examples=300, deadline=None)
+@settings(max_examples=300, deadline=None)
 @given(POLICIES, NAMES, st.booleans(), st.lists(NAMES, max_size=4))
 def test_whoever_may_delete_a_tree_may_write_all_in_it(
     policies: list[list[tuple[bool, str, str]]], prefix: str, allow: bool, below: list[str]
@@ -67,7 +67,7 @@ def test_whoever_may_delete_a_tree_may_write_all_in_it(
         assert all(may.key_write(prefix + name) for name in below)
 
 
-@settings(derandomize=True, max_examples=100, deadline=None)
+@settings(max_examples=100, deadline=None)
 @given(st.lists(st.tuples(st.text(max_size=6), st.sampled_from(LEVELS)), max_size=5))
 def test_hcl_and_json_read_alike(rules: list[tuple[str, str]]) -> None:
     as_json = [{name: {"policy": level}} for name, level in rules]

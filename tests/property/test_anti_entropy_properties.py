@@ -89,7 +89,7 @@ def _same(state: LocalState, catalog: FakeCatalog) -> bool:
     )
 
 
-@settings(derandomize=True, max_examples=150, deadline=None)
+@settings(max_examples=150, deadline=None)
 @given(st.lists(STEPS, max_size=30))
 def test_the_catalog_converges_to_the_agents_state(steps: list[tuple]) -> None:
     async def run() -> None:

@@ -26,7 +26,7 @@ from proconsul.state.store import Store
 from proconsul.state.tables import Tables, Transaction
 from proconsul.util.steps import finished
 
-_SETTINGS = settings(derandomize=True, max_examples=150, deadline=None)
+_SETTINGS = settings(max_examples=150, deadline=None)
 
 _services = st.builds(
     NodeService,

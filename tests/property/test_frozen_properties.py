@@ -28,7 +28,7 @@ _Reading = tuple[Iterator[tuple[str, str]], list[tuple[str, str]], list[tuple[st
 _STEPS = st.lists(st.tuples(st.sampled_from(["put", "remove", "read", "open"]), _KEYS), max_size=80)
 
 
-@settings(derandomize=True, max_examples=300, deadline=None)
+@settings(max_examples=300, deadline=None)
 @given(st.sets(_KEYS), _STEPS, st.sampled_from([1, 3, 512]))
 def test_views_show_one_moment(start: set[str], tried: list[tuple[str, str]], chunk: int) -> None:
     chunk, sorted_keys._CHUNK = sorted_keys._CHUNK, chunk
@@ -66,7 +66,7 @@ def test_views_show_one_moment(start: set[str], tried: list[tuple[str, str]], ch
         sorted_keys._CHUNK = chunk
 
 
-@settings(derandomize=True, max_examples=200, deadline=None)
+@settings(max_examples=200, deadline=None)
 @given(st.lists(st.lists(_KEYS, max_size=9), max_size=6), _KEYS, st.sampled_from([1, 3, 512]))
 def test_sorted_keys_take_many_at_once(batches: list[list[str]], key: str, chunk: int) -> None:
     chunk, sorted_keys._CHUNK = sorted_keys._CHUNK, chunk
@@ -92,7 +92,7 @@ def test_sorted_keys_take_many_at_once(batches: list[list[str]], key: str, chunk
 _TEXT = st.text("ab\udcff\U0010ffff", max_size=4)
 
 
-@settings(derandomize=True, max_examples=300, deadline=None)
+@settings(max_examples=300, deadline=None)
 @given(st.sets(_TEXT, max_size=30), _TEXT, st.sampled_from([1, 3, 512]))
 def test_prefixes_of_any_characters(names: set[str], prefix: str, chunk: int) -> None:
     chunk, sorted_keys._CHUNK = sorted_keys._CHUNK, chunk
@@ -151,7 +151,7 @@ _COMMANDS = st.one_of(
 )  # fmt: skip
 
 
-@settings(derandomize=True, max_examples=400, deadline=None)
+@settings(max_examples=400, deadline=None)
 @given(
     st.lists(_COMMANDS, max_size=12),
     st.lists(st.tuples(_COMMANDS, st.integers(0, 2)), max_size=8),
@@ -200,7 +200,7 @@ def _one_step(query: Steps[Answer[Any]]) -> Answer[Any] | None:
     return None
 
 
-@settings(derandomize=True, max_examples=100, deadline=None)
+@settings(max_examples=100, deadline=None)
 @given(
     st.lists(_COMMANDS, max_size=12),
     st.lists(st.tuples(_COMMANDS, st.lists(st.sampled_from(sorted(_QUERIES)))), max_size=8),
@@ -234,7 +234,7 @@ def test_a_query_in_steps_gives_what_it_would_have_given_at_once(
             assert finished(query)[:2] == expected[:2]
 
 
-@settings(derandomize=True, max_examples=300, deadline=None)
+@settings(max_examples=300, deadline=None)
 @given(st.lists(_COMMANDS, max_size=20), st.sampled_from([1, 3, 512]))
 def test_the_index_of_a_prefix_is_that_of_its_newest_row(commands: list[bytes], chunk: int) -> None:
     chunk, sorted_keys._CHUNK = sorted_keys._CHUNK, chunk
@@ -253,7 +253,7 @@ def test_the_index_of_a_prefix_is_that_of_its_newest_row(commands: list[bytes], 
         sorted_keys._CHUNK = chunk
 
 
-@settings(derandomize=True, max_examples=200, deadline=None)
+@settings(max_examples=200, deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 9), st.integers(0, 99)), max_size=60))
 def test_sorting_in_steps_is_sorting(rows: list[tuple[int, int]]) -> None:
     with pytest.MonkeyPatch.context() as patch:

@@ -15,7 +15,7 @@ from proconsul.util.goduration import (
     parse_duration_ns,
 )
 
-_SETTINGS = settings(derandomize=True, max_examples=200, deadline=None)
+_SETTINGS = settings(max_examples=200, deadline=None)
 
 
 @_SETTINGS

@@ -15,7 +15,7 @@ from proconsul.interfaces.http.query import clean_path
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 
-QUICK = settings(derandomize=True, max_examples=150, deadline=None)
+QUICK = settings(max_examples=150, deadline=None)
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False) | st.text(max_size=5),
     lambda inner: (

@@ -34,7 +34,7 @@ CALLS = st.lists(
 )
 
 
-@settings(derandomize=True, max_examples=100, deadline=None)
+@settings(max_examples=100, deadline=None)
 @given(CALLS, st.integers(1, 500))
 def test_round_trip(calls: list[tuple[str, int, object]], cut: int) -> None:
     expected = [(method, seq, msgpack.packb(body)) for method, seq, body in calls]
@@ -48,7 +48,7 @@ def test_round_trip(calls: list[tuple[str, int, object]], cut: int) -> None:
     assert got == expected
 
 
-@settings(derandomize=True, max_examples=100, deadline=None)
+@settings(max_examples=100, deadline=None)
 @given(st.text(max_size=300), st.text(min_size=1, max_size=300))
 def test_error_round_trip(method: str, error: str) -> None:
     decoder = response_decoder()
@@ -58,7 +58,7 @@ def test_error_round_trip(method: str, error: str) -> None:
     assert (response.method, response.error) == (method, error)
 
 
-@settings(derandomize=True, max_examples=500, deadline=None)
+@settings(max_examples=500, deadline=None)
 @given(st.lists(st.binary(max_size=100), max_size=8))
 def test_noise(chunks: list[bytes]) -> None:
     decoder = request_decoder(bytes_max=4096)

@@ -42,14 +42,14 @@ JUNK = st.recursive(
 )
 
 
-@settings(derandomize=True, max_examples=150)
+@settings(max_examples=150)
 @given(APPENDS | VOTES | PRE_VOTES | SNAPSHOTS | st.just(raft.TimeoutNowRequest()))
 def test_requests_round_trip(request: raft.Request) -> None:
     wire = raft.encode_request(request)
     assert raft.decode_request(wire[0], unpack(wire[1:])) == request
 
 
-@settings(derandomize=True, max_examples=150)
+@settings(max_examples=150)
 @given(st.integers(0, 255), JUNK)
 def test_decoders_refuse_junk_politely(kind: int, value: object) -> None:
     value = unpack(pack(value))
@@ -66,7 +66,7 @@ def test_decoders_refuse_junk_politely(kind: int, value: object) -> None:
             raft.decode_response(request, value)
 
 
-@settings(derandomize=True, max_examples=150)
+@settings(max_examples=150)
 @given(st.binary(max_size=80))
 def test_stored_bytes_decode_or_are_refused(data: bytes) -> None:
     for decode in (raft.decode_configuration, raft.decode_peers, raft.decode_entry):

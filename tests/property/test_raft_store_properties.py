@@ -58,7 +58,7 @@ def _read(path: Path) -> tuple[HardState, list[Entry]]:
 
 
 @settings(
-    derandomize=True, max_examples=150, deadline=None,
+    max_examples=150, deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture],
 )  # fmt: skip
 @given(st.lists(st.tuples(st.integers(0), st.integers(1, 255)), min_size=1, max_size=4))
@@ -77,7 +77,7 @@ def test_flipped_bits_of_the_log(sound: Path, flips: list[tuple[int, int]]) -> N
 
 
 @settings(
-    derandomize=True, max_examples=100, deadline=None,
+    max_examples=100, deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture],
 )  # fmt: skip
 @given(st.integers(0, 5 * 4096 - 1), st.integers(1, 255))
@@ -98,7 +98,7 @@ def test_a_flipped_bit_of_the_journal(recent: Path, at: int, mask: int) -> None:
         assert found in ((_HARD, _ENTRIES), (_HARD, _ENTRIES[:50]))
 
 
-@settings(derandomize=True, max_examples=100, deadline=None)
+@settings(max_examples=100, deadline=None)
 @given(st.integers(0), st.integers(0, 255), st.sampled_from(["state.bin", "meta.json"]))
 def test_flipped_bits_of_a_snapshot(at: int, mask: int, name: str) -> None:
     with tempfile.TemporaryDirectory() as scratch:

@@ -15,7 +15,7 @@ from proconsul.state.fsm import Fsm
 from proconsul.state.sorted_keys import SortedKeys
 from proconsul.util.steps import finished
 
-_SETTINGS = settings(derandomize=True, max_examples=150, deadline=None)
+_SETTINGS = settings(max_examples=150, deadline=None)
 
 _keys = st.text(alphabet="ab/", min_size=0, max_size=4)
 _ops = st.tuples(

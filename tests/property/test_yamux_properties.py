@@ -66,7 +66,7 @@ def settle(left: Side, right: Side, cut: int) -> None:
                 target.take(data[start : start + cut])
 
 
-@settings(derandomize=True, max_examples=60, deadline=None)
+@settings(max_examples=60, deadline=None)
 @given(OPERATIONS)
 def test_streams_arrive_whole(operations: list[tuple[str, bool, int, int, int]]) -> None:
     left, right = Side(client=True), Side(client=False)
@@ -96,7 +96,7 @@ def test_streams_arrive_whole(operations: list[tuple[str, bool, int, int, int]])
     assert not both & left.session._streams.keys()
 
 
-@settings(derandomize=True, max_examples=300, deadline=None)
+@settings(max_examples=300, deadline=None)
 @given(st.lists(st.binary(max_size=64), max_size=20), st.booleans())
 def test_noise_never_raises(chunks: list[bytes], client: bool) -> None:
     session = Session(CONFIG, client=client, now=0.0)
@@ -106,7 +106,7 @@ def test_noise_never_raises(chunks: list[bytes], client: bool) -> None:
     assert len(session._input) < wire.HEADER_BYTES
 
 
-@settings(derandomize=True, max_examples=300, deadline=None)
+@settings(max_examples=300, deadline=None)
 @given(
     st.lists(
         st.tuples(st.integers(0, 4), st.integers(0, 15), st.integers(0, 9), st.integers(0, 300)),

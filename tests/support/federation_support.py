@@ -21,6 +21,7 @@ from proconsul.drivers.stream import PeerInfo, PushStream
 from proconsul.drivers.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener
 from proconsul.rpc.server_session import RpcServerSession
+from proconsul.testing import virtual_time
 from proconsul.testing.certs import CertificateFiles
 from proconsul.testing.sni_gateway import SniGateway
 from proconsul.util.metrics import Metrics
@@ -28,11 +29,12 @@ from proconsul.util.metrics import Metrics
 Address = tuple[str, int]
 
 __all__ = [
-    "SniGateway", "TestServer", "closed_port", "contexts", "gateway_node", "run", "soon", "state",
+    "SniGateway", "TestServer", "closed_port", "contexts", "gateway_node", "run", "run_in_memory", "soon",
+    "state",
 ]  # fmt: skip
 
 
-def run(test: Callable[[], Awaitable[None]], limit_s: float = 20.0) -> None:
+def run(test: Callable[[], Awaitable[None]], limit_s: float = 60.0) -> None:
     async def main() -> None:
         async with asyncio.timeout(limit_s):
             await test()
@@ -40,7 +42,12 @@ def run(test: Callable[[], Awaitable[None]], limit_s: float = 20.0) -> None:
     uvloop.run(main())
 
 
-def soon(seconds: float = 5.0) -> float:
+def run_in_memory(test: Callable[[], Awaitable[None]]) -> None:
+    """Runs a test without sockets in virtual time."""
+    virtual_time.run(asyncio.wait_for(test(), 20))
+
+
+def soon(seconds: float = 15.0) -> float:
     return asyncio.get_running_loop().time() + seconds
 
 

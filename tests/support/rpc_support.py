@@ -24,13 +24,13 @@ from proconsul.util.metrics import Metrics
 
 def run(test: Callable[[], Awaitable[None]]) -> None:
     async def main() -> None:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             await test()
 
     uvloop.run(main())
 
 
-def soon(seconds: float = 5.0) -> float:
+def soon(seconds: float = 30.0) -> float:
     return asyncio.get_running_loop().time() + seconds
 
 
@@ -84,7 +84,7 @@ class Service:
         self,
         tls: TlsContexts | None = None,
         *,
-        timeout_s: float = 5.0,
+        timeout_s: float = 30.0,
         max_conns_per_client: int = 100,
         servers_have_names: bool = False,
     ) -> AsyncIterator[RpcListener]:

@@ -1,4 +1,4 @@
-"""Servers and clients on loopback with fast timings."""
+"""Servers and clients on loopback with timings that are fast, but outlast the pauses of a busy machine."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ def gossip(name: str) -> GossipSettings:
         probe_interval_s=0.1,
         probe_timeout_s=0.05,
         gossip_interval_s=0.02,
-        suspicion_mult=2,
-        leave_timeout_s=0.5,
+        suspicion_mult=25,
+        leave_timeout_s=5.0,
     )
     return GossipSettings(fast, (LOOPBACK, 0))
 
@@ -49,8 +49,8 @@ def server_config(name: str, data_dir: Path | None = None, **fields: object) -> 
         address,
         address,
         data_dir,
-        raft=RaftConfig(0.15, 0.15, 0.1),
-        rpc_hold_s=3.0,
+        raft=RaftConfig(1.0, 1.0, 1.0),
+        rpc_hold_s=10.0,
         leave_drain_s=0.05,
         reconcile_s=0.2,
         coordinate_update_s=0.1,
@@ -59,7 +59,7 @@ def server_config(name: str, data_dir: Path | None = None, **fields: object) -> 
 
 
 def client(name: str, **fields: object) -> Client:
-    config = ClientConfig(identity(name), gossip(name), LOOPBACK, None, rpc_hold_s=2.0)
+    config = ClientConfig(identity(name), gossip(name), LOOPBACK, None, rpc_hold_s=4.0)
     from proconsul.drivers.tls_config import TlsConfig
 
     metrics = Metrics()

@@ -106,13 +106,13 @@ _TEXT = st.text(
 ).filter(lambda text: text == text.strip())
 
 
-@settings(derandomize=True, max_examples=200, deadline=None)
+@settings(max_examples=200, deadline=None)
 @given(st.dictionaries(_TEXT, _TEXT, max_size=5))
 def test_what_is_rendered_reads_back(args: dict[str, str]) -> None:
     assert parse(render(args)) == args
 
 
-@settings(derandomize=True, max_examples=300, deadline=None)
+@settings(max_examples=300, deadline=None)
 @given(st.text(st.sampled_from('ab ="\\xu0\n\t'), max_size=24))
 def test_any_text_is_read_or_refused(text: str) -> None:
     with contextlib.suppress(ArgsError):

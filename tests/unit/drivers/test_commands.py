@@ -70,7 +70,7 @@ def test_the_end_of_the_block_kills_it_and_its_children(tmp_path: Path) -> None:
             return int((tmp_path / "pid").read_text())
 
     group = uvloop.run(leave())
-    deadline = time.monotonic() + 10
+    deadline = time.monotonic() + 60
     while True:
         try:
             os.killpg(group, 0)

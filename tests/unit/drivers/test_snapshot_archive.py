@@ -47,7 +47,7 @@ def read(data: bytes) -> tuple[ArchiveMeta, bytes]:
 
 
 @given(st.binary(max_size=3000))
-@settings(derandomize=True, max_examples=50)
+@settings(max_examples=50)
 def test_round_trip(state: bytes) -> None:
     assert read(archive(state)) == (meta(len(state)), state)
 
@@ -140,14 +140,14 @@ WHOLE = archive(b"some state, " * 100)
 
 
 @given(st.integers(0, len(WHOLE) - 1))
-@settings(derandomize=True, max_examples=100)
+@settings(max_examples=100)
 def test_no_part_of_an_archive_passes_for_one(size: int) -> None:
     with pytest.raises(ArchiveError):
         read(WHOLE[:size])
 
 
 @given(st.integers(0, len(WHOLE) - 1), st.integers(1, 255))
-@settings(derandomize=True, max_examples=200)
+@settings(max_examples=200)
 def test_a_changed_byte_is_noticed_or_does_not_matter(at: int, change: int) -> None:
     data = bytearray(WHOLE)
     data[at] ^= change
@@ -197,7 +197,7 @@ META = st.dictionaries(
     st.integers(2, 4),
     st.one_of(st.none(), st.tuples(st.integers(0, 511), st.integers(0, 255))),
 )
-@settings(derandomize=True, max_examples=300)
+@settings(max_examples=300)
 def test_nothing_but_refusals_comes_of_odd_archives(
     fields: dict[str, Any], servers: Any, order: list[str], count: int, header: Any
 ) -> None:

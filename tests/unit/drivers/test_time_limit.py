@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from proconsul.drivers.time_limit import TimeLimit
+from proconsul.testing import virtual_time
 
 
 async def sleep_within(limit: TimeLimit, *, limit_s: float, sleep_s: float) -> None:
@@ -22,7 +23,7 @@ def test_a_block_ends_at_its_own_deadline(earlier_limit_s: float) -> None:
             await sleep_within(limit, limit_s=0.05, sleep_s=5)
         assert clock() - started > 0.04
 
-    asyncio.run(scenario())
+    virtual_time.run(scenario())
 
 
 def test_nothing_is_cancelled_after_the_block() -> None:
@@ -31,7 +32,7 @@ def test_nothing_is_cancelled_after_the_block() -> None:
             pass
         await asyncio.sleep(0.01)
 
-    asyncio.run(scenario())
+    virtual_time.run(scenario())
 
 
 def test_a_cancellation_at_the_deadline_is_not_swallowed() -> None:
@@ -42,4 +43,4 @@ def test_a_cancellation_at_the_deadline_is_not_swallowed() -> None:
         with pytest.raises(asyncio.CancelledError):
             await task
 
-    asyncio.run(scenario())
+    virtual_time.run(scenario())

@@ -152,7 +152,7 @@ def test_odd_names_and_addresses_do_not_spoil_the_rest() -> None:
     assert local == {f"{n}server.dc1.consul" for n in ("", "s1.", "s2.", "x.y.")}
 
 
-@settings(derandomize=True, max_examples=30, deadline=None)
+@settings(max_examples=30, deadline=None)
 @given(st.randoms(use_true_random=False))
 def test_a_mere_reordering_gives_the_same_bytes(rng: random.Random) -> None:
     def shuffled(items: tuple[Any, ...]) -> tuple[Any, ...]:

@@ -25,6 +25,7 @@ from proconsul.federation.dialer import FederationDialer
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.locator import GatewayLocator
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
+from proconsul.testing import virtual_time
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.waiting import until
 from proconsul.util.metrics import Metrics
@@ -182,7 +183,7 @@ def test_a_blackhole_costs_a_head_start_and_is_abandoned() -> None:
         assert await dialer.dial(TO, Purpose.RPC_MULTI, soon()) is stream
         assert net.tried == [A, B, B]
 
-    run(main)
+    virtual_time.run(main())
 
 
 def test_the_slow_one_may_still_win() -> None:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
-from federation_support import gateway_node, run
+from federation_support import gateway_node, run_in_memory
 
 from proconsul.cluster.pools import LanServer, flood_join, missing
 from proconsul.cluster.rate import Signal
@@ -69,7 +69,7 @@ def test_one_failed_join_does_not_keep_the_others() -> None:
 
         assert await flood_join(["a", "bad", "b"], join) == 2
 
-    run(main)
+    run_in_memory(main)
 
 
 # -- retry join ----------------------------------------------------------------------------------
@@ -107,7 +107,7 @@ def test_retry_join_until_it_works() -> None:
         await task
         assert joined == [["10.0.0.1"]] * 3
 
-    run(main)
+    run_in_memory(main)
 
 
 def test_retry_join_gives_up_after_its_attempts() -> None:
@@ -122,7 +122,7 @@ def test_retry_join_gives_up_after_its_attempts() -> None:
         assert resolver.calls == 3
         await retry_join("WAN", [], join, resolver, interval_s=0.001)
 
-    run(main)
+    run_in_memory(main)
 
 
 def test_the_first_retries_come_soon_unless_they_are_counted(
@@ -142,7 +142,7 @@ def test_the_first_retries_come_soon_unless_they_are_counted(
         monkeypatch.setattr("asyncio.sleep", sleep)
         resolver = FakeResolver({"name": ["10.0.0.1"]})
         with pytest.raises((asyncio.CancelledError, RetryJoinError)):
-            run(
+            run_in_memory(
                 lambda: retry_join("LAN", ["name"], join, resolver, interval_s=interval_s, **bounds)
             )
         return waited
@@ -183,7 +183,7 @@ def join_wan(
             with pytest.raises(asyncio.CancelledError):
                 await task
 
-    run(main)
+    run_in_memory(main)
 
 
 @pytest.fixture
@@ -276,7 +276,7 @@ def refresh(
             with pytest.raises(asyncio.CancelledError):
                 await task
 
-    run(main)
+    run_in_memory(main)
 
 
 def addresses_of(locator: GatewayLocator) -> list[Address]:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
-from federation_support import gateway_node, run, state
+from federation_support import gateway_node, run_in_memory, state
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -127,7 +127,7 @@ _NAMES = st.sampled_from(["dc1", "dc2", "dc3", "dc4"])
 _STATES = st.dictionaries(_NAMES, st.tuples(st.integers(1, 20), st.integers(0, 2)), max_size=4)
 
 
-@settings(derandomize=True, max_examples=200, deadline=None)
+@settings(max_examples=200, deadline=None)
 @given(_STATES, _STATES, st.integers(0, 25))
 def test_applying_the_difference_makes_equal(
     before: dict[str, tuple[int, int]], after: dict[str, tuple[int, int]], last: int
@@ -179,7 +179,7 @@ def replicate(server: FakeServer, test: Callable[[Replicator], Any]) -> Any:
                 await task
         assert not it.status.running
 
-    run(main)
+    run_in_memory(main)
 
 
 def test_upserts_deletions_and_the_index() -> None:
@@ -299,7 +299,7 @@ def publish(server: FakeServer, test: Callable[[], Any]) -> None:
             with pytest.raises(asyncio.CancelledError):
                 await task
 
-    run(main)
+    run_in_memory(main)
 
 
 def test_a_secondary_publishes_in_the_primary_until_it_comes_back() -> None:
@@ -368,7 +368,7 @@ def test_pruning_drops_datacenters_that_left() -> None:
         assert await prune(server) == ["dc2"]
         assert sorted(server.own) == ["dc1", "dc2"], "kept, tried again next time"
 
-    run(main)
+    run_in_memory(main)
 
 
 def test_pace_of_rounds() -> None:
@@ -380,7 +380,7 @@ def test_pace_of_rounds() -> None:
             await limiter.wait()
         assert 0.035 < loop.time() - started < 0.5
 
-    run(main)
+    run_in_memory(main)
 
 
 def test_backoff_is_bounded_and_can_be_hurried() -> None:
@@ -398,4 +398,4 @@ def test_backoff_is_bounded_and_can_be_hurried() -> None:
         signal.fire()
         assert await waiting is True
 
-    run(main)
+    run_in_memory(main)

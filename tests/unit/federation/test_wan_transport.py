@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 import pytest
-from federation_support import run, soon
+from federation_support import run_in_memory, soon
 from gossip_in_memory import MemoryNetwork, MemoryTransport
 
 from proconsul.drivers.stream import MemoryStream, PeerInfo, Stream, StreamError, memory_pair
@@ -70,7 +70,7 @@ def with_transport(test: Callable[[Fixture], Awaitable[None]]) -> None:
         finally:
             await transport.aclose()
 
-    run(main)
+    run_in_memory(main)
 
 
 async def packet(far: MemoryStream) -> bytes:

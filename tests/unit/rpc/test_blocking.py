@@ -12,6 +12,7 @@ from proconsul.rpc.blocking import BlockingLimits, block, wait_s
 from proconsul.state import kv
 from proconsul.state.store import Store
 from proconsul.state.watch import Answer
+from proconsul.testing import virtual_time
 from proconsul.util.steps import finished
 
 
@@ -74,7 +75,7 @@ def test_waits_for_a_newer_index_through_false_alarms() -> None:
         assert await waiting == (6, "value 6")
         assert not table.callbacks
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 @pytest.mark.parametrize("index", [2, 5, 8])
@@ -116,7 +117,7 @@ def test_a_server_that_lags_behind_the_index_asked_for_waits() -> None:
         table.commit(6)
         assert await waiting == (6, "value 6")
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_time_is_up_with_what_there_is_and_nothing_stays_behind() -> None:

@@ -166,7 +166,7 @@ def _forwarder(
 
 
 def _call(forwarder: Forwarder, name: str, request: Any) -> Any:
-    return asyncio.run(forwarder.call(name, request))
+    return virtual_time.run(forwarder.call(name, request))
 
 
 def test_computations_are_held_to_the_time_of_the_endpoints_cost() -> None:
@@ -184,7 +184,7 @@ def test_the_leader_answers_itself_from_process_and_network() -> None:
     forwarder = _forwarder(server)
     assert _call(forwarder, "KVS.Get", HERE) == ANSWER
     assert forwarder.try_call("KVS.Get", HERE) == ANSWER
-    body = asyncio.run(forwarder.dispatch("KVS.Get", encode(HERE), PEER))
+    body = virtual_time.run(forwarder.dispatch("KVS.Get", encode(HERE), PEER))
     assert decode(b"".join(body), kv.IndexedDirEntries) == ANSWER
     assert not server.sent
 
@@ -197,9 +197,9 @@ def test_malformed_calls_are_the_callers_fault() -> None:
         ("nonsense", "rpc: service/method request ill-formed: nonsense"),
     ):
         with pytest.raises(UnknownMethod, match=text):
-            asyncio.run(forwarder.dispatch(name, b"", PEER))
+            virtual_time.run(forwarder.dispatch(name, b"", PEER))
     with pytest.raises(WireError):
-        asyncio.run(forwarder.dispatch("KVS.Get", b"\xc1", PEER))
+        virtual_time.run(forwarder.dispatch("KVS.Get", b"\xc1", PEER))
 
 
 def test_what_has_to_wait_is_not_tried() -> None:
@@ -242,7 +242,7 @@ def test_only_reads_that_do_not_block_share_a_request(
         await asyncio.gather(*(forwarder.call(method, request_) for _ in range(5)))
         assert len(server.sent) == sent
 
-    asyncio.run(main())
+    virtual_time.run(main())
 
 
 def test_without_a_leader_calls_are_held_and_then_refused() -> None:
@@ -255,7 +255,7 @@ def test_without_a_leader_calls_are_held_and_then_refused() -> None:
         asyncio.get_running_loop().call_later(0.02, setattr, server, "is_leader", True)
         return await _forwarder(server, hold_s=5.0).call("KVS.Get", HERE)
 
-    assert asyncio.run(elected()) == ANSWER
+    assert virtual_time.run(elected()) == ANSWER
     server.is_leaving = True
     with pytest.raises(errors.NoLeaderError):
         _call(forwarder, "KVS.Get", HERE)
@@ -279,7 +279,7 @@ def test_a_leader_answers_once_it_has_applied_what_others_committed(
         assert await asyncio.wait_for(held, 5) == answer
         assert server.sent == []
 
-    asyncio.run(main())
+    virtual_time.run(main())
 
 
 @pytest.mark.parametrize(
@@ -404,7 +404,7 @@ def test_a_silent_leader_is_not_waited_for_once_another_leads(
         assert not forwarder._under_way
         return [to.node for to, _, _ in server.sent], result
 
-    asked, result = asyncio.run(main())
+    asked, result = virtual_time.run(main())
     if name == "KVS.Get":
         assert (asked, result) == (["s1", "s2"], ANSWER)
     else:
@@ -468,7 +468,7 @@ def test_a_way_that_is_missing_is_complained_of_once_in_a_while(
             await forwarder.call("KVS.Get", THERE)
         assert "refused" in caplog.text
 
-    asyncio.run(main())
+    virtual_time.run(main())
 
 
 def test_nobody_waits_for_a_datacenter_that_is_known_to_be_silent(
@@ -498,7 +498,7 @@ def test_nobody_waits_for_a_datacenter_that_is_known_to_be_silent(
         await until(lambda: server.answering_again == ["dc2"])
         assert await calls() == 2
 
-    asyncio.run(main())
+    virtual_time.run(main())
 
 
 def test_a_read_ends_when_its_datacenter_turns_out_to_be_silent(
@@ -526,7 +526,7 @@ def test_a_read_ends_when_its_datacenter_turns_out_to_be_silent(
         answered.set()
         assert await write
 
-    asyncio.run(main())
+    virtual_time.run(main())
 
 
 def test_only_our_own_blocking_queries_are_given_up_with_their_datacenter(
@@ -553,7 +553,7 @@ def test_only_our_own_blocking_queries_are_given_up_with_their_datacenter(
         answered.set()
         assert await reader == ANSWER
 
-    asyncio.run(main())
+    virtual_time.run(main())
 
 
 def test_a_read_goes_on_with_the_next_server_if_one_of_several_is_silent(
@@ -573,7 +573,7 @@ def test_a_read_goes_on_with_the_next_server_if_one_of_several_is_silent(
         assert server.outages.error("dc2") is None
         assert not server.outages._awaited
 
-    asyncio.run(main())
+    virtual_time.run(main())
 
 
 def test_calls_to_other_datacenters_end() -> None:
@@ -588,7 +588,7 @@ def test_calls_to_other_datacenters_end() -> None:
             await _forwarder(server).call("KVS.Get", request)
             return server.deadlines[-1] - started
 
-        assert at_most <= asyncio.run(main()) < at_most + 5
+        assert at_most <= virtual_time.run(main()) < at_most + 5
 
 
 def test_federation_states_are_written_in_the_primary() -> None:
@@ -598,10 +598,10 @@ def test_federation_states_are_written_in_the_primary() -> None:
     server = _Server(is_leader=True, known={"dc1": [_to("p")]}, outcomes=[encode(True)])
     secondary = _forwarder(server, datacenter="dc2")
     assert _call(secondary, "FederationState.Apply", request) is True
-    asyncio.run(secondary.dispatch("FederationState.Apply", encode(request), PEER))
+    virtual_time.run(secondary.dispatch("FederationState.Apply", encode(request), PEER))
     for _, _, body in server.sent:
         assert decode(body, federation.FederationStateRequest).datacenter == "dc1"
-    assert asyncio.run(secondary.call_datacenter("KVS.Apply", "dc1", WRITE)) is True
+    assert virtual_time.run(secondary.call_datacenter("KVS.Apply", "dc1", WRITE)) is True
 
 
 def test_an_endpoint_is_defined_once() -> None:

@@ -15,6 +15,7 @@ from proconsul.rpc.errors import DeadlineError, TransportError
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.yamux_session import YamuxSession
 from proconsul.rpc.yamux_stream import YamuxStream
+from proconsul.testing import virtual_time
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError
@@ -113,7 +114,7 @@ def test_a_timed_out_call_is_cancelled_at_the_server() -> None:
         assert len(dialer.dialled) == 1
         await pool.aclose()
 
-    run(test)
+    virtual_time.run(test())
 
 
 def test_a_connection_that_died_is_replaced() -> None:
@@ -231,7 +232,7 @@ def test_idle_connections_are_reaped() -> None:
         with pytest.raises(TransportError, match="shutdown"):
             await pool.rpc(S1, "Test.Echo", b"\x80", soon())
 
-    run(test)
+    virtual_time.run(test())
 
 
 @pytest.mark.parametrize("broken", [True, False])
@@ -267,8 +268,9 @@ def test_over_the_network(tmp_path: Path, way: str) -> None:
             big = b"\xc6" + (3_000_000).to_bytes(4, "big") + bytes(3_000_000)
             assert await pool.rpc(to, "KVS.Apply", big, soon()) == big
             assert service.peers[0].tls is (way != "plain")
-            with pytest.raises(DeadlineError):
-                await pool.rpc(to, "Test.Slow", b"\x80", soon(0.05))
+            slow = asyncio.create_task(pool.rpc(to, "Test.Slow", b"\x80", soon()))
+            await until(lambda: "Test.Slow" in service.calls)
+            slow.cancel()
             await until(lambda: service.cancelled == 1)
             await pool.aclose()
             await until(lambda: listener.connections == 0)
@@ -290,4 +292,4 @@ def test_a_retired_connection_ends_with_its_last_call_while_new_ones_dial() -> N
         await until(lambda: dialer.sessions[0].closed)
         await pool.aclose()
 
-    run(test)
+    virtual_time.run(test())

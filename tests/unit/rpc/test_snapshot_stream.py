@@ -16,6 +16,7 @@ from proconsul.rpc import snapshot_stream
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.snapshot_stream import Answer, SnapshotFailed, call, nothing, serve
+from proconsul.testing import virtual_time
 from proconsul.wire.msgpack import unpack_first
 
 TO = Destination("dc1", "s1", ("127.0.0.1", 8300))
@@ -180,7 +181,7 @@ def test_a_peer_that_takes_or_sends_nothing_holds_nothing(monkeypatch: pytest.Mo
         answer = await one.read()
         assert "sent no bytes" in decode(answer, SnapshotResponse).error
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_who_cannot_be_dialled_has_got_nothing() -> None:

@@ -21,7 +21,7 @@ from proconsul.testing.waiting import until
 from proconsul.util.metrics import Metrics
 from proconsul.wire.raft import TimeoutNowRequest
 
-ELECTION_S = 4.0
+ELECTION_S = 10.0
 """Longer than any hand-over: what takes less did not wait for an election."""
 
 
@@ -59,7 +59,7 @@ async def _elect(server: Server) -> None:
     while not server.is_leader:
         server._protocols.post(server.raft.handle, TimeoutNowRequest())
         with contextlib.suppress(TimeoutError):
-            await until(lambda: server.is_leader, 1.0)
+            await until(lambda: server.is_leader, 5.0)
 
 
 def _put(key: str) -> kv.KVSRequest:

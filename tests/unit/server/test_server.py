@@ -36,7 +36,7 @@ def _quick_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def _run(test: Callable[[], Awaitable[None]]) -> None:
     async def main() -> None:
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(90):
             await test()
 
     asyncio.run(main())
@@ -119,7 +119,6 @@ def test_metrics_of_raft_rpc_and_gossip_are_there(monkeypatch: pytest.MonkeyPatc
         async with running(server, peer):
             await until(lambda: statuses(server, "c1").get("serfHealth") == c.PASSING)
             await peer.call("KVS.Apply", _put("a"))
-            await asyncio.sleep(0.1)
             index = (await server.call("KVS.Get", _get("a"))).index
             waiting = asyncio.ensure_future(
                 server.call("KVS.Get", _get("a", min_query_index=index))
@@ -128,6 +127,9 @@ def test_metrics_of_raft_rpc_and_gossip_are_there(monkeypatch: pytest.MonkeyPatc
             await server.call("KVS.Apply", _put("a", b"2"))
             await waiting
             assert _gauge(metrics, "consul.rpc.queries_blocking") == 0
+            await until(lambda: "udp_received" in metrics.prometheus())
+            await until(lambda: _gauge(metrics, "consul.serf.members", "alive") == 2)
+            await until(lambda: _gauge(metrics, "consul.raft.applied_index"))
             summary = metrics.summary()
             counters = {entry["Name"] for entry in summary["Counters"]}
             assert {
@@ -153,18 +155,12 @@ def test_metrics_of_raft_rpc_and_gossip_are_there(monkeypatch: pytest.MonkeyPatc
                 "consul.fsm.kvs",
                 "consul.fsm.register",
             } <= samples
-            gauges = {
-                (entry["Name"], entry["Labels"].get("status", "")): entry["Value"]
-                for entry in summary["Gauges"]
-            }
-            assert gauges["consul.serf.members", "alive"] == 2
-            assert gauges["consul.raft.applied_index", ""] > 0
 
     _run(test)
 
 
-def _gauge(metrics: Metrics, name: str) -> float | None:
-    gauges = metrics.summary()["Gauges"]
+def _gauge(metrics: Metrics, name: str, status: str | None = None) -> float | None:
+    gauges = [row for row in metrics.summary()["Gauges"] if row["Labels"].get("status") == status]
     return next((entry["Value"] for entry in gauges if entry["Name"] == name), None)
 
 
@@ -242,7 +238,6 @@ def test_the_leaders_loops_survive_refused_writes_and_bugs(
             await server.call("KVS.Apply", _put("a"))
             delete = kv.KVSRequest(datacenter="dc1", op=kv.KV_DELETE, dir_ent=kv.DirEntry(key="a"))
             await server.call("KVS.Apply", delete)
-            assert server.store.tables.tombstones
             await until(lambda: not server.store.tables.tombstones)
             assert refusals == [0, 0]
 

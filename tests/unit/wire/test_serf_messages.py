@@ -158,7 +158,7 @@ def test_too_many_filters_are_refused():
         decode.decode_query(wire.encode_query(query))
 
 
-@settings(derandomize=True, max_examples=300, deadline=None)
+@settings(max_examples=300, deadline=None)
 @given(st.sampled_from(DECODERS), st.sampled_from(sorted(GOLDEN)), st.data())
 def test_damaged_messages_are_refused_or_read_but_never_crash(decoder, name, data):
     raw = bytearray(GOLDEN[name][:400])
@@ -169,7 +169,7 @@ def test_damaged_messages_are_refused_or_read_but_never_crash(decoder, name, dat
         decoder(bytes(raw))
 
 
-@settings(derandomize=True, max_examples=200, deadline=None)
+@settings(max_examples=200, deadline=None)
 @given(st.sampled_from(DECODERS), st.binary(max_size=200))
 def test_any_bytes_are_refused_or_read_but_never_crash(decoder, raw):
     with contextlib.suppress(WireError):

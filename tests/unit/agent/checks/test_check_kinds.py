@@ -51,11 +51,11 @@ def test_scripts_that_hang_are_killed_with_their_children(tmp_path: Path) -> Non
         f"open({str(pid_file)!r}, 'w').write(str(child.pid))\n"
         "print('here', flush=True); time.sleep(60)"
     )
-    assert script(code, timeout_s=1.0) == (
+    assert script(code, timeout_s=4.0) == (
         c.CRITICAL,
-        "Timed out (1s) running check\n\nhere\n",
+        "Timed out (4s) running check\n\nhere\n",
     )
-    deadline = time.monotonic() + 5
+    deadline = time.monotonic() + 30
     while _runs(int(pid_file.read_text())):
         assert time.monotonic() < deadline
         time.sleep(0.01)
@@ -159,7 +159,7 @@ def test_an_engine_that_hangs_is_not_waited_for(monkeypatch: pytest.MonkeyPatch)
     """Or the check would stay passing for as long."""
     socket = f"/tmp/proconsul-docker-hangs-{os.getpid()}.sock"
     monkeypatch.setenv("DOCKER_HOST", f"unix://{socket}")
-    spec = check_spec("d", script_args=["x"], docker_container_id="c", timeout_s=0.05)
+    spec = check_spec("d", script_args=["x"], docker_container_id="c", timeout_s=2.5)
     given_up = asyncio.Event()
 
     async def hang(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -175,7 +175,7 @@ def test_an_engine_that_hangs_is_not_waited_for(monkeypatch: pytest.MonkeyPatch)
             return found
 
     try:
-        assert asyncio.run(probe()) == (c.CRITICAL, "Timed out (50ms) running check")
+        assert asyncio.run(probe()) == (c.CRITICAL, "Timed out (2.5s) running check")
     finally:
         Path(socket).unlink(missing_ok=True)
 

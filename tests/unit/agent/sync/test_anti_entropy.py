@@ -12,6 +12,7 @@ from proconsul.agent.sync import anti_entropy, changes, delivery
 from proconsul.agent.sync.anti_entropy import AntiEntropy, scale_factor
 from proconsul.domain import catalog as c
 from proconsul.domain.errors import DomainError, NoLeaderError, NoServersError
+from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 
 
@@ -80,7 +81,7 @@ def test_registers_node_services_and_checks_and_removes_strangers() -> None:
             assert first.service is not None
             assert [k.check_id for k in first.checks or ()] == ["web-up"]
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_changes_are_sent_when_they_happen() -> None:
@@ -100,7 +101,7 @@ def test_changes_are_sent_when_they_happen() -> None:
             assert not agent.state.service_entries()
             assert not agent.state.check_entries()
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_a_refused_service_does_not_hold_up_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -119,7 +120,7 @@ def test_a_refused_service_does_not_hold_up_the_others(monkeypatch: pytest.Monke
             agent.catalog.errors.clear()  # it is tried again, without another change here
             await until(lambda: "bad-check" in agent.catalog.checks)
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_an_agent_token_that_servers_do_not_know_holds_up_no_service(
@@ -139,7 +140,7 @@ def test_an_agent_token_that_servers_do_not_know_holds_up_no_service(
             del agent.catalog.errors["late"]
             await until(lambda: "late" in agent.catalog.services)
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_a_token_that_servers_do_not_know_yet_is_tried_again_soon(
@@ -157,7 +158,7 @@ def test_a_token_that_servers_do_not_know_yet_is_tried_again_soon(
             del agent.catalog.errors["web"]
             await until(lambda: "web" in agent.catalog.services)
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_a_service_needs_no_right_to_its_node(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -176,7 +177,7 @@ def test_a_service_needs_no_right_to_its_node(monkeypatch: pytest.MonkeyPatch) -
             await until(lambda: "web" in agent.catalog.services)
             assert [request.token for request in agent.registers()] == ["service", "", "service"]
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_permission_denied_is_not_repeated_until_the_next_comparison(
@@ -199,7 +200,7 @@ def test_permission_denied_is_not_repeated_until_the_next_comparison(
             await until(lambda: "disk" in agent.catalog.checks)
             assert set(agent.catalog.services) == {"web", "other"}
 
-    asyncio.run(run())
+    virtual_time.run(run())
     assert (
         "Service registration blocked by ACLs: service=web (no token: the token it is registered"
         " with or acl.tokens.default needs service:write)"
@@ -215,7 +216,7 @@ def test_node_update_denied_is_not_repeated() -> None:
             assert agent.catalog.node is None
             assert len(agent.registers()) == 1
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 @pytest.mark.parametrize("error", [NoLeaderError(), NoServersError(), TimeoutError()])
@@ -234,7 +235,7 @@ def test_servers_that_are_away_are_asked_again(
             agent.catalog.errors.clear()
             await until(lambda: "web" in agent.catalog.services)
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_comparison_asked_for_while_one_runs_is_not_lost() -> None:
@@ -256,7 +257,7 @@ def test_comparison_asked_for_while_one_runs_is_not_lost() -> None:
             gate.set()
             await until(lambda: [m for m, _ in agent.catalog.calls].count("Health.NodeChecks") == 2)
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_what_changed_while_it_was_sent_is_sent_again() -> None:
@@ -280,7 +281,7 @@ def test_what_changed_while_it_was_sent_is_sent_again() -> None:
             agent.state.remove_service("web")
             await until(lambda: agent.catalog.services.get("web", _service("")).port == 3)
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_output_alone_is_deferred() -> None:
@@ -300,7 +301,7 @@ def test_output_alone_is_deferred() -> None:
             await until(lambda: agent.catalog.checks["up"].output == "2")
             assert len(agent.registers()) == sent + 1
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_tags_of_the_catalog_win_with_tag_override() -> None:
@@ -320,7 +321,7 @@ def test_tags_of_the_catalog_win_with_tag_override() -> None:
             assert service is not None
             assert service.tags == ["theirs"]
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_token_of_the_registration_is_used() -> None:
@@ -338,7 +339,7 @@ def test_token_of_the_registration_is_used() -> None:
             assert agent.catalog.calls[-1][1].token == "secret"
             assert agent.catalog.calls[0][1].token == "agent"
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_a_registration_is_settled_when_the_catalog_has_it() -> None:
@@ -355,7 +356,7 @@ def test_a_registration_is_settled_when_the_catalog_has_it() -> None:
             await agent.sync.settled()
             assert len(agent.catalog.calls) == calls
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_nobody_waits_for_servers_that_cannot_be_reached(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -369,7 +370,7 @@ def test_nobody_waits_for_servers_that_cannot_be_reached(monkeypatch: pytest.Mon
                 await agent.sync.settled()
         assert not agent.catalog.services
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_hung_servers_hold_up_one_registration_for_a_bounded_time(
@@ -393,7 +394,7 @@ def test_hung_servers_hold_up_one_registration_for_a_bounded_time(
             async with asyncio.timeout(10):
                 await agent.sync.settled()
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_many_changes_are_sent_together_but_no_more_than_the_bound() -> None:
@@ -418,4 +419,4 @@ def test_many_changes_are_sent_together_but_no_more_than_the_bound() -> None:
         assert len(agent.catalog.services) == 50
         assert most == changes.SENT_AT_ONCE
 
-    asyncio.run(run())
+    virtual_time.run(run())

@@ -7,7 +7,6 @@ from base64 import b64encode
 from collections.abc import Sequence
 
 import pytest
-import uvloop
 from gossip_in_memory import MemoryNetwork, MemoryTransport
 
 from proconsul.core.gossip.memberlist import Keyring, MemberlistConfig
@@ -16,6 +15,7 @@ from proconsul.drivers.gossip.key_manager import KeyManager, KeyOutcome
 from proconsul.drivers.gossip.keyring_file import KeyringFileError
 from proconsul.drivers.gossip.pool import GossipPool
 from proconsul.drivers.gossip.targets import JoinError
+from proconsul.testing import virtual_time
 
 OLD, NEW = b"o" * 16, b"n" * 32
 
@@ -80,7 +80,7 @@ class Pair:
 
 def test_a_rotation_reaches_all_and_is_kept() -> None:
     pair = Pair()
-    outcomes = uvloop.run(
+    outcomes = virtual_time.run(
         pair.run(
             ("install", told(NEW)), ("list", ""), ("use", told(NEW)), ("remove", told(OLD)), ("list", "")
         )
@@ -113,7 +113,7 @@ def test_keys_are_kept_once_another_member_understood_them() -> None:
             for pool in pools:
                 await pool.shutdown()
 
-    uvloop.run(test())
+    virtual_time.run(test())
     assert pair.proven == {"a": [OLD], "right": [OLD]}
 
 
@@ -138,13 +138,15 @@ def test_a_newer_key_takes_the_place_of_those_that_nobody_understands(newer: byt
             await first.shutdown()
             await away.shutdown()
 
-    keys = uvloop.run(test())
+    keys = virtual_time.run(test())
     assert keys == [OLD if newer == OLD else NEW]
     assert pair.kept.get("away") == ([OLD] if newer == OLD else None)
 
 
 def test_refusals_are_told_by_member() -> None:
-    outcomes = uvloop.run(Pair().run(("use", told(NEW)), ("remove", told(OLD)), ("install", "!!")))
+    outcomes = virtual_time.run(
+        Pair().run(("use", told(NEW)), ("remove", told(OLD)), ("install", "!!"))
+    )
     unknown, primary, nonsense = outcomes
     assert unknown.error == primary.error == "2/2 nodes reported failure"
     assert unknown.messages == dict.fromkeys("ab", "Requested key is not in the keyring")
@@ -155,18 +157,20 @@ def test_refusals_are_told_by_member() -> None:
 def test_a_key_that_cannot_be_kept_is_a_failure() -> None:
     pair = Pair()
     pair.full = {"b"}
-    (outcome,) = uvloop.run(pair.run(("install", told(NEW))))
+    (outcome,) = virtual_time.run(pair.run(("install", told(NEW))))
     assert outcome.error == "1/2 nodes reported failure"
     assert outcome.messages == {"b": "Failed to write keyring file: disk full"}
 
 
 def test_a_silent_member_is_missed() -> None:
     pair = Pair(query_timeout_mult=8)
-    (outcome,) = uvloop.run(pair.run(("list", ""), cut="b"))
+    (outcome,) = virtual_time.run(pair.run(("list", ""), cut="b"))
     assert outcome.error == "1/2 nodes reported success"
 
 
 def test_without_encryption_there_is_nothing_to_change() -> None:
-    listed, installed = uvloop.run(Pair(encrypted=False).run(("list", ""), ("install", told(NEW))))
+    listed, installed = virtual_time.run(
+        Pair(encrypted=False).run(("list", ""), ("install", told(NEW)))
+    )
     assert set(listed.messages.values()) == {"Keyring is empty (encryption not enabled)"}
     assert set(installed.messages.values()) == {"No keyring to modify (encryption not enabled)"}

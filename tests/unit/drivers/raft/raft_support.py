@@ -21,7 +21,8 @@ from proconsul.testing.waiting import until
 from proconsul.util.metrics import Metrics
 from proconsul.wire.raft import Server, Suffrage
 
-FAST = Config(0.2, 0.2, 0.15, 0.01, trailing_logs=20)
+FAST = Config(1.0, 1.0, 1.0, 0.01, trailing_logs=20)
+"""With shorter times, a slow disk or a busy machine causes elections."""
 
 
 class Recorder:
@@ -78,7 +79,7 @@ class Member:
         self.node = RaftNode(
             NodeConfig(self.name, self.address, self.config),
             self.fsm,
-            Transport(_open, timeout_s=2),
+            Transport(_open, timeout_s=10),
             self.open_store(self.path / self.name),
             FileSnapshotStore(self.path / self.name),
             on_leadership=self.leading.append,
@@ -104,7 +105,7 @@ async def nowhere(server_id: str, address: str, deadline: float) -> PushStream:
     raise OSError("no route")
 
 
-def soon(seconds: float = 10.0) -> float:
+def soon(seconds: float = 30.0) -> float:
     """A deadline."""
     return asyncio.get_running_loop().time() + seconds
 

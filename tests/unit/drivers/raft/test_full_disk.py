@@ -103,7 +103,7 @@ def test_a_leader_without_room_lets_another_lead(tmp_path: Path) -> None:
         second = await leader_of(others)
         await second.node.apply(b"without the first", soon())
         # It neither votes nor asks for votes, and says so to who wants something written.
-        await asyncio.sleep(1)
+        await asyncio.sleep(2.5)
         assert second.node.is_leader
         disks[first.name].full = False
         await until(lambda: b"without the first" in first.fsm.commands)

@@ -14,7 +14,7 @@ import uvloop
 from raft_support import FAST, Member, Recorder, cluster, leader_of, nowhere, soon
 from typing_extensions import override
 
-from proconsul.core.raft.types import Config, NotLeader
+from proconsul.core.raft.types import Config, NotLeader, SnapshotMeta
 from proconsul.drivers.raft.applier import Replace
 from proconsul.drivers.raft.errors import ApplyTimeout, Halted
 from proconsul.drivers.raft.node import NodeConfig, RaftNode
@@ -24,16 +24,19 @@ from proconsul.drivers.raft.store import MemoryStore
 from proconsul.drivers.raft.transport import Transport
 from proconsul.testing.waiting import until
 from proconsul.util.errors import WireError
-from proconsul.wire.raft import AppendEntriesRequest, RequestVoteRequest, Server, Suffrage
+from proconsul.wire.raft import (
+    AppendEntriesRequest,
+    Configuration,
+    RequestVoteRequest,
+    Server,
+    Suffrage,
+)
 
 
 def test_a_lone_server_leads_at_once_and_keeps_its_state(tmp_path: Path) -> None:
     async def run() -> None:
-        (member,) = await cluster(tmp_path, "a")
-        loop = asyncio.get_running_loop()
-        began = loop.time()
+        (member,) = await cluster(tmp_path, "a", config=Config(3600, 3600, 3600))
         await leader_of([member])
-        assert loop.time() - began < 1
         assert await member.node.apply(b"one", soon()) == (3, b"one")
         await asyncio.gather(*(member.node.apply(b"%d" % i, soon()) for i in range(100)))
         await member.node.verify_leader(soon())
@@ -349,3 +352,13 @@ def test_a_heartbeat_is_waited_for_no_longer_than_an_election(tmp_path: Path) ->
         await member.stop()
 
     asyncio.run(run())
+
+
+def test_a_store_without_a_disk_has_a_directory_only_from_its_first_snapshot() -> None:
+    snapshots = MemorySnapshotStore()
+    assert snapshots.list() == []
+    assert not snapshots.path.exists()
+    snapshot = snapshots.create(SnapshotMeta(1, 1, Configuration(()), 1)).commit()
+    assert snapshots.list() == [snapshot]
+    snapshots.close()
+    assert not snapshots.path.exists()

@@ -17,7 +17,7 @@ from proconsul.drivers.raft import applier
 from proconsul.drivers.raft.errors import Halted
 from proconsul.testing.waiting import until
 
-PATIENT = Config(1.0, 1.0, 0.9, 0.01, trailing_logs=20)
+PATIENT = Config(2.5, 2.5, 2.5, 0.01, trailing_logs=20)
 """No election comes of a busy machine."""
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import gzip
 import time
 from collections import Counter
@@ -83,6 +84,7 @@ def test_a_cpu_profile_shows_who_is_busy() -> None:
 
 
 def test_memory_is_shown_by_type() -> None:
+    gc.unfreeze()  # The profile leaves out frozen objects.
     kinds, samples = _read(get(make(enable_debug=True)[0], "/debug/pprof/heap").body)
     assert kinds == ["inuse_objects", "inuse_space"]
     assert samples["builtins.dict",][0] > 100

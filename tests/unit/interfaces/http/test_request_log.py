@@ -80,7 +80,7 @@ def test_a_line_about_thousands_of_tokens_is_soon_written() -> None:
 
 
 @given(before=st.binary(max_size=20), after=st.binary(max_size=20))
-@settings(derandomize=True, max_examples=200)
+@settings(max_examples=200)
 def test_nothing_gives_a_token_away(before: bytes, after: bytes) -> None:
     secret = "5eC-reT"
     path = b"/v1/kv/" + before.replace(b"#", b"").replace(b" ", b"")

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from acl_in_memory import AclInMemory
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
@@ -30,7 +30,6 @@ def _id(number: int) -> str:
     return f"aaaaaaaa-0000-0000-0000-{number:012d}"
 
 
-@settings(derandomize=True)
 @given(_rows, _rows)
 def test_the_difference_makes_them_equal(ours: dict[str, bytes], theirs: dict[str, bytes]) -> None:
     found = acl.difference(
@@ -51,7 +50,6 @@ def test_what_was_seen_is_not_compared_again_and_rows_without_an_id_not_at_all()
     assert acl.difference(local, remote, 4) == ([], ["a"])
 
 
-@settings(derandomize=True)
 @given(st.lists(st.integers(1, acl.BATCH_BYTES), max_size=20))
 def test_batches_hold_all_in_order_and_none_too_much(sizes: list[int]) -> None:
     parts = list(acl.batches(sizes, lambda size: size))

@@ -28,6 +28,7 @@ from proconsul.domain.spiffe import AgentId, ServiceId, SigningId
 from proconsul.drivers.mesh_keys import generate
 from proconsul.pki.certificates import facts_of, key_pem_of, load_certificate
 from proconsul.server.ca.limits import RateLimitedError, SigningLimits
+from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError
 
 HOUR_NS = 3_600_000_000_000
@@ -327,7 +328,7 @@ def test_limits_of_signing() -> None:
         async with limits.admitted(config):
             pass
 
-    run(test())
+    virtual_time.run(test())
 
 
 def test_settings_that_somebody_else_has_changed() -> None:

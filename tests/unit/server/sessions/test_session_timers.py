@@ -17,6 +17,7 @@ from proconsul.server.sessions.timers import SessionTimers
 from proconsul.state import sessions as sessions_state
 from proconsul.state.store import Store
 from proconsul.state.tables import Transaction
+from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from proconsul.util.metrics import Metrics
@@ -77,7 +78,7 @@ def test_sessions_end_after_twice_their_time(monkeypatch: pytest.MonkeyPatch) ->
         await asyncio.wait([leading])
         assert len(timers) == 0
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_a_session_and_its_lock_on_a_server() -> None:
@@ -109,7 +110,7 @@ def test_a_session_and_its_lock_on_a_server() -> None:
             ):
                 with pytest.raises(RequestError, match=text):
                     await create(**fields)
-            short = await create(ttl="200ms", lock_delay_ns=300_000_000)
+            short = await create(ttl="1500ms", lock_delay_ns=3_000_000_000)
             other = await create()
             assert await lock("k", short)
             assert not await lock("k", other)
@@ -118,7 +119,7 @@ def test_a_session_and_its_lock_on_a_server() -> None:
             assert [row.id for row in renewed.sessions] == [short]
             await until(lambda: server.store.sessions.get(short).value is None)
             assert not await lock("k", other)  # it rests
-            deadline = asyncio.get_running_loop().time() + 10
+            deadline = asyncio.get_running_loop().time() + 30
             while not await lock("k", other):
                 assert asyncio.get_running_loop().time() < deadline
                 await asyncio.sleep(0.02)

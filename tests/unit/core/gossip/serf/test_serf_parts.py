@@ -234,7 +234,7 @@ def test_useless_observations_change_nothing(other: Coordinate, rtt_s: float):
     assert client.coordinate == Coordinate()
 
 
-@settings(derandomize=True, max_examples=200, deadline=None)
+@settings(max_examples=200, deadline=None)
 @given(
     st.lists(
         st.tuples(
