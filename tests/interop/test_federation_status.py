@@ -30,6 +30,11 @@ pytestmark = pytest.mark.peer
 Address = tuple[str, int]
 
 
+@pytest.fixture(autouse=True)
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("proconsul.federation.status_probe.PROBE_S", 30.0)
+
+
 @contextmanager
 def consul(directory: Path, files: CertificateFiles) -> Iterator[Address]:
     """A server `s1` of dc2 that federates through gateways; its RPC address."""

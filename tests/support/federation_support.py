@@ -23,6 +23,7 @@ from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener
 from proconsul.rpc.server_session import RpcServerSession
 from proconsul.testing import virtual_time
 from proconsul.testing.certs import CertificateFiles
+from proconsul.testing.ports import free_port
 from proconsul.testing.sni_gateway import SniGateway
 from proconsul.util.metrics import Metrics
 
@@ -131,9 +132,4 @@ class TestServer:
 
 def closed_port() -> Address:
     """Where nobody listens."""
-    import socket
-
-    with socket.socket() as sock:
-        sock.bind(("127.0.0.1", 0))
-        host, port = sock.getsockname()
-        return host, port
+    return "127.0.0.1", free_port()

@@ -15,6 +15,7 @@ from federation_support import (
     contexts,
     gateway_node,
     run,
+    run_in_memory,
     soon,
 )
 
@@ -25,7 +26,6 @@ from proconsul.federation.dialer import FederationDialer
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.locator import GatewayLocator
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
-from proconsul.testing import virtual_time
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.waiting import until
 from proconsul.util.metrics import Metrics
@@ -121,7 +121,7 @@ def test_our_own_datacenter_is_dialled_directly() -> None:
         assert direct.dialled == [to]
         assert net.tried == []
 
-    run(main)
+    run_in_memory(main)
 
 
 def test_names_and_protocol_are_those_of_the_destination() -> None:
@@ -137,7 +137,7 @@ def test_names_and_protocol_are_those_of_the_destination() -> None:
             ("server.dc2.consul", "consul/rpc-multi"),
         ]
 
-    run(main)
+    run_in_memory(main)
 
 
 def test_without_gateways_the_hop_says_why() -> None:
@@ -148,7 +148,7 @@ def test_without_gateways_the_hop_says_why() -> None:
         assert caught.value.hop is Hop.NO_GATEWAY
         assert caught.value.datacenter == "dc2"
 
-    run(main)
+    run_in_memory(main)
 
 
 def test_a_refusal_moves_on_at_once_and_is_remembered() -> None:
@@ -166,7 +166,7 @@ def test_a_refusal_moves_on_at_once_and_is_remembered() -> None:
         await dialer.dial(TO, Purpose.RPC_MULTI, soon())
         assert not locator.is_failed(gateways[1], "dc2", now()), "it worked again"
 
-    run(main)
+    run_in_memory(main)
 
 
 def test_a_blackhole_costs_a_head_start_and_is_abandoned() -> None:
@@ -183,7 +183,7 @@ def test_a_blackhole_costs_a_head_start_and_is_abandoned() -> None:
         assert await dialer.dial(TO, Purpose.RPC_MULTI, soon()) is stream
         assert net.tried == [A, B, B]
 
-    virtual_time.run(main())
+    run_in_memory(main)
 
 
 def test_the_slow_one_may_still_win() -> None:
@@ -204,7 +204,7 @@ def test_the_slow_one_may_still_win() -> None:
         assert await dialer.dial(TO, Purpose.RPC_MULTI, soon()) is stream
         assert net.tried == [A, B]
 
-    run(main)
+    run_in_memory(main)
 
 
 def test_when_two_win_at_once_one_is_closed() -> None:
@@ -228,7 +228,7 @@ def test_when_two_win_at_once_one_is_closed() -> None:
         await until(lambda: is_closed(loser) or len(net.cancelled) == 1)
         assert not is_closed(winner)  # type: ignore[arg-type]
 
-    run(main)
+    run_in_memory(main)
 
 
 def test_a_cancelled_dial_leaves_nothing_behind() -> None:
@@ -244,7 +244,7 @@ def test_a_cancelled_dial_leaves_nothing_behind() -> None:
         now = asyncio.get_running_loop().time()
         assert not any(locator.is_failed(g, "dc2", now) for g in locator.known("dc2"))
 
-    run(main)
+    run_in_memory(main)
 
 
 def test_the_failure_that_got_furthest_is_told_with_all_others() -> None:
@@ -259,7 +259,7 @@ def test_the_failure_that_got_furthest_is_told_with_all_others() -> None:
         assert "10.1.0.3:1: SNI: eof" in str(error)
         assert isinstance(error.__cause__, HopError)
 
-    run(main)
+    run_in_memory(main)
 
 
 # -- one connection through one real gateway -----------------------------------------------------

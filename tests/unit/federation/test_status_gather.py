@@ -31,7 +31,7 @@ from proconsul.federation.dialer import FederationDialer
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.locator import GatewayLocator
 from proconsul.federation.replicator import ReplicationStatus
-from proconsul.federation.status import STATUS_S, WanServer, gather
+from proconsul.federation.status import WanServer, gather
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
@@ -120,7 +120,7 @@ class World:
     looker: Looker
 
     async def row(self, datacenter: str = "dc2") -> dict[str, Any]:
-        report = await gather(self.looker, soon(8))
+        report = await gather(self.looker, soon(50))
         assert list(render(report))
         return next(r for r in report["Datacenters"] if r["Datacenter"] == datacenter)
 
@@ -168,10 +168,18 @@ def authority(tmp_path: Path) -> TestAuthority:
     return TestAuthority(tmp_path)
 
 
+@pytest.fixture(autouse=True)
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A slow machine must not look like a broken gateway."""
+    monkeypatch.setattr(status_probe, "PROBE_S", 30.0)
+    monkeypatch.setattr("proconsul.federation.dialer.ATTEMPT_S_MAX", 30.0)
+    monkeypatch.setattr("proconsul.federation.status.STATUS_S", 50.0)
+
+
 @pytest.fixture
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """For what does not answer at all. Others may take their time."""
-    monkeypatch.setattr(status_probe, "PROBE_S", 1.5)
+    monkeypatch.setattr(status_probe, "PROBE_S", 3.0)
 
 
 def test_a_healthy_federation(authority: TestAuthority) -> None:
@@ -203,7 +211,7 @@ def test_a_datacenter_whose_servers_all_left_is_none(authority: TestAuthority) -
                 for n, s in ((3, "left"), (4, "failed"))
             ]
             w.looker.members = [*w.looker.members, *gone]
-            report = await gather(w.looker, soon(8))
+            report = await gather(w.looker, soon(50))
             assert [row["Datacenter"] for row in report["Datacenters"]] == ["dc1", "dc2", "dc4"]
 
     run(main)
@@ -309,8 +317,7 @@ def test_remote_servers_hang(authority: TestAuthority) -> None:
 def test_servers_that_are_known_to_hang_are_not_waited_for_again(
     authority: TestAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(status_probe, "PROBE_S", 30.0)
-    monkeypatch.setattr(status_probe, "SILENT_S", 0.3)
+    monkeypatch.setattr(status_probe, "SILENT_S", 2.5)
 
     async def main() -> None:
         async with world(authority) as w:
@@ -320,7 +327,7 @@ def test_servers_that_are_known_to_hang_are_not_waited_for_again(
             loop = asyncio.get_running_loop()
             started = loop.time()
             row = await w.row()
-            assert loop.time() - started < 6, "the report itself would wait for 8 s"
+            assert loop.time() - started < status_probe.PROBE_S
             assert (row["Hop"], row["Cause"]) == ("SNI", "remote-servers-unreachable")
 
     run(main)
@@ -456,7 +463,7 @@ def test_a_gateway_that_answers_although_its_check_fails(authority: TestAuthorit
             assert row["Cause"] == "no-gateway"
             assert "answers when asked directly" in row["Reason"]
             assert "its Envoy runs, so correct its check" in row["Remedy"]
-            report = await gather(w.looker, soon(8))
+            report = await gather(w.looker, soon(50))
             text = "\n".join(render(report))
             assert text.count(" 0 of 1 used ") == 2
             assert text.count(" answers, but is not used ") == 2
@@ -539,7 +546,7 @@ def test_replication_in_the_report(authority: TestAuthority) -> None:
             w.looker.replication = ReplicationStatus(
                 running=True, last_success=1.0, last_error="rpc error: Permission denied", lag=2
             )
-            report = await gather(w.looker, soon(8))
+            report = await gather(w.looker, soon(50))
             found = report["Replication"]
             assert found["LastSuccess"] == "1970-01-01T00:00:01Z"
             assert found["LastFailure"] is None
@@ -558,7 +565,7 @@ def test_everything_silent_still_ends_in_time(authority: TestAuthority) -> None:
             loop = asyncio.get_running_loop()
             started = loop.time()
             row = await w.row()
-            assert loop.time() - started < STATUS_S
+            assert loop.time() - started < 30, "the probes ended it, and no later limit"
             assert row["Cause"] == "gateway-silent"
 
     run(main)

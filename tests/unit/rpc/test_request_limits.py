@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 
 import pytest
@@ -11,6 +10,7 @@ from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
 from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.outcome import may_repeat
+from proconsul.testing import virtual_time
 from proconsul.util.errors import RemoteError
 from proconsul.util.metrics import Metrics
 
@@ -35,13 +35,13 @@ class Limited:
                 count += 1
             return count
 
-        return asyncio.run(run())
+        return virtual_time.run(run())
 
 
 def test_reads_and_writes_are_counted_apart_with_ten_seconds_worth_at_once() -> None:
     server = Limited(Rates("enforcing", read=10, write=5))
-    assert 100 <= server.admitted("KVS.Get") <= 102
-    assert 50 <= server.admitted("KVS.Apply") <= 52
+    assert server.admitted("KVS.Get") == 100
+    assert server.admitted("KVS.Apply") == 50
 
 
 def test_a_permissive_server_refuses_nothing_and_tells(caplog: pytest.LogCaptureFixture) -> None:
@@ -81,7 +81,7 @@ def test_only_a_write_at_the_leader_is_not_worth_trying_elsewhere() -> None:
         with pytest.raises(RetryElsewhereError):
             Limited(Rates("enforcing", write=0)).limits.admit(WRITE)
 
-    asyncio.run(run())
+    virtual_time.run(run())
 
 
 def test_a_client_agent_asks_another_server() -> None:
