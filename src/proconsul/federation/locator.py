@@ -19,6 +19,7 @@ next one is tried.
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 
@@ -227,11 +228,11 @@ class GatewayLocator:
 
     def is_failed(self, gateway: Gateway, datacenter: str, now: float) -> bool:
         """Returns True if the last dial through it towards `datacenter` failed within `FAILURE_MEMORY_S`."""
-        return self._failed_at(gateway, datacenter, now) > 0
+        return self._failed_at(gateway, datacenter, now) > -math.inf
 
     def _failed_at(self, gateway: Gateway, datacenter: str, now: float) -> float:
         at = self._failed.get((gateway.address, datacenter))
-        return at if at is not None and now - at < FAILURE_MEMORY_S else 0.0
+        return at if at is not None and now - at < FAILURE_MEMORY_S else -math.inf
 
     def _tier(self, gateway: Gateway) -> int:
         is_local = gateway.source is Source.CATALOG
