@@ -240,6 +240,8 @@ class _Stream:
                 if data is grpc.aio.EOF:
                     self._finish(grpc.StatusCode.OK, "")
                     return
+                # Proxies that still wait for a change go before the acknowledgements of the others.
+                await self._server.turns.one_by_one()
                 _, request = await self._decoded(data)
         except WireError as error:
             self._finish(grpc.StatusCode.RESOURCE_EXHAUSTED, str(error))
