@@ -22,7 +22,7 @@ from proconsul.domain.intention import Intention
 from proconsul.domain.intention_entries import as_rows
 from proconsul.domain.messages import MessageType
 from proconsul.domain.txn import TxnOp, TxnRequest
-from proconsul.federation.replicator import Progress, Replicator
+from proconsul.federation.replicator import Pace, Progress, Replicator
 from proconsul.server.acl.replication import batches
 from proconsul.server.config_entries.replication import primary_query
 from proconsul.server.intentions.entries import commit_entry
@@ -35,6 +35,9 @@ if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
 
 _ENTRIES_PER_APPLY = 64
+
+PACE = Pace(rounds_per_s=30.0, applies_per_s=30.0)
+"""A change has 100 ms to reach the proxies. In a series of changes, the usual pace alone would take that."""
 
 
 def write_datacenter(context: ServerContext) -> str:
@@ -50,7 +53,9 @@ def replicator(context: ServerContext) -> Replicator | None:
     if not write_datacenter(context):
         return None
     replica = IntentionReplica(context)
-    return Replicator("intention", replica, context.primary_appeared, context.metrics, time.time)
+    return Replicator(
+        "intention", replica, context.primary_appeared, context.metrics, time.time, PACE
+    )
 
 
 class IntentionReplica:
