@@ -99,9 +99,10 @@ class CatalogQueries:
         """All nodes whose metadata contains `meta`; if they are not `readable`, only their index."""
         t = self._tables()
         index, watch = self._seen((NODES,), NODES)
-        items = list(t.nodes.items()) if readable else []
-        found = yield from ordered(items, key=lambda item: item[0])
-        return Answer(index, [row for _, row in found if has_meta(row.meta, meta)], watch)
+        rows = list(t.nodes.values()) if readable else []
+        if meta:
+            rows = yield from chosen(rows, lambda row: has_meta(row.meta, meta))
+        return Answer(index, (yield from ordered(rows, key=lambda row: row.node.lower())), watch)
 
     def node(self, name: str) -> Answer[Node | None]:
         index, watch = self._seen((NODES,), ("node", name.lower()))

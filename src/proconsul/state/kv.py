@@ -6,8 +6,9 @@ reaped by a command of the leader.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import chain, islice
 from typing import cast
 
 from msgspec.structs import replace
@@ -17,12 +18,14 @@ from proconsul.domain.kv import DirEntry
 from proconsul.state.errors import StateError
 from proconsul.state.tables import KVS, TOMBSTONES, Tables, Transaction, successor
 from proconsul.state.watch import Answer, Watch, WatchRegistry, kv_key, kv_prefix_key
-from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, mapped
+from proconsul.util.steps import ROWS_PER_STEP, Steps, mapped
 
 SCOPES_WATCHED_MAX = 64
 """How many scopes a query watches one by one. With more of them, it watches the whole prefix."""
 COMMITS_COMPARED_MAX = 256
 """After so many commits, a list is made again: to compare their keys with its prefix would take longer."""
+KEYS_COPIED_MAX = 65_536
+"""A list copies so many keys in its first step. More are read from a view, which is slower but divisible."""
 REAPED_AT_ONCE = 500
 """Tombstones that one command forgets: that takes a few milliseconds."""
 _REAPING_COMMANDS_MAX = 128
@@ -278,21 +281,20 @@ class KvQueries:
         """
         t = self._tables()
         index, watch = self._seen(prefix, scopes)
-        keys = _keys(t, prefix, scopes)
-        if readable is not None:
-            keys = yield from chosen(keys, readable)
-        if separator:
+        keys, found = _keys(t, prefix, scopes), list[str]()
 
-            def cut(key: str) -> str:
-                at = key.find(separator, len(prefix))
-                return key if at < 0 else key[: at + len(separator)]
+        def cut(key: str) -> str:
+            at = key.find(separator, len(prefix))
+            return key if at < 0 else key[: at + len(separator)]
 
-            distinct: dict[str, None] = {}
-            for first in range(0, len(keys), ROWS_PER_STEP):
-                distinct.update(dict.fromkeys(map(cut, keys[first : first + ROWS_PER_STEP])))
-                yield
-            keys = list(distinct)
-        return Answer(index, keys, watch)
+        while batch := list(islice(keys, ROWS_PER_STEP)):
+            if readable is not None:
+                batch = list(filter(readable, batch))
+            if separator:  # the keys are in order, so equal beginnings follow each other
+                batch = [key for key in dict.fromkeys(map(cut, batch)) if key not in found[-1:]]
+            found += batch
+            yield
+        return Answer(index, found, watch)
 
     def _seen(self, prefix: str, scopes: Sequence[Scope] | None) -> tuple[int, Watch]:
         """The index and the watch of the keys below `prefix` that are in `scopes`."""
@@ -321,13 +323,14 @@ class KvQueries:
         return index or t.max_index(KVS, TOMBSTONES) or 1, watch
 
 
-def _keys(t: Tables, prefix: str, scopes: Sequence[Scope] | None) -> list[str]:
-    if scopes is None:
-        return t.kv_keys.with_prefix(prefix)
-    found: list[str] = []
-    for name, is_prefix in scopes:
-        if is_prefix:
-            found += t.kv_keys.with_prefix(name)
-        elif name in t.kvs:
-            found.append(name)
-    return found
+def _keys(t: Tables, prefix: str, scopes: Sequence[Scope] | None) -> Iterator[str]:
+    """Returns the keys of this moment in order. They may be read while the table changes."""
+    parts: list[Iterable[str]] = []
+    for name, is_prefix in [Scope(prefix, is_prefix=True)] if scopes is None else scopes:
+        if not is_prefix:
+            parts.append([name] if name in t.kvs else [])
+        elif t.kv_keys.count(name) <= KEYS_COPIED_MAX:
+            parts.append(t.kv_keys.with_prefix(name))
+        else:
+            parts.append(key for key, _ in t.kv_views.open(name))
+    return chain.from_iterable(parts)

@@ -96,6 +96,18 @@ def test_restores_and_snapshots_come_in_short_steps() -> None:
     assert_brief(saving, STEP_S)
 
 
+def test_a_list_of_very_many_keys_shows_the_state_of_its_first_step() -> None:
+    fsm = Fsm()
+    fsm.restore(_pieces())
+    names, beginnings = fsm.store.kv.keys("k"), fsm.store.kv.keys("k", "0")
+    next(names)
+    for op, key in (("delete", "k090000"), ("set", "k090000-new")):
+        request = KVSRequest(op=op, dir_ent=DirEntry.of(key, b""))
+        fsm.apply(KEYS + 1, encode_command(MessageType.KVS, request))
+    assert finished(names).value == [f"k{number:06}" for number in range(KEYS)]
+    assert finished(beginnings).value == ["k0"]
+
+
 def test_a_config_entry_is_soon_judged_where_thousands_of_services_are_behind_it() -> None:
     """Every server applies it at once. Each service took 25 microseconds."""
     fsm, index = Fsm(), 0
