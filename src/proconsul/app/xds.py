@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
 import logging
 from typing import TYPE_CHECKING
 
@@ -28,8 +27,6 @@ async def serve_xds(
     gRPC takes tens of MB, so it is loaded only when the first proxy is registered.
     """
     await _first_proxy(agent)
-    for module in ("proconsul.interfaces.xds.server", "proconsul.agent.proxies.source"):
-        await asyncio.to_thread(importlib.import_module, module)  # this takes 0.2 s
     from proconsul.interfaces.xds.server import XdsServer
 
     settings = _settings(config, secure)
