@@ -22,6 +22,8 @@ _SECRET_NAME = re.compile(r"token|secret|password", re.IGNORECASE)
 _SPACE = re.compile(r"[ \t\n\r]")
 SECRETS_MAX = 8
 """Each secret is searched for in the whole line. A URL with more of them is not shown at all."""
+ESCAPES_MAX = 512
+"""Nor is a URL with more escaped characters, since decoding thousands takes milliseconds."""
 
 
 class FailedRequest:
@@ -50,6 +52,8 @@ def shown_url(target: bytes, secrets: Set[str] = frozenset()) -> str:
     """Returns a request's target without its own secrets and without those in `secrets`."""
     url, _, _ = target.partition(b"#")[0].decode("latin-1").partition(" ")
     path, mark, query = url.partition("?")
+    if query.count("%") > ESCAPES_MAX:
+        return _HIDDEN
     found = set(secrets)
     if _SECRET_NAME.search(unquote_plus(query)) is None:
         return _without(found, _SECRET_IN_PATH.sub(rf"\1{_HIDDEN}", url))

@@ -86,3 +86,7 @@ def test_nothing_gives_a_token_away(before: bytes, after: bytes) -> None:
     path = b"/v1/kv/" + before.replace(b"#", b"").replace(b" ", b"")
     shown = shown_url(path.replace(b"?", b"") + b"?token=" + secret.encode() + b"&" + after)
     assert secret not in shown
+
+
+def test_a_url_with_thousands_of_escapes_is_not_searched_but_hidden() -> None:
+    assert shown_url(b"/v1/catalog/nodes?filter=" + b"%28" * 2000) == "<hidden>"
