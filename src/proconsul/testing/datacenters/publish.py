@@ -18,14 +18,18 @@ class Publisher:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._servers: list[asyncio.Server] = []
+        self._carrying: set[asyncio.Task[None]] = set()
+        """The loop holds tasks only weakly, and would lose that of a connection that is half closed."""
 
     def publish(self, connect: Callable[[], socket.socket]) -> int:
         """Returns a free port. `connect` is called on another thread for each connection to it."""
         loop = self._started()
 
         async def listen() -> int:
-            async def carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-                await _carry(reader, writer, connect)
+            def carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+                task = loop.create_task(_carry(reader, writer, connect))
+                self._carrying.add(task)
+                task.add_done_callback(self._carrying.discard)
 
             server = await asyncio.start_server(carry, "127.0.0.1", 0)
             self._servers.append(server)
@@ -76,6 +80,7 @@ async def _carry(
         writer.transport.abort()
         return
     target.setblocking(False)
+    target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     far_reader, far_writer = await asyncio.open_connection(sock=target)
     try:
         async with asyncio.TaskGroup() as group:
