@@ -17,6 +17,7 @@ from proconsul.cli.envoy_bootstrap import find_envoy
 from proconsul.testing.datacenters import netns
 from proconsul.util.errors import ProconsulError
 
+_AXE = Path(".peers/console-tools/node_modules/axe-core/axe.min.js")
 _CONSUL = Path(".peers/root/usr/bin/consul")
 _PROMETHEUS = Path(".peers/root/usr/bin/prometheus")
 _PROGRAMS = Path(".peers/programs")
@@ -58,6 +59,19 @@ def node() -> str:
 def go() -> str:
     """Returns the path of Go, whose `pprof` reads profiles."""
     return shutil.which("go") or missing("no go: apt-get install golang-go")
+
+
+def chromium() -> str:
+    """Returns the path of the browser."""
+    return shutil.which("chromium") or missing("no chromium: apt-get install chromium")
+
+
+def axe() -> Path:
+    """Returns the script that checks whether a page is accessible."""
+    for path in _fetched(_AXE):
+        if path.exists():
+            return path
+    return missing("no axe in .peers: run scripts/get-console-tools")
 
 
 def postgresql() -> Path:
