@@ -5,8 +5,10 @@ PYTEST_JOBS ?= 2
 AGENT_JOBS ?= 3
 PEERS_PYTEST := $(BIN)/python -m pytest -q -p no:randomly
 BY_FILE := -n $(AGENT_JOBS) --dist loadfile --no-loadscope-reorder
+CONSOLE := src/proconsul/interfaces/console
+NODE_BIN := .peers/console-tools/node_modules/.bin
 
-.PHONY: help setup demo test unit interop e2e soak fuzz sim lint format bench hold lock peers clean
+.PHONY: help setup demo test unit interop e2e soak fuzz sim lint lint-console format screenshots bench hold lock peers clean
 
 help:
 	@echo "make demo [ONCE=1]  federate two datacenters through Envoy gateways, and prove it"
@@ -17,6 +19,7 @@ help:
 	@echo "make sim RUNS=n     Raft in n simulated worlds of faults; SEED=n is the first one's"
 	@echo "make hold           hostile requests, and how long other clients wait meanwhile"
 	@echo "make bench          speed and memory beside real Consul, 12 minutes"
+	@echo "make screenshots    pictures of the console, into build/screenshots and docs/console"
 	@echo "make lint lock peers format clean"
 
 setup:
@@ -45,7 +48,7 @@ e2e: setup peers
 
 # What CI has no time for: PostgreSQL under Patroni through failures of ours, what the tests of people's programs expect
 # tried on Consul itself, gossip of 500 members instead of 200, Raft in 5,000 simulated worlds, five minutes of fuzzing,
-# how fast the mesh fails over, the times in which federations and quorums heal, and our profiles in Go's pprof
+# the speed of the console and of failover, the times in which federations and quorums heal, and our profiles in Go's pprof
 soak: PEERS_ARGS = --soak
 soak: setup peers
 	$(PEERS_PYTEST) -p no:xdist -raP tests/interop/soak_*.py tests/e2e/soak_*.py $(ARGS)
@@ -68,7 +71,7 @@ sim: setup
 	PROCONSUL_SIM_RUNS=$(RUNS) PROCONSUL_SIM_SEED=$(SEED) \
 	  $(BIN)/python -m pytest -n $(PYTEST_JOBS) -q tests/sim/test_raft_sim.py -k safety $(ARGS)
 
-lint: setup
+lint: setup lint-console
 	@# Modules beside tests are imported by their bare name, so that name must be the only one
 	@! find tests -name '*.py' -printf '%f\n' | sort | uniq -d | grep -v '^__init__.py$$'
 	$(BIN)/ruff check
@@ -83,9 +86,19 @@ lint: setup
 	git grep -lw 'async def' -- 'src/*.py' | \
 	  xargs -P 2 -n 24 $(BIN)/flake8-async --disable=ASYNC9,ASYNC100,ASYNC300
 
+# Outside CI the tools may be missing, like every peer; in CI only if their registry cannot be reached
+lint-console:
+	@if scripts/get-console-tools; then \
+	  set -x; $(NODE_BIN)/tsc -p $(CONSOLE) && $(NODE_BIN)/prettier --check --log-level warn $(CONSOLE); \
+	else echo "lint: the console was not checked" >&2; test -z "$$PROCONSUL_REQUIRE_PEERS"; fi
+
 format: setup
 	$(BIN)/ruff check --fix
 	$(BIN)/ruff format
+	scripts/get-console-tools && $(NODE_BIN)/prettier --write --log-level warn $(CONSOLE)
+
+screenshots: setup peers
+	$(BIN)/python tests/e2e/console_screenshots.py
 
 bench: setup peers
 	$(BIN)/python -m bench.table $(ARGS)

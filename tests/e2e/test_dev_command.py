@@ -68,6 +68,9 @@ def test_stays_up_publishes_http_and_ends_on_interrupt(tmp_path: Path) -> None:
         assert url, "".join(seen)
         with urllib.request.urlopen(f"{url}/v1/status/leader", timeout=PATIENCE_S) as answer:
             assert b":8300" in answer.read()
+        assert f"{url}/ui/" in "".join(seen)
+        with urllib.request.urlopen(url, timeout=PATIENCE_S) as answer:
+            assert b"<title>proconsul</title>" in answer.read()
         assert _namespaces_of(process.pid)
         process.send_signal(signal.SIGINT)
         rest = output.read()

@@ -55,7 +55,7 @@ def test_an_agent_starts_with(file: Path, etc: Path, tmp_path: Path) -> None:
     assert "Consul agent running!" in agent.log(), agent.log()
     if "log_file" in text:
         (log,) = tmp_path.glob("consul-*.log")
-        assert "These settings have no effect: ui (there is no web console yet" in log.read_text()
+        assert "[INFO]" in log.read_text()
 
 
 def test_a_unit_of_type_notify_is_ready_when_its_agent_is(

@@ -292,8 +292,6 @@ def _absent() -> dict[str, Any]:
         "SegmentName": "",
         "SegmentNameLimit": 64,
         "Segments": [],
-        "UIContentPath": "/ui/",
-        "UIDir": "",
     }
 
 

@@ -13,6 +13,7 @@ from proconsul.app.watches import Plan, Watches, parse_plans
 from proconsul.config.model import AgentConfig, ListenAddress
 from proconsul.drivers.http import HttpLimits, HttpServer
 from proconsul.drivers.scope import TaskScope
+from proconsul.interfaces.http.api import Route
 from proconsul.interfaces.http.remembered import RememberedAnswers
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
@@ -28,7 +29,8 @@ class HttpInterface:
     ) -> None:
         """Watches run in `scope`."""
         self._config, self._secure = config, secure
-        api = build_api(agent, http_config(config, lambda: agent.tokens.default))
+        settings = http_config(config, lambda: agent.tokens.default)
+        api = build_api(agent, settings, *_console_routes(config))
         self._watches = Watches(api, scope)
         acls = config.acl.enabled
         remembered = RememberedAnswers(api, agent, lambda: agent.tokens.default if acls else "")
@@ -85,6 +87,14 @@ class HttpInterface:
             ) from error
 
 
+def _console_routes(config: AgentConfig) -> list[Route]:
+    if not config.enable_ui:
+        return []
+    from proconsul.interfaces.console.files import console_routes
+
+    return console_routes(config.ui_content_path, config.ui_dir)
+
+
 def _limits(config: AgentConfig) -> HttpLimits:
     """How many connections one client may open."""
     return HttpLimits(connections_per_client_max=config.limits.http_max_conns_per_client)
@@ -116,6 +126,7 @@ def http_config(config: AgentConfig, default_token: Callable[[], str]) -> HttpAp
         dns_domains=tuple(name for name in (config.dns.domain, config.dns.alt_domain) if name),
         wan_join_disabled=config.federates_through_gateways,
         enable_debug=config.enable_debug,
+        console_path=config.ui_content_path if config.enable_ui else "",
         use_cache=config.http.use_cache,
     )
 

@@ -118,6 +118,8 @@ class Builder:
         token = get("acl.tokens.config_file_service_registration", "")
         registration = {"token": token} if token else {}
         primary = get("primary_datacenter", "") or get("acl_datacenter", "")
+        ui_dir = self._either("ui_config.dir", "ui_dir")
+        ui_path = self._either("ui_config.content_path", "ui_content_path") or "ui"
         return section(
             model.AgentConfig,
             get,
@@ -141,7 +143,9 @@ class Builder:
             grpc_keepalive_timeout_s=self._positive("performance.grpc_keepalive_timeout"),
             rpc_protocol=get("protocol") or self._defaults.get("protocol"),
             coordinate_update_period_s=0.1 if self._dev else defaults.COORDINATE_UPDATE_S,
-            enable_ui=self._either("ui_config.enabled", "ui", default=False),
+            enable_ui=bool(ui_dir) or self._either("ui_config.enabled", "ui", default=self._dev),
+            ui_content_path=f"/{ui_path.strip('/')}/",
+            ui_dir=ui_dir,
             raft=self._raft(),
             gossip_lan=section(model.GossipTuning, get("gossip_lan").get),
             gossip_wan=section(model.GossipTuning, get("gossip_wan").get),

@@ -372,6 +372,10 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     enable_debug: bool
     auto_reload_config: bool
     enable_ui: bool
+    ui_content_path: str
+    """It begins and ends with a slash."""
+    ui_dir: str
+    """Files that are served instead of the console. If it is set, so is `enable_ui`."""
     """True if the web console was requested, which does not exist yet."""
     pid_file: str
     tls: Tls

@@ -28,16 +28,18 @@ UNSUPPORTED: dict[str, str] = {
 }
 """Keys that are refused if they request something, with the remedy."""
 
-_CONSOLE = "there is no web console yet, only the HTTP API and the command line"
+_CONSOLE = "the console shows only the metrics of the servers"
 _BLOCKING = "changes are followed by blocking queries"
 _METRIC_NAMES = "metrics have the names of Consul 1.8"
 _VOTES = "a feature of Consul Enterprise: every server has a vote"
 _UPGRADES = "a feature of Consul Enterprise: autopilot treats all servers alike"
 
 WITHOUT_EFFECT: dict[str, str] = {
-    "ui": _CONSOLE,
-    "ui_dir": _CONSOLE,
-    "ui_config": _CONSOLE,
+    "ui_config.metrics_provider": _CONSOLE,
+    "ui_config.metrics_provider_files": _CONSOLE,
+    "ui_config.metrics_provider_options_json": _CONSOLE,
+    "ui_config.metrics_proxy": _CONSOLE,
+    "ui_config.dashboard_url_templates": "the console has no links to dashboards",
     "audit": "no audit log is written",
     "license_path": "no licence is needed",
     "peering": "datacenters are connected by WAN federation, not by cluster peering",

@@ -23,6 +23,8 @@ from proconsul.util.address import host_port
 
 _DATACENTER = re.compile(r"[a-z0-9_-]+")
 _BAD_NODE_NAME = re.compile(r"[^A-Za-z0-9-]")
+_CONSOLE_PATH = re.compile(r"(/[A-Za-z0-9_-]+){1,6}/")
+_API_PATH = re.compile(r"/v\d+/")
 _REQUEST_LIMIT_MODES = ("disabled", "permissive", "enforcing")
 _LOG_LEVELS = ("TRACE", "DEBUG", "INFO", "WARN", "ERR", "ERROR")
 _FEDERATION = "connect.enable_mesh_gateway_wan_federation"
@@ -52,6 +54,20 @@ class _Rules:
 
     def warn(self, text: str) -> None:
         self._warnings.append(text)
+
+    def console(self) -> None:
+        path = self.c.ui_content_path
+        key = "ui_content_path" if self._m.origin("ui_content_path") else "ui_config.content_path"
+        self.refuse(
+            not _CONSOLE_PATH.fullmatch(path), key,
+            f"ui-content-path can only contain alphanumeric, -, _, or /. received: {path}",
+            "Use a path of one to six parts, such as /console/",
+        )  # fmt: skip
+        self.refuse(
+            bool(_API_PATH.match(path)), key,
+            f"ui-content-path cannot have 'v[0-9]'. received: {path}",
+            "Use a path outside the HTTP API, such as /console/",
+        )  # fmt: skip
 
     def identity(self) -> None:
         c = self.c
@@ -356,6 +372,7 @@ def validate(
     """Raises SettingError for the first contradiction, and appends warnings about unwise settings."""
     rules = _Rules(config, merged, warnings, to_run_here)
     rules.identity()
+    rules.console()
     rules.dns()
     rules.servers()
     rules.access()

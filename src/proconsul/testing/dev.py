@@ -84,6 +84,7 @@ class _Demo:
             self._flags["gateways"],
             Software.CONSUL if consul else Software.PROCONSUL,
             log_level=str(self._flags["log-level"]),
+            agent_config={"ui": not consul},
         )
         directory = Path(str(self._flags["dir"])).resolve() if self._flags["dir"] else None
         programs = Programs(consul=consul, envoy=str(self._flags["envoy-binary"]))
@@ -242,8 +243,10 @@ def _invitation(world: World) -> str:
     if world.gateways():
         envoy = world.envoy(world.gateways()[-1])
         lines.append(f"    kill -9 {envoy.pid}    # the gateway of {there}; what is seen then?")
-    lines += [f"    tail -f {world.directory}/*/*.log", "Ctrl-C ends it."]
-    return "\n".join(lines)
+    lines.append(f"    tail -f {world.directory}/*/*.log")
+    if not world.programs.consul:
+        lines += ["The console, which needs no token here:", f"    {world.url(first)}/ui/"]
+    return "\n".join([*lines, "Ctrl-C ends it."])
 
 
 def _federation_status(world: World, server: Host) -> str:

@@ -21,7 +21,7 @@ from proconsul.testing.certs import TestAuthority
 from proconsul.util.section import Section
 
 IDLE = {
-    "advertise_wan", "enable_ui", "rpc_protocol",
+    "advertise_wan", "rpc_protocol",
     "prefer_server_cipher_suites", "server_health_interval_s", "verify_incoming_rpc",
     "verify_incoming_https", "ca_provider",
 }  # fmt: skip

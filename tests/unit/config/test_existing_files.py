@@ -57,8 +57,7 @@ def test_a_tls_port_is_served_with_a_certificate_only(port: str) -> None:
 @pytest.mark.parametrize(
     ("text", "key", "consequence"),
     [
-        ("ui = true", "ui", "there is no web console yet"),
-        ("ui_config { enabled = true }", "ui_config", "there is no web console yet"),
+        ('ui_config { metrics_provider = "p" }', "ui_config.metrics_provider", "only the metrics"),
         ("audit { enabled = true }", "audit", "no audit log is written"),
         ('license_path = "/etc/consul.d/license.hclic"', "license_path", "no licence is needed"),
         ("peering { enabled = true }", "peering", "not by cluster peering"),
@@ -100,8 +99,8 @@ def test_proxy_defaults_of_later_versions_start_with_a_warning() -> None:
 
 
 def test_all_settings_without_effect_are_in_one_warning() -> None:
-    (warning,) = agent("ui = true\naudit { enabled = true }").warnings
-    assert "ui (" in warning
+    (warning,) = agent("read_replica = true\naudit { enabled = true }").warnings
+    assert "read_replica (" in warning
     assert "audit (" in warning
 
 

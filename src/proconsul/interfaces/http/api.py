@@ -354,6 +354,8 @@ class HttpApi:
             cleaned += "/"
         if cleaned != path:
             return redirect(cleaned, query, request)
+        if path == "/" and self.config.console_path:
+            return redirect(self.config.console_path, b"", request)
         if path == "/":
             return text_answer(200, "Consul Agent")
         return text_answer(404, "")

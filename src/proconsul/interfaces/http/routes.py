@@ -212,6 +212,6 @@ def _of_estate(name: str) -> Handler:
     return handler
 
 
-def build_api(agent: Agent, config: HttpApiConfig) -> HttpApi:
-    """Returns the API of an agent, for `HttpServer`."""
-    return HttpApi(agent, config, routes())
+def build_api(agent: Agent, config: HttpApiConfig, *more: Route) -> HttpApi:
+    """Returns the API of an agent, for `HttpServer`. `more` are routes that the configuration adds."""
+    return HttpApi(agent, config, routes() | {route.pattern: route for route in more})

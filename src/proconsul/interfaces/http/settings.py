@@ -43,5 +43,7 @@ class HttpApiConfig(Struct, frozen=True):
     """True if the datacenters are joined through mesh gateways."""
     enable_debug: bool = False
     """True if profiles are available even without ACLs."""
+    console_path: str = ""
+    """The path to which `/` redirects. It is empty if the console is disabled."""
     use_cache: bool = True
     """True if `?cached` is answered from the agent's cache."""

@@ -1,0 +1,99 @@
+/** Single requests to the agent's HTTP API, with the token of this tab. Reads that stay current are in live.js. */
+
+/** @typedef {Record<string, string | number | string[] | undefined>} Query */
+
+const TOKEN_ITEM = "proconsul.token";
+/** Longer than a blocking query of the console, and than the agent's own wait for a leader. */
+const TIMEOUT_MS = 35_000;
+
+export class ApiError extends Error {
+  /**
+   * @param {number} status It is 0 if the agent did not answer.
+   * @param {string} message
+   */
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+    this.isAgentGone = [0, 502, 504].includes(status);
+    this.isDenied = status === 403;
+    this.isWithoutAcls = status === 401;
+  }
+}
+
+/** Returns the token, or null if the user has not been asked for one. */
+export function storedToken() {
+  return sessionStorage.getItem(TOKEN_ITEM);
+}
+
+/**
+ * Keeps the token until the tab is closed.
+ * @param {string} token
+ */
+export function storeToken(token) {
+  sessionStorage.setItem(TOKEN_ITEM, token);
+}
+
+/**
+ * Returns `?a=1&b=2` without the empty parameters, or "".
+ * @param {Query} query
+ */
+export function queryText(query) {
+  const parameters = new URLSearchParams();
+  for (const [name, values] of Object.entries(query)) {
+    for (const value of [values].flat()) {
+      if (value !== undefined && value !== "") parameters.append(name, String(value));
+    }
+  }
+  return parameters.size ? `?${parameters}` : "";
+}
+
+/**
+ * Escapes the names in a path, so that they cannot lead to another endpoint: path`kv/${key}`.
+ * @param {TemplateStringsArray} literals
+ * @param {string[]} names
+ */
+export function path(literals, ...names) {
+  return String.raw(literals, ...names.map(encodeURIComponent));
+}
+
+/**
+ * Sends a request to a path below `/v1/`. Throws `ApiError`. A read of something missing gives "null".
+ * @param {string} method
+ * @param {string} endpoint
+ * @param {Query} query
+ * @param {{body?: BodyInit, signal?: AbortSignal, token?: string | null}} options
+ */
+export async function request(method, endpoint, query, { body, signal, token = storedToken() } = {}) {
+  const timeout = AbortSignal.timeout(TIMEOUT_MS);
+  let response, text;
+  try {
+    response = await fetch(`/v1/${endpoint}${queryText(query)}`, {
+      method,
+      body,
+      headers: token ? { "X-Consul-Token": token } : {},
+      cache: "no-store",
+      redirect: "error",
+      signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
+    });
+    text = await response.text();
+  } catch {
+    const doubt = method === "GET" ? "" : " Check whether the change was made before you repeat it.";
+    if (timeout.aborted) throw new ApiError(503, `There was no answer within ${TIMEOUT_MS / 1000} seconds.${doubt}`);
+    throw new ApiError(0, `The agent does not answer.${doubt}`);
+  }
+  if (response.status === 404 && method === "GET") return { text: "null", headers: response.headers };
+  if (!response.ok) throw new ApiError(response.status, text || response.statusText);
+  return { text, headers: response.headers };
+}
+
+/**
+ * Sends JSON and returns the decoded answer. Throws `ApiError`.
+ * @param {string} method
+ * @param {string} endpoint
+ * @param {Query} query
+ * @param {unknown} [value]
+ */
+export async function send(method, endpoint, query = {}, value) {
+  const { text } = await request(method, endpoint, query, { body: JSON.stringify(value) });
+  return JSON.parse(text || "null");
+}

@@ -1,0 +1,90 @@
+/** Reads and writes keys. Every write names the version that the user saw, so nobody overwrites somebody. */
+
+import { ApiError, path, request, send } from "./api.js";
+import { watch } from "./live.js";
+
+/** @import {KeyEntry} from "../../types/consul.js" */
+/** @import {Feed} from "./live.js" */
+/** @typedef {"text" | "crlf" | "base64"} Encoding */
+
+/** @param {string} key @param {string} dc @returns {Feed<KeyEntry | null>} */
+export function keyFeed(key, dc) {
+  /** @param {string} text */
+  const decode = (text) => JSON.parse(text.replace(/"Flags": ?(\d+)/, '"Flags":"$1"'))?.[0] ?? null;
+  return watch(path`kv/${key}`, { dc }, { decode });
+}
+
+/**
+ * Returns the version of a key that does not exist.
+ * @param {string} key
+ * @returns {KeyEntry}
+ */
+export function absent(key) {
+  return { Key: key, Value: null, Flags: "0", ModifyIndex: 0 };
+}
+
+/**
+ * Returns a value in a form that survives a text area, which turns all line ends into "\n".
+ * @param {string | null} base64
+ * @returns {{text: string, encoding: Encoding}}
+ */
+export function editable(base64) {
+  const bytes = Uint8Array.from(atob(base64 ?? ""), (character) => character.charCodeAt(0));
+  const decoded = new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes);
+  const isCrlf = decoded.includes("\r\n") && !/(?<!\r)\n/.test(decoded);
+  const text = isCrlf ? decoded.replaceAll("\r\n", "\n") : decoded;
+  if (/[\0-\x08\x0b-\x1f\ufffd]/.test(text)) return { text: base64 ?? "", encoding: "base64" };
+  return { text, encoding: isCrlf ? "crlf" : "text" };
+}
+
+/** @param {string} text @param {Encoding} encoding */
+function bytesOf(text, encoding) {
+  if (encoding === "base64") return Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
+  return new TextEncoder().encode(encoding === "crlf" ? text.replaceAll("\n", "\r\n") : text);
+}
+
+/**
+ * Replaces the value of this version, and keeps its flags. Throws if the key has changed.
+ * @param {KeyEntry} seen
+ * @param {string} dc
+ * @param {string} text
+ * @param {Encoding} encoding
+ */
+export async function writeKey(seen, dc, text, encoding) {
+  const query = { dc, cas: seen.ModifyIndex, flags: seen.Flags };
+  const answer = await request("PUT", path`kv/${seen.Key}`, query, { body: bytesOf(text, encoding) });
+  if (JSON.parse(answer.text)) return;
+  throw new Error(seen.ModifyIndex ? "The key has changed, so nothing was written." : "This key exists already.");
+}
+
+/**
+ * Deletes this version. Throws if the key has changed.
+ * @param {KeyEntry} seen
+ * @param {string} dc
+ */
+export async function deleteKey(seen, dc) {
+  const isDeleted = await send("DELETE", path`kv/${seen.Key}`, { dc, cas: seen.ModifyIndex });
+  if (!isDeleted) throw new Error("The key has changed, so it was not deleted.");
+}
+
+/**
+ * Takes or releases a lock. Both write the value, so a transaction checks the version first.
+ * @param {"lock" | "unlock"} verb
+ * @param {KeyEntry} seen
+ * @param {string} dc
+ * @param {string} session
+ */
+export async function changeLock(verb, { Key, Value, Flags, ModifyIndex }, dc, session) {
+  const operations = [
+    { KV: { Verb: "check-index", Key, Index: ModifyIndex } },
+    { KV: { Verb: verb, Key, Value, Flags, Session: session } },
+  ];
+  const body = JSON.stringify(operations).replace(/"Flags":"(\d+)"/, '"Flags":$1');
+  try {
+    await request("PUT", "txn", { dc }, { body });
+  } catch (error) {
+    if (!(error instanceof ApiError) || error.status !== 409) throw error;
+    const reason = JSON.parse(error.message).Errors[0].What;
+    throw new ApiError(reason.includes("Permission denied") ? 403 : 409, reason);
+  }
+}

@@ -1,0 +1,123 @@
+/** The dialog in which changes are entered and confirmed, and the message after a change. */
+
+import { ApiError } from "../lib/api.js";
+import { redraw } from "../lib/draw.js";
+import { html } from "../lib/html.js";
+import { refresh } from "../lib/live.js";
+import { button, submitted } from "./controls.js";
+import { status } from "./icons.js";
+import { notice, prose } from "./layout.js";
+
+/** @import {View} from "../lib/html.js" */
+
+/**
+ * @typedef {object} Form
+ * @property {string} title
+ * @property {() => View} content
+ * @property {(fields: Record<string, string>) => Promise<string>} submit Returns what was done, or throws.
+ * @property {string} [verb] The label of the button. It is "Save" by default.
+ * @property {string} [rights] The rules that `submit` needs.
+ * @property {boolean} [destroys]
+ */
+
+/** @type {{form: Form, number: number, error: string, isBusy: boolean} | undefined} */
+let current;
+let opened = 0;
+let message = { text: "", number: 0 };
+
+/** @param {Form} form */
+export function openDialog(form) {
+  opened += 1;
+  current = { form, number: opened, error: "", isBusy: false };
+  redraw();
+}
+
+/**
+ * @param {string} thing
+ * @param {string} consequence
+ * @param {string} rights
+ * @param {() => Promise<unknown>} remove
+ */
+export function confirmDeletion(thing, consequence, rights, remove) {
+  openDialog({
+    title: `Delete ${thing}?`,
+    content: () => html`<p>${consequence}</p>`,
+    verb: "Delete",
+    destroys: true,
+    rights,
+    submit: () => remove().then(() => `Deleted ${thing}.`),
+  });
+}
+
+/**
+ * Reports a change that was made, and reads everything again.
+ * @param {string} text
+ */
+export function announce(text) {
+  message = { text, number: message.number + 1 };
+  refresh();
+}
+
+/**
+ * Returns the reason why a change failed.
+ * @param {unknown} error
+ * @param {string} [rights]
+ */
+export function explained(error, rights) {
+  if (error instanceof ApiError && error.isDenied && rights) return `${error.message}. This needs ${rights}.`;
+  return error instanceof Error ? error.message : String(error);
+}
+
+export function overlays() {
+  return html`
+    ${current && dialog(current)}
+    <div role="status">
+      ${message.text && html`<div key=${message.number} class="message">${status("good", message.text)}</div>`}
+    </div>`;
+}
+
+/** Opens the dialog if it has just been drawn. The browser then keeps the focus in it. */
+export function showDialog() {
+  const element = document.querySelector("dialog");
+  if (element && !element.open) element.showModal();
+}
+
+function close() {
+  document.querySelector("dialog")?.close();
+  current = undefined;
+}
+
+/** @param {NonNullable<typeof current>} state */
+function dialog(state) {
+  const { form } = state;
+
+  /** @param {SubmitEvent} event */
+  async function submit(event) {
+    const fields = submitted(event);
+    if (state.isBusy) return;
+    state.isBusy = true;
+    try {
+      announce(await form.submit(fields));
+      if (current === state) close();
+    } catch (error) {
+      state.error = explained(error, form.rights);
+    }
+    state.isBusy = false;
+    redraw();
+  }
+
+  return html`
+    <dialog key=${state.number} aria-labelledby="dialog-title" oncancel=${close}>
+      <form onsubmit=${submit}>
+        <h2 id="dialog-title">${form.title}</h2>
+        ${form.content()}
+        ${state.error && notice("bad", prose(state.error))}
+        <footer class="tools">
+          ${button("Cancel", close)}
+          <button class=${form.destroys ? "danger" : "primary"} aria-disabled=${state.isBusy}>
+            ${form.verb ?? "Save"}
+          </button>
+        </footer>
+      </form>
+    </dialog>`;
+}

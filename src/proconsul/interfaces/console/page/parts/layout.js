@@ -1,0 +1,93 @@
+/** The boxes of which all screens consist. */
+
+import { html } from "../lib/html.js";
+import { icon } from "./icons.js";
+
+/** @import {View} from "../lib/html.js" */
+/** @import {Tone} from "./icons.js" */
+
+/** @param {string} name @param {View} summary @param {View} [tools] */
+export function heading(name, summary, tools) {
+  return html`
+    <header class="heading">
+      <div><h1>${name}</h1><p>${summary}</p></div>
+      <div class="tools">${tools}</div>
+    </header>`;
+}
+
+/** @param {View} name @param {View} content @param {View} [tools] */
+export function card(name, content, tools) {
+  return html`
+    <section class="card">
+      <header><h2>${name}</h2><div class="tools">${tools}</div></header>
+      ${content}
+    </section>`;
+}
+
+/**
+ * A row of large figures.
+ * @param {[label: string, value: View, tone?: Tone | false][]} entries
+ */
+export function figures(entries) {
+  return html`
+    <dl class="figures">
+      ${entries.map(
+        ([label, value, tone]) => html`
+        <div class=${tone}><dt>${label}</dt><dd>${value}${tone && icon(tone)}</dd></div>`,
+      )}
+    </dl>`;
+}
+
+/**
+ * Names with values. Those without a value are left out.
+ * @param {[string, View][]} entries
+ */
+export function facts(entries) {
+  const given = entries.filter(([, value]) => value || value === 0);
+  return html`<dl class="facts">${given.map(([name, value]) => html`<dt>${name}</dt><dd>${value}</dd>`)}</dl>`;
+}
+
+/** @param {string[] | null | undefined} names */
+export function chips(names, shownMax = 8) {
+  if (!names?.length) return "";
+  return html`
+    <span class="chips">
+      ${names.slice(0, shownMax).map((name) => html`<span class="chip">${name}</span>`)}
+      ${names.length > shownMax && html`<span class="muted">+${names.length - shownMax}</span>`}
+    </span>`;
+}
+
+/**
+ * Shows a sentence in which commands stand between backticks.
+ * @param {string} text
+ */
+export function prose(text) {
+  return text.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
+}
+
+/** @param {string | undefined} text */
+export function remedy(text) {
+  return text && html`<p class="remedy"><b>What to do:</b> ${prose(text)}</p>`;
+}
+
+/** @param {Tone} tone @param {View} headline @param {View} [details] */
+export function notice(tone, headline, details) {
+  return html`
+    <div class="notice ${tone}">
+      ${icon(tone)}
+      <div><strong role=${tone === "bad" ? "alert" : "status"}>${headline}</strong><div>${details}</div></div>
+    </div>`;
+}
+
+/**
+ * The content of a card that has nothing to list.
+ * @param {string} text
+ */
+export function note(text) {
+  return html`<p class="padded muted">${prose(text)}</p>`;
+}
+
+/** @param {string} address @param {View} text */
+export function anchor(address, text) {
+  return html`<a href=${address}>${text}</a>`;
+}

@@ -1,0 +1,39 @@
+/** The reads that several screens share, and the rules that they need. */
+
+import { poll, watch } from "../lib/live.js";
+
+/** @import {Intention} from "../../types/consul.js" */
+/** @import {ServiceList} from "../../types/estate.js" */
+/** @import {Matrix} from "../../types/federation.js" */
+/** @import {Feed} from "../lib/live.js" */
+
+export const OPERATOR_READ = '`operator = "read"`';
+export const CATALOG_READ = "`service:read` and `node:read`";
+export const ACL_READ = '`acl = "read"`';
+export const ACL_WRITE = '`acl = "write"`';
+
+/**
+ * The agent answers this without its servers, so it also shows whether the agent is there.
+ * @returns {Feed<{Datacenter: string, PrimaryDatacenter: string}>}
+ */
+export function agentFeed() {
+  return poll("internal/console", {}, { everyMs: 4000 });
+}
+
+/**
+ * The first index avoids waiting for silent datacenters, and the short wait keeps round-trip times fresh.
+ * @returns {Feed<Matrix>}
+ */
+export function matrixFeed() {
+  return poll("internal/federation/matrix", { index: 1 }, { wait: "5s" });
+}
+
+/** @returns {Feed<ServiceList>} */
+export function servicesFeed() {
+  return poll("internal/federation/services", {}, { wait: "25s" });
+}
+
+/** @returns {Feed<Intention[]>} */
+export function intentionsFeed() {
+  return watch("connect/intentions");
+}

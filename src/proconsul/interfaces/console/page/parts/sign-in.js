@@ -1,0 +1,78 @@
+/** Asks for the token, and shows which one is in use. */
+
+import { ApiError, request, storedToken, storeToken } from "../lib/api.js";
+import { html } from "../lib/html.js";
+import { poll } from "../lib/live.js";
+import { button } from "./controls.js";
+import { openDialog } from "./dialog.js";
+import { icon } from "./icons.js";
+
+/** @import {Feed} from "../lib/live.js" */
+/** @import {Token} from "../../types/consul.js" */
+
+const MANAGEMENT_POLICY = "00000000-0000-0000-0000-000000000001";
+
+/** @returns {Feed<Token>} */
+function ownToken() {
+  return poll("acl/token/self", { stale: 1 }, { everyMs: 30_000 });
+}
+
+/** Returns true if it is certain that ACLs hide nothing. */
+export function seesEverything() {
+  const { value, error } = ownToken();
+  return Boolean(error?.isWithoutAcls || value?.Policies?.some((policy) => policy.ID === MANAGEMENT_POLICY));
+}
+
+/** Asks for a token if ACLs are enabled and this tab has not asked before. */
+export function askForTokenOnce() {
+  const { value, error } = ownToken();
+  if (storedToken() !== null || !(value || error?.isDenied)) return;
+  storeToken("");
+  askForToken();
+}
+
+export function askForToken() {
+  openDialog({
+    title: "Sign in with a token",
+    verb: "Sign in",
+    content: () => html`
+      <p>The console can do what your token may do. The token is kept until you close this tab.</p>
+      <label class="field">Secret ID
+        <input name="token" type="password" required pattern="[ -~]+" autocomplete="off" />
+      </label>`,
+    submit: ({ token }) => signIn(token.trim()),
+  });
+}
+
+/** @param {string} token */
+async function signIn(token) {
+  try {
+    await request("GET", "acl/token/self", { stale: 1 }, { token });
+  } catch (error) {
+    // Other errors are accepted, since the console is needed most when servers do not answer.
+    if (error instanceof ApiError && error.isDenied) {
+      throw new Error("The servers do not know this token. Enter its secret ID, not its accessor ID.");
+    }
+  }
+  switchTo(token);
+  return "Signed in.";
+}
+
+/**
+ * Loads the page anew, so that nothing remains that the former token has read.
+ * @param {string} token
+ */
+function switchTo(token) {
+  storeToken(token);
+  location.reload();
+}
+
+export function account() {
+  const { value, error } = ownToken();
+  if (error?.isWithoutAcls) return html`<span class="wide">${icon("lock")}ACLs are disabled</span>`;
+  if (!storedToken()) return button([icon("token"), "Sign in"], askForToken);
+  const name = error?.isDenied ? "Unknown token" : value?.Description || value?.AccessorID.slice(0, 8);
+  return html`
+    <span class="wide">${icon("person")}<span class="clipped">${name}</span></span>
+    ${button([icon("token"), "Sign out"], () => switchTo(""))}`;
+}

@@ -1,0 +1,102 @@
+/** The pages for a read without a current answer: loading, empty, refused, agent gone, datacenter unreachable. */
+
+import { relative } from "../lib/format.js";
+import { html } from "../lib/html.js";
+import { link } from "../lib/route.js";
+import { button } from "./controls.js";
+import { icon } from "./icons.js";
+import { anchor, notice, prose, remedy } from "./layout.js";
+import { askForToken, seesEverything } from "./sign-in.js";
+
+/** @import {Remark} from "../../types/estate.js" */
+/** @import {ApiError} from "../lib/api.js" */
+/** @import {View} from "../lib/html.js" */
+/** @import {Feed} from "../lib/live.js" */
+/** @import {IconName} from "./icons.js" */
+
+/** How long the answer of an earlier visit is shown without its age. */
+const PATIENCE_MS = 1500;
+
+/**
+ * @param {IconName} symbol
+ * @param {string} headline
+ * @param {string} text
+ * @param {View} [action]
+ */
+export function statePage(symbol, headline, text, action) {
+  return html`<div class="state">${icon(symbol)}<h2>${headline}</h2><p>${prose(text)}</p>${action}</div>`;
+}
+
+/**
+ * Shows the answer of a feed, or the reason why there is none. An old answer is shown with its age.
+ * @template T
+ * @param {Feed<T>} feed
+ * @param {string} rights The rules that the read needs.
+ * @param {(value: T) => View} show
+ */
+export function answered(feed, rights, show) {
+  const { value, error } = feed;
+  if (value !== undefined) return [ageNotice(feed), show(value)];
+  if (!error) return html`<div class="state loading" role="status">Loading…</div>`;
+  if (error.isWithoutAcls) {
+    const text = "Everybody may do everything. To change that, set `acl { enabled = true }` on all agents.";
+    return statePage("lock", "ACLs are disabled", text);
+  }
+  if (error.isDenied) {
+    const text = `It needs ${rights}. The agent says: ${error.message}`;
+    return statePage("lock", "Your token may not read this", text, button("Use another token", askForToken));
+  }
+  if (error.isAgentGone) {
+    return statePage(
+      "bad",
+      failure(feed, error),
+      "Start it, or open the console of another agent. This page keeps trying.",
+    );
+  }
+  return statePage("bad", failure(feed, error), error.message, anchor(link("federation"), "Open the map"));
+}
+
+/**
+ * The page for an empty list. The API silently leaves out the rows that a token may not read.
+ * @param {string} things
+ * @param {string} advice
+ * @param {string} rights
+ */
+export function empty(things, advice, rights) {
+  if (seesEverything()) return statePage("search", `No ${things}`, advice);
+  const text = `There are none, or your token lacks ${rights}.`;
+  return statePage("lock", `No ${things} that your token may read`, text, button("Use another token", askForToken));
+}
+
+/** @param {Feed<unknown>} feed */
+function ageNotice(feed) {
+  const { error } = feed;
+  if (error) {
+    const reason = error.isAgentGone ? "This page keeps trying." : error.message;
+    const text = `You see the answer from ${relative(feed.answeredAtMs)}. ${reason}`;
+    return html`<div class="outdated">${notice("bad", failure(feed, error), text)}</div>`;
+  }
+  if (feed.answeredAtMs < feed.startedAtMs && Date.now() - feed.startedAtMs > PATIENCE_MS) {
+    return notice("unknown", "Waiting for a new answer", `You see the one from ${relative(feed.answeredAtMs)}.`);
+  }
+  return (
+    !feed.hasLeader && notice("warn", "The servers have no leader", "This may be out of date, and changes will fail.")
+  );
+}
+
+/** @param {Feed<unknown>} feed @param {ApiError} error */
+function failure(feed, error) {
+  if (error.isAgentGone) return "The agent does not answer";
+  if (error.status < 500) return "The agent refuses this request";
+  return feed.query.dc ? `Datacenter ${feed.query.dc} does not answer` : "The servers do not answer";
+}
+
+/**
+ * Says which parts of a report on all datacenters are missing.
+ * @param {Remark[]} gaps
+ */
+export function gapNotices(gaps) {
+  return gaps.map((gap) =>
+    notice("warn", `The answer for ${gap.Datacenter} is incomplete`, [prose(gap.Reason), remedy(gap.Remedy)]),
+  );
+}

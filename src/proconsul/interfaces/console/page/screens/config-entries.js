@@ -1,0 +1,144 @@
+/** The config entries of the mesh, as JSON. Writes name the version that the user saw. */
+
+import { path, send } from "../lib/api.js";
+import { title } from "../lib/format.js";
+import { html } from "../lib/html.js";
+import { watch } from "../lib/live.js";
+import { choose, link, linkWith, parameter } from "../lib/route.js";
+import {
+  button,
+  chosenDatacenter,
+  codeField,
+  datacenterPicker,
+  searchBox,
+  searched,
+  switcher,
+} from "../parts/controls.js";
+import { confirmDeletion, openDialog } from "../parts/dialog.js";
+import { anchor, card, heading } from "../parts/layout.js";
+import { answered, empty } from "../parts/states.js";
+import { table } from "../parts/table.js";
+
+/** @import {ConfigEntry} from "../../types/consul.js" */
+/** @import {Feed} from "../lib/live.js" */
+/** @typedef {{Service: string, ServiceSubset?: string, Datacenter: string, MeshGateway: {Mode?: string}}} Target */
+
+const CHANGED = "Somebody else has changed this entry. Close this dialog to see their version.";
+const READ = "`service:read`";
+const WRITE = '`service:write` for a service, `intentions:write` for intentions, and otherwise `operator = "write"`';
+
+/** @type {Record<string, object>} The kinds, each with the fields with which a new entry begins. */
+const KINDS = {
+  "service-defaults": { Protocol: "http" },
+  "service-resolver": { Failover: { "*": { Datacenters: [] } } },
+  "service-splitter": { Splits: [{ Weight: 100, Service: "" }] },
+  "service-router": { Routes: [{ Match: { HTTP: { PathPrefix: "/" } }, Destination: { Service: "" } }] },
+  "service-intentions": { Sources: [{ Name: "", Action: "allow" }] },
+  "proxy-defaults": { Name: "global", MeshGateway: { Mode: "local" } },
+  "ingress-gateway": { Listeners: [{ Port: 8080, Protocol: "tcp", Services: [{ Name: "" }] }] },
+  "terminating-gateway": { Services: [{ Name: "" }] },
+};
+
+export function configEntries() {
+  const kind = parameter("kind") || "service-defaults";
+  /** @type {Feed<ConfigEntry[]>} */
+  const feed = watch(path`config/${kind}`);
+  const create = button("New entry", () => edit({ Kind: kind, Name: "", ...KINDS[kind] }), "primary");
+  return [
+    heading("Config entries", "Protocols, routes, failover and gateways of the mesh, in all datacenters.", create),
+    switcher(
+      "Kind",
+      "kind",
+      Object.keys(KINDS).map((name) => [name, title(name)]),
+      kind,
+    ),
+    answered(feed, READ, (all) =>
+      all.length ? entries(all) : empty("entries of this kind", "The defaults apply.", READ),
+    ),
+  ];
+}
+
+/** @param {ConfigEntry[]} all */
+function entries(all) {
+  const chosen = all.find(({ Name }) => Name === parameter("name")) ?? all[0];
+  const entryLink = (/** @type {ConfigEntry} */ entry) => html`
+    <a class="entry" href=${linkWith({ name: entry.Name })} aria-current=${entry === chosen}>${entry.Name}</a>`;
+  const actions = [button("Edit", () => edit(chosen)), button("Delete", () => remove(chosen))];
+  return html`
+    <div class="with-index">
+      <section class="card">
+        <header>${searchBox("Search names")}</header>
+        ${table(
+          "Entries",
+          searched(all, ({ Name }) => Name),
+          [{ name: "Name", cell: entryLink }],
+        )}
+      </section>
+      <div class="stack">
+        ${card(chosen.Name, html`<pre class="padded">${entryText(chosen)}</pre>`, actions)}
+        ${chosen.Kind.startsWith("service-") && chosen.Name !== "*" && targets(chosen.Name)}
+      </div>
+    </div>`;
+}
+
+/** @param {ConfigEntry} entry */
+function entryText(entry) {
+  return JSON.stringify({ ...entry, CreateIndex: undefined, ModifyIndex: undefined }, null, 2);
+}
+
+/**
+ * Shows what all entries together mean for the callers of a service.
+ * @param {string} name
+ */
+function targets(name) {
+  /** @type {Feed<{Chain: {Targets: Record<string, Target>}}>} */
+  const feed = watch(path`discovery-chain/${name}`, { "compile-dc": chosenDatacenter() });
+  const content = answered(feed, READ, ({ Chain }) =>
+    table("Targets", Object.values(Chain.Targets), [
+      { name: "Service", cell: ({ Service }) => anchor(link("services", { service: Service }), Service) },
+      { name: "Subset", cell: (target) => target.ServiceSubset || "All instances" },
+      { name: "Datacenter", cell: (target) => target.Datacenter },
+      { name: "Gateway mode", kind: "wide", cell: (target) => target.MeshGateway.Mode || "none" },
+    ]),
+  );
+  return card("Where calls can go", content, [html`<span class="muted">from</span>`, datacenterPicker()]);
+}
+
+/** @param {ConfigEntry} entry */
+function edit(entry) {
+  openDialog({
+    title: entry.ModifyIndex ? `Edit ${entry.Kind} ${entry.Name}` : "New config entry",
+    content: () => codeField("Entry, as JSON", "text", entryText(entry), 18),
+    rights: WRITE,
+    async submit({ text }) {
+      const changed = JSON.parse(text);
+      const isSame = entry.ModifyIndex && changed.Kind === entry.Kind && changed.Name === entry.Name;
+      const cas = isSame ? await indexInPrimary(entry) : 0;
+      if (!(await send("PUT", "config", { cas }, changed)))
+        throw new Error(isSame ? CHANGED : "This entry exists already.");
+      choose({ kind: changed.Kind, name: changed.Name });
+      return `Saved ${changed.Kind} ${changed.Name}.`;
+    },
+  });
+}
+
+/** @param {ConfigEntry} entry */
+function remove(entry) {
+  confirmDeletion(`${entry.Kind} ${entry.Name}`, "Proxies in all datacenters follow at once.", WRITE, async () => {
+    const cas = await indexInPrimary(entry);
+    if (!(await send("DELETE", path`config/${entry.Kind}/${entry.Name}`, { cas }))) throw new Error(CHANGED);
+  });
+}
+
+/**
+ * Returns the index that a write has to name. Writes go to the primary datacenter, whose indexes differ from
+ * those of the copy that the user saw. Throws if the entry is different there.
+ * @param {ConfigEntry} seen
+ * @returns {Promise<number>}
+ */
+async function indexInPrimary(seen) {
+  const { PrimaryDatacenter } = await send("GET", "internal/console");
+  const stored = await send("GET", path`config/${seen.Kind}/${seen.Name}`, { dc: PrimaryDatacenter });
+  if (!stored || entryText(stored) !== entryText(seen)) throw new Error(CHANGED);
+  return stored.ModifyIndex;
+}

@@ -1,0 +1,137 @@
+/** Intentions: which service may call which. They are the same in all datacenters. */
+
+import { path, send } from "../lib/api.js";
+import { count, title } from "../lib/format.js";
+import { html } from "../lib/html.js";
+import { poll } from "../lib/live.js";
+import { choose, link, parameter } from "../lib/route.js";
+import { button, codeField, searchBox, searched, selectField, submitted, textField } from "../parts/controls.js";
+import { confirmDeletion, openDialog } from "../parts/dialog.js";
+import { status, toneOf } from "../parts/icons.js";
+import { anchor, heading, notice } from "../parts/layout.js";
+import { intentionsFeed } from "../parts/reads.js";
+import { answered, empty } from "../parts/states.js";
+import { table } from "../parts/table.js";
+
+/** @import {Intention} from "../../types/consul.js" */
+
+const READ = "`intentions:read` for the destination";
+const WRITE = "`intentions:write` for the destination";
+const EXAMPLE_PERMISSIONS = [{ Action: "allow", HTTP: { PathPrefix: "/", Methods: ["GET"] } }];
+
+export function intentions() {
+  const create = button("New intention", () => editIntention({}), "primary");
+  return [
+    heading("Intentions", "Which service may call which, in all datacenters. The first match decides.", create),
+    trial(),
+    answered(intentionsFeed(), READ, (all) => {
+      if (!all.length) return empty("intentions", "The default policy decides all calls.", READ);
+      const rows = searched(all, (row) => `${row.SourceName} ${row.DestinationName} ${row.Description}`);
+      return html`
+        <section class="card">
+          <header class="filters">
+            ${searchBox("Search services and descriptions")}
+            <span class="muted" role="status">${count(rows.length, "intention")}</span>
+          </header>
+          ${intentionTable(rows)}
+        </section>`;
+    }),
+  ];
+}
+
+function trial() {
+  const [source, destination] = [parameter("source"), parameter("destination")];
+  return html`
+    <form class="card inline" onsubmit=${(/** @type {SubmitEvent} */ event) => choose(submitted(event))}>
+      ${textField("May this service", "source", source, { required: true })}
+      ${textField("call this one?", "destination", destination, { required: true })}
+      <button>Try</button>
+    </form>
+    ${source && destination && verdict(source, destination)}`;
+}
+
+/** @param {string} source @param {string} destination */
+function verdict(source, destination) {
+  const feed = poll("connect/intentions/check", { source, destination });
+  const test = anchor(
+    link("path-test", { from: `service:${source}`, to: `service:${destination}` }),
+    "Test the whole path",
+  );
+  const match = intentionsFeed().value?.find(
+    (row) => [source, "*"].includes(row.SourceName) && [destination, "*"].includes(row.DestinationName),
+  );
+  return answered(feed, "`service:read` for the destination", ({ Allowed }) => {
+    if (Allowed) return notice("good", `${source} may call ${destination}`, test);
+    // The API answers for connections, and so it denies where rules for requests decide.
+    if (match?.Permissions) return notice("warn", "It depends on the HTTP request", test);
+    return notice("bad", `${source} may not call ${destination}`, test);
+  });
+}
+
+/** @param {Intention[]} rows */
+export function intentionTable(rows) {
+  return table("Intentions", rows, [
+    { name: "Source", cell: (row) => serviceLink(row.SourceName) },
+    {
+      name: "Action",
+      cell: ({ Action }) => (Action ? status(toneOf(Action), title(Action)) : status("warn", "By request")),
+    },
+    { name: "Destination", cell: (row) => serviceLink(row.DestinationName) },
+    { name: "Description", kind: "wide", width: "36%", cell: (row) => row.Description },
+    {
+      name: "Actions",
+      kind: "actions",
+      cell: (row) => [button("Edit", () => editIntention(row)), button("Delete", () => remove(row))],
+    },
+  ]);
+}
+
+/** @param {string} name */
+function serviceLink(name) {
+  return name === "*" ? "All services" : anchor(link("services", { service: name }), name);
+}
+
+/** @param {Intention} intention */
+function remove({ ID, SourceName, DestinationName }) {
+  const consequence = "The next matching intention decides then, or the default policy.";
+  confirmDeletion(`the intention ${SourceName} → ${DestinationName}`, consequence, WRITE, () =>
+    send("DELETE", path`connect/intentions/${ID}`),
+  );
+}
+
+/**
+ * Opens the dialog for an intention. One without an ID is created.
+ * @param {Partial<Intention>} intention
+ */
+export function editIntention(intention) {
+  let action = intention.Permissions ? "" : (intention.Action ?? "allow");
+  const permissions = JSON.stringify(intention.Permissions ?? EXAMPLE_PERMISSIONS, null, 2);
+  const name = { required: true, hint: "A service, or * for all" };
+  openDialog({
+    title: intention.ID ? "Edit the intention" : "New intention",
+    rights: WRITE,
+    content: () => html`
+      ${textField("Source", "SourceName", intention.SourceName, name)}
+      ${textField("Destination", "DestinationName", intention.DestinationName, name)}
+      <div onchange=${(/** @type {{target: HTMLSelectElement}} */ event) => (action = event.target.value)}>
+        ${selectField(
+          "Action",
+          "Action",
+          [
+            ["allow", "Allow"],
+            ["deny", "Deny"],
+            ["", "By HTTP request"],
+          ],
+          action,
+        )}
+      </div>
+      ${!action && codeField("Permissions, as JSON", "Permissions", permissions, 8)}
+      ${textField("Description", "Description", intention.Description)}`,
+    async submit(fields) {
+      const changed = { ...intention, ...fields, Permissions: JSON.parse(fields.Permissions ?? "null") };
+      if (intention.ID) await send("PUT", path`connect/intentions/${intention.ID}`, {}, changed);
+      else await send("POST", "connect/intentions", {}, changed);
+      return `Saved the intention ${fields.SourceName} → ${fields.DestinationName}.`;
+    },
+  });
+}

@@ -1,0 +1,86 @@
+/** The key-value store as folders. The chosen key is shown by key-editor.js. */
+
+import { path } from "../lib/api.js";
+import { html } from "../lib/html.js";
+import { absent, writeKey } from "../lib/kv.js";
+import { watch } from "../lib/live.js";
+import { choose, link, parameter } from "../lib/route.js";
+import {
+  button,
+  chosenDatacenter,
+  codeField,
+  datacenterPicker,
+  searchBox,
+  searched,
+  textField,
+} from "../parts/controls.js";
+import { openDialog } from "../parts/dialog.js";
+import { icon } from "../parts/icons.js";
+import { anchor, heading } from "../parts/layout.js";
+import { answered, empty, statePage } from "../parts/states.js";
+import { table } from "../parts/table.js";
+import { keyEditor } from "./key-editor.js";
+
+/** @import {Feed} from "../lib/live.js" */
+
+export function keys() {
+  const [dc, key] = [chosenDatacenter(), parameter("key")];
+  const folder = key ? key.slice(0, key.lastIndexOf("/") + 1) : parameter("folder");
+  const create = button("New key", () => createKey(folder, dc), "primary");
+  const invitation = statePage("file", "Choose a key", "You can edit it, lock it, and compare it between datacenters.");
+  return html`
+    ${heading("Keys", breadcrumbs(folder, dc), [datacenterPicker(), create])}
+    <div class="with-index">
+      <section class="card"><header>${searchBox("Search this folder")}</header>${listing(folder, dc)}</section>
+      <div class="stack">
+        ${key ? keyEditor(key, dc) : invitation}
+      </div>
+    </div>`;
+}
+
+/** @param {string} folder @param {string} dc */
+function breadcrumbs(folder, dc) {
+  const names = folder.split("/").slice(0, -1);
+  const upTo = (/** @type {number} */ at) => link("keys", { dc, folder: `${names.slice(0, at + 1).join("/")}/` });
+  return [anchor(link("keys", { dc }), dc), names.map((name, at) => [" / ", anchor(upTo(at), name)])];
+}
+
+/** @param {string} folder @param {string} dc */
+function listing(folder, dc) {
+  /** @type {Feed<string[] | null>} */
+  const feed = watch(path`kv/${folder}`, { dc, keys: 1, separator: "/" });
+  return answered(feed, "`key:list` for this folder", (names) => {
+    if (!names?.length) return empty("keys", "This folder is empty.", "`key:read`");
+    const rows = searched(names, (name) => name.slice(folder.length));
+    return table("Keys", rows, [{ name: "Name", cell: (name) => entryLink(name, folder, dc) }]);
+  });
+}
+
+/**
+ * A folder may also be a key with a value.
+ * @param {string} name
+ * @param {string} folder
+ * @param {string} dc
+ */
+function entryLink(name, folder, dc) {
+  const isFolder = name.endsWith("/") && name !== folder;
+  const address = link("keys", isFolder ? { dc, folder: name } : { dc, key: name, q: parameter("q") });
+  return html`
+    <a class="entry" href=${address} aria-current=${name === parameter("key")}>
+      ${icon(isFolder ? "folder" : "file")}${name.slice(folder.length) || "(this folder)"}
+    </a>`;
+}
+
+/** @param {string} folder @param {string} dc */
+function createKey(folder, dc) {
+  openDialog({
+    title: `New key in ${dc}`,
+    content: () => [textField("Key", "key", folder, { required: true }), codeField("Value", "value")],
+    rights: "`key:write`",
+    async submit({ key, value }) {
+      await writeKey(absent(key), dc, value, "text");
+      choose({ key });
+      return `Created ${key}.`;
+    },
+  });
+}

@@ -1,0 +1,165 @@
+/** The nodes of a datacenter, their checks with the output, and the network distance between them. */
+
+import { path } from "../lib/api.js";
+import { count, milliseconds } from "../lib/format.js";
+import { html } from "../lib/html.js";
+import { watch } from "../lib/live.js";
+import { link, parameter } from "../lib/route.js";
+import { chosenDatacenter, datacenterPicker, searchBox, searched, switcher } from "../parts/controls.js";
+import { marked, status, toneOf } from "../parts/icons.js";
+import { anchor, card, chips, facts, heading, note } from "../parts/layout.js";
+import { answered, empty } from "../parts/states.js";
+import { table } from "../parts/table.js";
+
+/** @import {Check, Coordinate, NodeInfo, Service} from "../../types/consul.js" */
+/** @import {Feed} from "../lib/live.js" */
+
+const RIGHTS = "`node:read`";
+const WORST_FIRST = ["critical", "warning", "passing"];
+const CHECKS_MAX = 100;
+
+export function nodes() {
+  const dc = chosenDatacenter();
+  if (parameter("node")) return node(parameter("node"), dc);
+  /** @type {Feed<NodeInfo[]>} */
+  const feed = watch("internal/ui/nodes", { dc });
+  return [
+    heading("Nodes", "The machines of a datacenter, and their checks.", datacenterPicker()),
+    answered(feed, RIGHTS, (all) => (all.length ? nodeList(all, dc) : empty("nodes", "No agent has joined.", RIGHTS))),
+  ];
+}
+
+/**
+ * Returns the state of the worst checks, and their number.
+ * @param {Check[]} checks
+ */
+export function checkSummary(checks) {
+  const state = WORST_FIRST.find((worst) => checks.some(({ Status }) => Status === worst));
+  if (!state) return status("unknown", "No checks");
+  const amount = checks.filter(({ Status }) => Status === state).length;
+  return status(toneOf(state), state === "passing" ? `${amount} passing` : `${amount} of ${checks.length} ${state}`);
+}
+
+/** @param {NodeInfo} row */
+function metadata({ Meta }) {
+  return Object.entries(Meta ?? {})
+    .filter(([, value]) => value)
+    .map((pair) => pair.join("="));
+}
+
+/** @param {NodeInfo[]} all @param {string} dc */
+function nodeList(all, dc) {
+  let rows = searched(all, (row) => `${row.Node} ${row.Address} ${metadata(row).join(" ")}`);
+  if (parameter("failing")) rows = rows.filter((row) => row.Checks.some(({ Status }) => Status !== "passing"));
+  return html`
+    <section class="card">
+      <header class="filters">
+        ${searchBox("Search names, addresses and metadata")}
+        ${switcher("Health", "failing", [
+          ["", "All"],
+          ["yes", "With failing checks"],
+        ])}
+        <span class="muted" role="status">${count(rows.length, "node")}</span>
+      </header>
+      ${table("Nodes", rows, [
+        { name: "Node", cell: ({ Node }) => anchor(link("nodes", { dc, node: Node }), Node) },
+        { name: "Checks", cell: (row) => checkSummary(row.Checks) },
+        { name: "Address", kind: "wide", cell: (row) => row.Address },
+        { name: "Services", kind: "wide", width: "100px", cell: (row) => row.Services.length },
+        { name: "Metadata", kind: "wide", width: "30%", cell: (row) => chips(metadata(row), 3) },
+      ])}
+    </section>`;
+}
+
+/** @param {string} name @param {string} dc */
+function node(name, dc) {
+  /** @type {Feed<NodeInfo | null>} */
+  const feed = watch(path`internal/ui/node/${name}`, { dc });
+  return [
+    heading(name, anchor(link("nodes", { dc }), `← All nodes of ${dc}`)),
+    answered(feed, RIGHTS, (row) => {
+      if (!row) return empty("nodes of this name", `It is not in the catalog of ${dc}.`, RIGHTS);
+      return html`
+        <div class="with-aside">
+          <div class="stack">
+            ${card("Checks", checkList(row.Checks), checkSummary(row.Checks))}
+            ${card("Services", serviceTable(row.Services, dc))}
+          </div>
+          <div class="stack">
+            ${card(
+              "Node",
+              facts([
+                ["Address", row.Address],
+                ["ID", row.ID],
+                ["Metadata", chips(metadata(row), 64)],
+              ]),
+            )}
+            ${card("Network distance", distances(name, dc))}
+          </div>
+        </div>`;
+    }),
+  ];
+}
+
+/** @param {Check[]} checks */
+function checkList(checks) {
+  const sorted = checks.toSorted((a, b) => WORST_FIRST.indexOf(a.Status) - WORST_FIRST.indexOf(b.Status));
+  return html`
+    <ul class="rows">
+      ${sorted.slice(0, CHECKS_MAX).map(
+        (check) => html`
+        <li>
+          <div class="spread">
+            <strong>${marked(check.Status, check.Name)}</strong><span class="muted">${check.ServiceID}</span>
+          </div>
+          ${check.Output && html`<pre class="output">${check.Output}</pre>`}
+        </li>`,
+      )}
+      ${checks.length > CHECKS_MAX && html`<li class="muted">These are the worst ${CHECKS_MAX}.</li>`}
+    </ul>`;
+}
+
+/** @param {Service[]} rows @param {string} dc */
+function serviceTable(rows, dc) {
+  const address = (/** @type {Service} */ row) =>
+    link("services", { dc, service: row.Proxy?.DestinationServiceName || row.Service });
+  if (!rows.length) return empty("services", "None is registered on this node.", "`service:read`");
+  return table("Services", rows, [
+    { name: "Instance", cell: (row) => anchor(address(row), row.ID) },
+    { name: "Port", width: "90px", cell: (row) => row.Port },
+    { name: "Tags", kind: "wide", cell: (row) => chips(row.Tags, 3) },
+  ]);
+}
+
+/** @param {string} name @param {string} dc */
+function distances(name, dc) {
+  /** @type {Feed<Coordinate[]>} */
+  const feed = watch("coordinate/nodes", { dc });
+  if (feed.error?.status === 401) return note("Network coordinates are disabled by `disable_coordinates`.");
+  return answered(feed, RIGHTS, (all) => {
+    const own = all.find(({ Node }) => Node === name);
+    if (!own || all.length < 2) return note("No distances are known. Only agents measure them, after half a minute.");
+    const rows = all
+      .filter((other) => other !== own)
+      .map((other) => ({ node: other.Node, ms: roundTripMs(own, other) }));
+    return table(
+      "Network distance",
+      rows.sort((a, b) => a.ms - b.ms),
+      [
+        { name: "To", cell: (row) => anchor(link("nodes", { dc, node: row.node }), row.node) },
+        { name: "Round trip", width: "110px", cell: (row) => milliseconds(row.ms) },
+      ],
+    );
+  });
+}
+
+/**
+ * Estimates from Vivaldi coordinates, as `proconsul rtt` does.
+ * @param {Coordinate} from
+ * @param {Coordinate} to
+ */
+function roundTripMs({ Coord: a }, { Coord: b }) {
+  const seconds = Math.hypot(...a.Vec.map((value, at) => value - b.Vec[at])) + a.Height + b.Height;
+  const adjusted = seconds + a.Adjustment + b.Adjustment;
+  return 1000 * (adjusted > 0 ? adjusted : seconds);
+}

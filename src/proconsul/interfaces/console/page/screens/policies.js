@@ -1,0 +1,138 @@
+/** Policies, which have the rules, and roles, which bundle policies. Both are the same in all datacenters. */
+
+import { path, send } from "../lib/api.js";
+import { html } from "../lib/html.js";
+import { watch } from "../lib/live.js";
+import { choose, link, linkWith, parameter } from "../lib/route.js";
+import { button, codeField, searchBox, searched, textField } from "../parts/controls.js";
+import { confirmDeletion, openDialog } from "../parts/dialog.js";
+import { anchor, card, chips, facts, heading } from "../parts/layout.js";
+import { ACL_READ, ACL_WRITE } from "../parts/reads.js";
+import { answered, statePage } from "../parts/states.js";
+import { table } from "../parts/table.js";
+import { chosenGrants, grantChips, grantFields, grantNames, listed } from "./grants.js";
+
+/** @import {AclLink, Policy, Role} from "../../types/consul.js" */
+/** @import {Feed} from "../lib/live.js" */
+
+const EXAMPLE_RULES = 'key_prefix "app/" {\n  policy = "read"\n}\n';
+
+export function policies() {
+  /** @type {Feed<Policy[]>} */
+  const feed = watch("acl/policies");
+  const create = feed.value && button("New policy", () => editPolicy({ Rules: EXAMPLE_RULES }), "primary");
+  return [
+    heading("Policies", "The rules that tokens and roles refer to.", create),
+    answered(feed, ACL_READ, policyList),
+  ];
+}
+
+/** @param {Policy[]} unsorted */
+function policyList(unsorted) {
+  const all = unsorted.toSorted((a, b) => a.Name.localeCompare(b.Name));
+  const chosen = all.find(({ Name }) => Name === parameter("name")) ?? all[0];
+  const policyLink = (/** @type {Policy} */ policy) => html`
+    <a class="entry" href=${linkWith({ name: policy.Name })} aria-current=${policy === chosen}>${policy.Name}</a>`;
+  return html`
+    <div class="with-index">
+      <section class="card">
+        <header>${searchBox("Search names")}</header>
+        ${table(
+          "Policies",
+          searched(all, ({ Name }) => Name),
+          [{ name: "Name", cell: policyLink }],
+        )}
+      </section>
+      <div class="stack">${chosen && answered(watch(path`acl/policy/${chosen.ID}`), ACL_READ, policyCards)}</div>
+    </div>`;
+}
+
+/** @param {Policy | null} policy */
+function policyCards(policy) {
+  if (!policy) return "";
+  const properties = facts([
+    ["Description", policy.Description],
+    ["Valid in", chips(policy.Datacenters, 64) || "All datacenters"],
+    [
+      "Used by",
+      [anchor(link("tokens", { q: policy.Name }), "Tokens"), " · ", anchor(link("roles", { q: policy.Name }), "Roles")],
+    ],
+  ]);
+  const actions = [button("Edit", () => editPolicy(policy)), button("Delete", () => remove("policy", policy))];
+  return [
+    card(policy.Name, properties, actions),
+    card("Rules", html`<pre class="padded">${policy.Rules?.trim()}</pre>`),
+  ];
+}
+
+/** @param {Partial<Policy>} policy One without an ID is created. */
+function editPolicy(policy) {
+  openDialog({
+    title: policy.ID ? "Edit the policy" : "New policy",
+    rights: ACL_WRITE,
+    content: () => [
+      textField("Name", "Name", policy.Name, { required: true }),
+      textField("Description", "Description", policy.Description),
+      codeField("Rules", "Rules", policy.Rules),
+      textField("Valid in", "Datacenters", policy.Datacenters?.join(", "), { hint: "All datacenters" }),
+    ],
+    async submit(fields) {
+      const changed = { ...fields, Datacenters: listed(fields.Datacenters) };
+      await send("PUT", policy.ID ? path`acl/policy/${policy.ID}` : "acl/policy", {}, changed);
+      choose({ name: fields.Name });
+      return `Saved the policy ${fields.Name}.`;
+    },
+  });
+}
+
+export function roles() {
+  /** @type {Feed<Role[]>} */
+  const feed = watch("acl/roles");
+  const create = feed.value && button("New role", () => editRole({}), "primary");
+  return [heading("Roles", "Sets of policies that several tokens share.", create), answered(feed, ACL_READ, roleList)];
+}
+
+/** @param {Role[]} all */
+function roleList(all) {
+  if (!all.length) return statePage("person", "No roles", "A role lets you change the rights of many tokens at once.");
+  const rows = searched(all, (role) => `${role.Name} ${role.Description} ${grantNames(role).join(" ")}`);
+  return html`
+    <section class="card">
+      <header class="filters">${searchBox("Search names and policies")}</header>
+      ${table("Roles", rows, [
+        { name: "Role", cell: (role) => html`<strong>${role.Name}</strong>` },
+        { name: "Rights from", cell: grantChips },
+        { name: "Description", kind: "wide", cell: (role) => role.Description },
+        {
+          name: "Actions",
+          kind: "actions",
+          cell: (role) => [button("Edit", () => editRole(role)), button("Delete", () => remove("role", role))],
+        },
+      ])}
+    </section>`;
+}
+
+/** @param {Partial<Role>} role One without an ID is created. */
+function editRole(role) {
+  openDialog({
+    title: role.ID ? "Edit the role" : "New role",
+    rights: ACL_WRITE,
+    content: () => [
+      textField("Name", "Name", role.Name, { required: true }),
+      textField("Description", "Description", role.Description),
+      grantFields(role, ["Policies"]),
+    ],
+    async submit(fields) {
+      const { Policies, ServiceIdentities } = chosenGrants(fields, role);
+      const changed = { ...role, Name: fields.Name, Description: fields.Description, Policies, ServiceIdentities };
+      await send("PUT", role.ID ? path`acl/role/${role.ID}` : "acl/role", {}, changed);
+      return `Saved the role ${fields.Name}.`;
+    },
+  });
+}
+
+/** @param {"policy" | "role"} kind @param {AclLink} row */
+function remove(kind, { ID, Name }) {
+  const consequence = "All tokens that have it lose these rights.";
+  confirmDeletion(`the ${kind} ${Name}`, consequence, ACL_WRITE, () => send("DELETE", path`acl/${kind}/${ID}`));
+}

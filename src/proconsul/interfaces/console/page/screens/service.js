@@ -1,0 +1,140 @@
+/** One service: who calls it and whom it calls, its instances, and its intentions. */
+
+import { path } from "../lib/api.js";
+import { html } from "../lib/html.js";
+import { poll, watch } from "../lib/live.js";
+import { link } from "../lib/route.js";
+import { button, chosenDatacenter, switcher } from "../parts/controls.js";
+import { icon, status, toneOf } from "../parts/icons.js";
+import { anchor, card, chips, heading, note } from "../parts/layout.js";
+import { CATALOG_READ, intentionsFeed, servicesFeed } from "../parts/reads.js";
+import { answered, empty, gapNotices } from "../parts/states.js";
+import { table } from "../parts/table.js";
+import { editIntention, intentionTable } from "./intentions.js";
+import { checkSummary } from "./nodes.js";
+
+/** @import {Check, Instance} from "../../types/consul.js" */
+/** @import {Call, Remark} from "../../types/estate.js" */
+/** @import {Feed} from "../lib/live.js" */
+
+const CALLS_MAX = 50;
+/** @type {Record<string, string>} */
+const DECISIONS = { allow: "Allowed", deny: "Denied", depends: "By request", unknown: "Unknown" };
+
+/** @param {string} name */
+export function service(name) {
+  const list = servicesFeed().value;
+  const row = list?.Services.find(({ Name }) => Name === name);
+  const places = Object.keys(row?.Instances ?? {});
+  const dc = places.includes(chosenDatacenter()) ? chosenDatacenter() : (places[0] ?? chosenDatacenter());
+  const create = button("New intention", () => editIntention({ DestinationName: name }));
+  return [
+    heading(name, anchor(link("services"), "← All services"), chips(row?.Tags)),
+    card("Who calls whom", calls(name)),
+    card(
+      "Instances",
+      answered(servicesFeed(), CATALOG_READ, () => instances(name, dc)),
+      switcher(
+        "Datacenter",
+        "dc",
+        places.map((place) => [place, place]),
+        dc,
+      ),
+    ),
+    card("Intentions", intentionsOf(name), create),
+  ];
+}
+
+/** @param {string} name */
+function calls(name) {
+  /** @type {Feed<{Calls: Call[], Gaps: Remark[]}>} */
+  const feed = poll("internal/federation/calls", { service: name }, { everyMs: 10_000 });
+  return answered(feed, CATALOG_READ, ({ Calls, Gaps }) => {
+    const incoming = Calls.filter(({ Source }) => Source !== name);
+    const outgoing = Calls.filter(({ Source }) => Source === name);
+    const diagram = html`
+      <div class="calls canvas">
+        ${callList("Callers", incoming, "Source")}
+        <div class="subject"><strong>${icon("service")}${name}</strong></div>
+        ${callList("Upstreams", outgoing, "Destination")}
+      </div>`;
+    return [gapNotices(Gaps), Calls.length ? diagram : note("No sidecar has an upstream from or to this service.")];
+  });
+}
+
+/** @param {string} label @param {Call[]} all @param {"Source" | "Destination"} side */
+function callList(label, all, side) {
+  return html`
+    <ul class="card rows" aria-label=${label}>
+      ${all.slice(0, CALLS_MAX).map((call) => callItem(call, call[side]))}
+      ${all.length > CALLS_MAX && html`<li class="muted">and ${all.length - CALLS_MAX} more</li>`}
+      ${!all.length && html`<li class="muted">No ${label.toLowerCase()}</li>`}
+    </ul>`;
+}
+
+/** @param {Call} call @param {string} other */
+function callItem({ Source, Datacenter, Destination, Targets }, other) {
+  const used = Targets.filter(({ Role }) => Role === "used");
+  const decisions = [...new Set(used.map(({ Decision }) => Decision))];
+  const decision = decisions.length > 1 ? "depends" : decisions[0];
+  const places = new Set((used.length ? used : Targets).map((target) => target.Datacenter));
+  const test = link("path-test", { from: `service:${Source}@${Datacenter}`, to: `service:${Destination}` });
+  return html`
+    <li class="spread">
+      <div>
+        ${anchor(link("services", { service: other }), other)}
+        <p class="muted">${Datacenter} → ${[...places].join(", ")}</p>
+      </div>
+      <a href=${test} title="Test this path">
+        ${decision ? status(toneOf(decision), DECISIONS[decision]) : status("bad", "No instance")}
+      </a>
+    </li>`;
+}
+
+/** @param {string} name @param {string} dc */
+function instances(name, dc) {
+  /** @type {Feed<Instance[]>} */
+  const feed = watch(path`health/service/${name}`, { dc });
+  /** @type {Instance[]} */
+  const sidecars = watch(path`health/connect/${name}`, { dc }).value ?? [];
+  return answered(feed, CATALOG_READ, (rows) => {
+    if (!rows?.length) return empty("instances", `The service is not registered in ${dc}.`, CATALOG_READ);
+    return table("Instances", rows, [
+      { name: "Instance", kind: "wide", cell: (row) => row.Service.ID },
+      { name: "Node", cell: ({ Node }) => anchor(link("nodes", { dc, node: Node.Node }), Node.Node) },
+      {
+        name: "Address",
+        kind: "wide",
+        cell: ({ Node, Service }) => `${Service.Address || Node.Address}:${Service.Port}`,
+      },
+      { name: "Checks", cell: (row) => checkSummary(checksOf(row, sidecars)) },
+      { name: "Output", kind: "wide", width: "34%", cell: (row) => failingOutput(checksOf(row, sidecars)) },
+    ]);
+  });
+}
+
+/**
+ * Returns the checks of an instance, its node and its sidecar.
+ * @param {Instance} instance
+ * @param {Instance[]} sidecars
+ */
+function checksOf({ Node, Service, Checks }, sidecars) {
+  const sidecar = sidecars.find(
+    (proxy) => proxy.Node.Node === Node.Node && proxy.Service.Proxy?.DestinationServiceID === Service.ID,
+  );
+  return [...Checks, ...(sidecar?.Checks.filter(({ ServiceID }) => ServiceID) ?? [])];
+}
+
+/** @param {Check[]} checks */
+function failingOutput(checks) {
+  const failing = checks.find(({ Status }) => Status !== "passing");
+  return failing && html`<div class="mono clipped" title=${failing.Output}>${failing.Output || failing.Name}</div>`;
+}
+
+/** @param {string} name */
+function intentionsOf(name) {
+  return answered(intentionsFeed(), "`intentions:read`", (all) => {
+    const rows = all.filter((row) => row.SourceName === name || [name, "*"].includes(row.DestinationName));
+    return rows.length ? intentionTable(rows) : empty("intentions", "The default policy decides.", "`intentions:read`");
+  });
+}

@@ -1,0 +1,201 @@
+/** Tokens, and the answer to "what may this token do?". */
+
+import { path, send } from "../lib/api.js";
+import { count, date, relative } from "../lib/format.js";
+import { html } from "../lib/html.js";
+import { poll, watch } from "../lib/live.js";
+import { choose, link, parameter } from "../lib/route.js";
+import {
+  button,
+  chosenDatacenter,
+  datacenterPicker,
+  searchBox,
+  searched,
+  selectField,
+  submitted,
+  textField,
+} from "../parts/controls.js";
+import { confirmDeletion, openDialog } from "../parts/dialog.js";
+import { status } from "../parts/icons.js";
+import { anchor, card, chips, facts, heading, note, notice, prose } from "../parts/layout.js";
+import { ACL_READ, ACL_WRITE } from "../parts/reads.js";
+import { answered, statePage } from "../parts/states.js";
+import { table } from "../parts/table.js";
+import { chosenGrants, grantChips, grantFields, grantNames } from "./grants.js";
+
+/** @import {Token} from "../../types/consul.js" */
+/** @import {Rights, Rule} from "../../types/estate.js" */
+/** @import {Feed} from "../lib/live.js" */
+
+const NAMED = ["key", "service", "intention", "node", "session", "agent", "event", "query"];
+const NAMELESS = ["acl", "keyring", "operator"];
+
+/** The accessor of the token whose secret the user has asked to see. */
+let revealed = "";
+
+export function tokens() {
+  const dc = chosenDatacenter();
+  if (parameter("accessor")) return token(parameter("accessor"), dc);
+  /** @type {Feed<Token[]>} */
+  const feed = watch("acl/tokens", { dc });
+  const tools = !feed.error?.isWithoutAcls && [
+    anchor(link("tokens", { dc, accessor: "self" }), "What may my token do?"),
+    datacenterPicker(),
+    feed.value && button("New token", () => edit({}, dc), "primary"),
+  ];
+  return [
+    heading("Tokens", "Open a token to see what it may do.", tools),
+    answered(feed, ACL_READ, (all) => tokenList(all, dc)),
+  ];
+}
+
+/** @param {Token} row */
+function nameOf(row) {
+  return row.Description || `Token ${row.AccessorID.slice(0, 8)}`;
+}
+
+/** @param {Token[]} all @param {string} dc */
+function tokenList(all, dc) {
+  const rows = searched(all, (row) => `${row.AccessorID} ${row.Description} ${grantNames(row).join(" ")}`);
+  return html`
+    <section class="card">
+      <header class="filters">
+        ${searchBox("Search descriptions, accessors and policies")}
+        <span class="muted" role="status">${count(rows.length, "token")}</span>
+      </header>
+      ${table("Tokens", rows, [
+        { name: "Token", cell: (row) => anchor(link("tokens", { dc, accessor: row.AccessorID }), nameOf(row)) },
+        { name: "Rights from", cell: grantChips },
+        { name: "Valid in", kind: "wide", width: "16%", cell: (row) => (row.Local ? dc : "All datacenters") },
+        {
+          name: "Expires",
+          kind: "wide",
+          width: "16%",
+          cell: (row) => (row.ExpirationTime ? relative(row.ExpirationTime) : "Never"),
+        },
+      ])}
+    </section>`;
+}
+
+/**
+ * @param {string} accessor It is "self" for the user's own token.
+ * @param {string} dc
+ */
+function token(accessor, dc) {
+  /** @type {Feed<Token | null>} */
+  const feed = watch(path`acl/token/${accessor}`, { dc });
+  const whose = { dc, accessor: accessor === "self" ? "" : accessor };
+  return [
+    heading(
+      feed.value ? nameOf(feed.value) : "Token",
+      anchor(link("tokens", { dc }), "← All tokens"),
+      datacenterPicker(),
+    ),
+    html`
+      <div class="with-aside">
+        <div class="stack">${trial(whose)}${card(`What it may do in ${dc}`, rules(whose))}</div>
+        <div class="stack">${answered(feed, ACL_READ, (row) => row && properties(row, dc))}</div>
+      </div>`,
+  ];
+}
+
+/** @param {Token} row @param {string} dc */
+function properties(row, dc) {
+  const secret =
+    revealed === row.AccessorID
+      ? html`<code>${row.SecretID}</code>`
+      : button("Show", () => (revealed = row.AccessorID));
+  const content = facts([
+    ["Accessor", html`<code>${row.AccessorID}</code>`],
+    ["Secret", secret],
+    ["Rights from", chips(grantNames(row), 64)],
+    ["Valid in", row.Local ? dc : "All datacenters"],
+    ["Created", date(row.CreateTime)],
+    ["Expires", row.ExpirationTime ? date(row.ExpirationTime) : "Never"],
+  ]);
+  return card("Token", content, [button("Edit", () => edit(row, dc)), button("Delete", () => remove(row, dc))]);
+}
+
+/**
+ * Returns the head of a rule as it is written in a policy.
+ * @param {Rule} rule
+ */
+function ruleText({ Resource, Name, Prefix }) {
+  return NAMELESS.includes(Resource) ? Resource : `${Resource}${Prefix ? "_prefix" : ""} "${Name}"`;
+}
+
+/** @param {{dc: string, accessor: string}} whose */
+function rules(whose) {
+  /** @type {Feed<Rights | null>} */
+  const feed = poll("internal/acl/rights", whose, { everyMs: 5000 });
+  return answered(feed, ACL_READ, (rights) => {
+    if (!rights) return statePage("token", "No such token", `${whose.dc} does not know this accessor.`);
+    const access = (/** @type {Rule} */ { Access, Intentions }) =>
+      status(Access === "deny" ? "bad" : "good", Intentions ? `${Access}, intentions ${Intentions}` : Access);
+    return [
+      rights.Rules.length > 0 &&
+        table("Rules", rights.Rules, [
+          { name: "Rule", cell: (rule) => html`<span class="mono">${ruleText(rule)}</span>` },
+          { name: "Access", cell: access },
+          { name: "Policies", kind: "wide", cell: (rule) => chips(rule.Policies, 2) },
+        ]),
+      note(`Where no rule matches, the default policy is \`${rights.DefaultPolicy}\`.`),
+    ];
+  });
+}
+
+/** @param {{dc: string, accessor: string}} whose */
+function trial(whose) {
+  const [access, resource, name] = ["access", "resource", "name"].map(parameter);
+  const query = { ...whose, access, resource, name: NAMED.includes(resource) ? name : "" };
+  return html`
+    <form class="card inline" onsubmit=${(/** @type {SubmitEvent} */ event) => choose(submitted(event))}>
+      ${selectField("May it", "access", ["read", "write", "list"], access)}
+      ${selectField("the resource", "resource", [...NAMED, ...NAMELESS], resource)}
+      ${textField("with the name", "name", name)}
+      <button>Try</button>
+    </form>
+    ${resource && answered(poll("internal/acl/rights", query, { everyMs: 5000 }), ACL_READ, verdict)}`;
+}
+
+/** @param {Rights | null} rights */
+function verdict(rights) {
+  if (!rights?.Trial) return "";
+  const { Allow, Rule } = rights.Trial;
+  const reason = Rule
+    ? `The rule \`${ruleText(Rule)}\` of ${Rule.Policies.join(", ")} decides.`
+    : `No single rule decides. The default policy is \`${rights.DefaultPolicy}\`.`;
+  return Allow ? notice("good", "Allowed", prose(reason)) : notice("bad", "Denied", prose(reason));
+}
+
+/**
+ * @param {Partial<Token>} row One without an accessor is created.
+ * @param {string} dc
+ */
+function edit(row, dc) {
+  const { AccessorID } = row;
+  openDialog({
+    title: AccessorID ? "Edit the token" : "New token",
+    rights: ACL_WRITE,
+    content: () => [
+      textField("Description", "Description", row.Description),
+      grantFields(row, ["Policies", "Roles"]),
+      !AccessorID && selectField("Valid in", "local", [["", "All datacenters"], dc]),
+      !AccessorID && textField("Expires after", "lifetime", "", { hint: "Never, or a duration such as 8h" }),
+    ],
+    async submit(fields) {
+      const base = AccessorID ? row : { Local: Boolean(fields.local), ExpirationTTL: fields.lifetime || undefined };
+      const changed = { ...base, Description: fields.Description, ...chosenGrants(fields, row) };
+      const saved = await send("PUT", AccessorID ? path`acl/token/${AccessorID}` : "acl/token", { dc }, changed);
+      return `Saved ${nameOf(saved)}.`;
+    },
+  });
+}
+
+/** @param {Token} row @param {string} dc */
+function remove(row, dc) {
+  confirmDeletion(nameOf(row), "Every program that uses this token loses its access.", ACL_WRITE, async () => {
+    await send("DELETE", path`acl/token/${row.AccessorID}`, { dc });
+    choose({ accessor: "" });
+  });
+}

@@ -1,0 +1,140 @@
+/** What if datacenters, servers or gateways were gone? The agent predicts it, and nothing is changed. */
+
+import { html } from "../lib/html.js";
+import { poll } from "../lib/live.js";
+import { choose, link, parameterList } from "../lib/route.js";
+import { icon, status } from "../parts/icons.js";
+import { anchor, card, heading, notice, prose, remedy } from "../parts/layout.js";
+import { matrixFeed, OPERATOR_READ } from "../parts/reads.js";
+import { answered, gapNotices, statePage } from "../parts/states.js";
+import { table } from "../parts/table.js";
+
+/** @import {Prediction, Target} from "../../types/estate.js" */
+/** @import {Datacenter} from "../../types/federation.js" */
+/** @import {Tone} from "../parts/icons.js" */
+
+const SYMBOLS = /** @type {const} */ ({ datacenter: "federation", server: "server", gateway: "arrows" });
+
+/** @type {Record<string, [Tone, string, string]>} */
+const VERDICTS = {
+  outage: ["bad", "There would be an outage", "A service would have nowhere to go, or a quorum would be lost."],
+  degraded: ["warn", "Services would keep working", "Some would fail over, or have fewer reserves."],
+  unknown: ["unknown", "The effect is not certain", "Some datacenters could not be examined."],
+  unaffected: ["good", "Nothing would change", "No service and no quorum depends on this."],
+};
+
+/** @type {Record<string, [Tone, string]>} */
+const OUTCOMES = {
+  nowhere: ["bad", "Nowhere to go"],
+  unknown: ["unknown", "Unknown"],
+  "fails-over": ["good", "Fails over"],
+  reduced: ["warn", "Fewer instances"],
+};
+
+export function whatIf() {
+  return [
+    heading("What if?", "See what a loss would do, before it happens. Nothing is changed."),
+    answered(
+      matrixFeed(),
+      OPERATOR_READ,
+      (matrix) => html`
+      <div class="with-index">
+        ${card("Take away", html`<ul class="rows">${matrix.Datacenters.map(choices)}</ul>`)}
+        <div class="stack">${prediction()}</div>
+      </div>`,
+    ),
+  ];
+}
+
+/** @param {Datacenter} datacenter */
+function choices({ Name, Servers, Gateways }) {
+  const gatewayNodes = new Set(Gateways.map(({ Node }) => Node).filter(Boolean));
+  return html`
+    <li class="losses" aria-label=${Name}>
+      ${toggle("datacenter", Name, Name)}
+      ${Servers.map(({ Node }) => toggle("server", `${Name}/${Node}`, Node))}
+      ${[...gatewayNodes].map((node) => toggle("gateway", `${Name}/${node}`, node))}
+    </li>`;
+}
+
+/** @param {keyof typeof SYMBOLS} kind @param {string} value @param {string} label */
+function toggle(kind, value, label) {
+  const lost = parameterList(kind);
+  const isLost = lost.includes(value);
+  const change = () => choose({ [kind]: isLost ? lost.filter((other) => other !== value) : [...lost, value] });
+  return html`
+    <button aria-pressed=${isLost} aria-label="${kind} ${label}" onclick=${change}>
+      ${icon(isLost ? "bad" : SYMBOLS[kind])}<span class="clipped">${label}</span><small>${kind}</small>
+    </button>`;
+}
+
+function prediction() {
+  const losses = Object.fromEntries(Object.keys(SYMBOLS).map((kind) => [kind, parameterList(kind)]));
+  if (!Object.values(losses).flat().length) {
+    return statePage("fork", "Choose what is gone", "Select any number of datacenters, servers and gateways.");
+  }
+  const feed = poll("internal/federation/what-if", losses, { everyMs: 15_000 });
+  return answered(feed, OPERATOR_READ, (/** @type {Prediction} */ report) => [
+    notice(...VERDICTS[report.Verdict]),
+    gapNotices(report.Gaps),
+    report.Services.length > 0 && card("Services that lose instances", serviceTable(report)),
+    report.Routes.length > 0 && card("Calls from the remaining services", routeTable(report)),
+    report.Quorums.length > 0 && card("Quorums", quorumTable(report)),
+    report.Consequences.length > 0 && card("Other consequences", consequences(report)),
+  ]);
+}
+
+/** @param {Target} target */
+function targetText({ Service, Subset, Datacenter }) {
+  return `${Service}${Subset && ` (${Subset})`} in ${Datacenter}`;
+}
+
+/** @param {Prediction} report */
+function serviceTable({ Services }) {
+  return table("Services", Services, [
+    {
+      name: "Service",
+      cell: (row) => [anchor(link("services", { service: row.Name }), row.Name), ` in ${row.Datacenter}`],
+    },
+    { name: "Healthy", kind: "wide", width: "14%", cell: (row) => `${row.Before} → ${row.After}` },
+    { name: "Outcome", cell: (row) => status(...OUTCOMES[row.Outcome]) },
+    { name: "Goes to", cell: (row) => row.FailsOverTo.map(targetText).join(", ") || remaining(row.RemainsIn) },
+  ]);
+}
+
+/** @param {string[]} datacenters */
+function remaining(datacenters) {
+  const text = datacenters.length ? `Still runs in ${datacenters.join(", ")}` : "Runs nowhere else";
+  return html`<span class="muted">${text}</span>`;
+}
+
+/** @param {Prediction} report */
+function routeTable({ Routes }) {
+  return table("Calls", Routes, [
+    { name: "Call", cell: (row) => `${row.Callers.join(", ") || "Query"} → ${row.Destination}` },
+    { name: "From", kind: "wide", width: "14%", cell: (row) => row.Datacenter },
+    { name: "Outcome", cell: (row) => status(...OUTCOMES[row.Outcome]) },
+    { name: "Goes to", cell: (row) => row.After && targetText(row.After) },
+  ]);
+}
+
+/** @param {Prediction} report */
+function quorumTable({ Quorums }) {
+  return table("Quorums", Quorums, [
+    { name: "Datacenter", cell: (row) => row.Datacenter },
+    { name: "Needed", kind: "wide", width: "14%", cell: (row) => row.Needed },
+    { name: "Outcome", cell: (row) => (row.Lost ? status("bad", "Quorum lost") : status("good", "Quorum holds")) },
+    { name: "Voters left", cell: (row) => `${row.After} of ${row.Voters}` },
+  ]);
+}
+
+/** @param {Prediction} report */
+function consequences({ Consequences }) {
+  return html`
+    <ul class="rows">
+      ${Consequences.map(
+        ({ Datacenter, Reason, Remedy }) => html`
+        <li><strong>${Datacenter}</strong><p>${prose(Reason)}</p>${remedy(Remedy)}</li>`,
+      )}
+    </ul>`;
+}

@@ -1,0 +1,110 @@
+/** The fields that the console reads from Consul's HTTP API. Only `tsc` uses this file. */
+
+export interface Check {
+  Node: string;
+  CheckID: string;
+  Name: string;
+  Status: string;
+  Output: string;
+  ServiceID: string;
+}
+
+export interface Service {
+  ID: string;
+  Service: string;
+  Kind?: string;
+  Address: string;
+  Port: number;
+  Tags: string[] | null;
+  Proxy?: { DestinationServiceName?: string; DestinationServiceID?: string };
+}
+
+export interface CatalogNode {
+  ID: string;
+  Node: string;
+  Address: string;
+  Meta: Record<string, string> | null;
+}
+
+export interface NodeInfo extends CatalogNode {
+  Services: Service[];
+  Checks: Check[];
+}
+
+export interface Instance {
+  Node: CatalogNode;
+  Service: Service;
+  Checks: Check[];
+}
+
+export interface Coordinate {
+  Node: string;
+  Coord: { Vec: number[]; Height: number; Adjustment: number };
+}
+
+export interface KeyEntry {
+  Key: string;
+  Value: string | null;
+  /** It is decoded as text, since numbers of JavaScript have fewer than 64 bits. */
+  Flags: string;
+  Session?: string;
+  ModifyIndex: number;
+}
+
+export interface Session {
+  ID: string;
+  Name: string;
+  Node: string;
+  TTL: string;
+  Behavior: string;
+  NodeChecks: string[] | null;
+  ServiceChecks: { ID: string }[] | null;
+}
+
+export interface Intention {
+  ID: string;
+  SourceName: string;
+  DestinationName: string;
+  Action?: string;
+  Permissions?: object[];
+  Description: string;
+  Precedence: number;
+}
+
+export interface ConfigEntry {
+  Kind: string;
+  Name: string;
+  CreateIndex?: number;
+  ModifyIndex?: number;
+}
+
+export interface AclLink {
+  ID: string;
+  Name: string;
+}
+
+export interface Grants {
+  Policies?: AclLink[];
+  Roles?: AclLink[];
+  ServiceIdentities?: { ServiceName: string }[];
+  NodeIdentities?: { NodeName: string }[];
+}
+
+export interface Token extends Grants {
+  AccessorID: string;
+  SecretID?: string;
+  Description: string;
+  Local: boolean;
+  CreateTime: string;
+  ExpirationTime?: string;
+}
+
+export interface Policy extends AclLink {
+  Description: string;
+  Rules?: string;
+  Datacenters?: string[] | null;
+}
+
+export interface Role extends AclLink, Grants {
+  Description: string;
+}

@@ -1,0 +1,96 @@
+/** The fields that the console reads about services, losses, certificates and rights in all datacenters. */
+
+export interface Remark {
+  Datacenter: string;
+  Reason: string;
+  Remedy: string;
+}
+
+export interface ServiceRow {
+  Name: string;
+  Kind: string;
+  InMesh: boolean;
+  Tags: string[];
+  Instances: Record<string, [passing: number, warning: number, critical: number]>;
+}
+
+export interface ServiceList {
+  Datacenters: { Name: string; Status: string; Error: string; LastContact: string | null }[];
+  Services: ServiceRow[];
+}
+
+export interface Target {
+  Service: string;
+  Subset: string;
+  Datacenter: string;
+  Healthy: number | null;
+}
+
+export interface Call {
+  Source: string;
+  Datacenter: string;
+  Destination: string;
+  Targets: (Target & { Role: string; Decision: string })[];
+}
+
+export interface Prediction {
+  Verdict: string;
+  Quorums: { Datacenter: string; Voters: number; Needed: number; After: number; Lost: boolean }[];
+  Consequences: Remark[];
+  Services: {
+    Name: string;
+    Datacenter: string;
+    Outcome: string;
+    Before: number;
+    After: number;
+    FailsOverTo: Target[];
+    RemainsIn: string[];
+  }[];
+  Routes: { Datacenter: string; Destination: string; Callers: string[]; Outcome: string; After: Target | null }[];
+  Gaps: Remark[];
+}
+
+export interface Certificate {
+  ID: string;
+  Kind: string;
+  Name: string;
+  SignedBy: string;
+  Issuer: string;
+  ValidFrom: string;
+  ValidUntil: string;
+  Status: string;
+  Remedy: string;
+  Datacenters: string[];
+  Holders: string[];
+  HolderCount: number;
+}
+
+export interface Rotation {
+  Datacenter: string;
+  ActiveRoot: string;
+  FollowsPrimary: boolean | null;
+  Leaves: number;
+  Renewed: number;
+  Done: boolean;
+}
+
+export interface CertificateList {
+  Certificates: Certificate[];
+  Rotation: Rotation[];
+  Gaps: Remark[];
+}
+
+export interface Rule {
+  Resource: string;
+  Name: string;
+  Prefix: boolean;
+  Access: string;
+  Intentions: string;
+  Policies: string[];
+}
+
+export interface Rights {
+  DefaultPolicy: string;
+  Rules: Rule[];
+  Trial: { Allow: boolean; Rule: Rule | null } | null;
+}

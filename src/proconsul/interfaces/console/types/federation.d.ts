@@ -1,0 +1,105 @@
+/** The fields that the console reads from the matrix, the path test and the report on servers. */
+
+export interface Problem {
+  Hop: string;
+  Reason: string;
+  Remedy: string;
+}
+
+export interface Judged {
+  State: string;
+  Problem: Problem | null;
+}
+
+export interface Member extends Judged {
+  Node: string;
+  Address: string;
+  WANAddress?: string;
+  Leader?: boolean;
+}
+
+export interface Replication extends Judged {
+  Kind: string;
+  LagRows: number | null;
+}
+
+export interface Datacenter extends Judged {
+  Name: string;
+  View: string;
+  AgeSeconds: number | null;
+  Leader: string;
+  Servers: Member[];
+  Gateways: Member[];
+  Replication: Replication[];
+}
+
+export interface Link extends Judged {
+  From: string;
+  To: string;
+  RoundTripMS: number | null;
+}
+
+export interface Matrix {
+  Datacenter: string;
+  PrimaryDatacenter: string;
+  State: string;
+  Omitted: number;
+  Datacenters: Datacenter[];
+  Links: Link[];
+}
+
+export interface Hop extends Problem {
+  Datacenter: string;
+  Verdict: string;
+  Details: string[];
+}
+
+export interface Path {
+  Target: string;
+  Verdict: string;
+  Role: string;
+  Hops: Hop[];
+}
+
+export interface PathReport {
+  Source: string;
+  Destination: string;
+  Verdict: string;
+  Problem: Hop | null;
+  Paths: Path[];
+}
+
+export interface Metric {
+  Name: string;
+  Unit: string;
+  Points: [seconds: number, value: number][];
+}
+
+export interface Server extends Member {
+  Voter: boolean;
+  Version: string;
+  Health: { Healthy: boolean; LastContactMS: number | null; StableSince: string } | null;
+  Raft: { Term: number; CommitIndex: number; AppliedIndex: number; SnapshotIndex: number } | null;
+  Disk: { TotalBytes: number; FreeBytes: number; RaftBytes: number } | null;
+  Metrics: Metric[];
+}
+
+export interface Autopilot {
+  CleanupDeadServers: boolean;
+  LastContactThresholdMS: number;
+  MaxTrailingLogs: number;
+  MinQuorum: number;
+}
+
+export interface ServersReport {
+  Datacenter: string;
+  View: string;
+  AgeSeconds: number | null;
+  Leader: string;
+  Voters: number;
+  Quorum: number;
+  FailureTolerance: number | null;
+  Autopilot: Autopilot | null;
+  Advice: { Severity: string; Node: string; Reason: string; Remedy: string }[];
+  Servers: Server[];
+}

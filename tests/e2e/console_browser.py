@@ -1,0 +1,149 @@
+"""Opens the console in a real Chromium."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Iterator
+from typing import Any
+
+from playwright.sync_api import Browser, Locator, Page, ViewportSize, expect, sync_playwright
+
+from proconsul.testing import peers
+from proconsul.testing.datacenters.waiting import Missing, until
+
+PATIENCE_MS = 90_000
+DESKTOP: ViewportSize = {"width": 1360, "height": 860}
+PHONE: ViewportSize = {"width": 390, "height": 844}
+
+SCREENS = {
+    "federation": ("federation", "Replication lag"),
+    "path-test": ("path-test?from=virginia&to=singapore", "offered name"),
+    "path-of-services": (
+        "path-test?from=service:reports@virginia&to=service:payments",
+        "reports does not reach payments",
+    ),
+    "what-if": ("what-if?datacenter=frankfurt", "Nowhere to go"),
+    "services": ("services", "storefront"),
+    "service": ("services?service=payments", "Denied"),
+    "nodes": ("nodes", "frankfurt-app2"),
+    "node": ("nodes?node=frankfurt-app2", "the index is being rebuilt"),
+    "keys": ("keys?key=shop/checkout.json&compare=virginia", '+ "currency": "USD"'),
+    "sessions": ("sessions", "scheduler"),
+    "intentions": (
+        "intentions?source=reports&destination=payments",
+        "reports may not call payments",
+    ),
+    "config-entries": ("config-entries?kind=service-resolver", "All instances"),
+    "certificates": ("certificates", "Intermediate of virginia"),
+    "tokens": ("tokens", "monitoring"),
+    "token": ("tokens?accessor=self&access=write&resource=key&name=shop/banner", "Allowed"),
+    "policies": ("policies?name=deploy", "shop/secrets/"),
+    "roles": ("roles", "on-call"),
+    "servers": ("servers", "Memory"),
+}
+"""The address of every screen, and a text that it shows about the shop of `console_world`."""
+
+
+@contextlib.contextmanager
+def chromium() -> Iterator[Browser]:
+    """Starts a browser that cannot reach other machines."""
+    program = peers.chromium()
+    flags = [
+        "--disable-gpu",
+        "--disable-lcd-text",
+        "--font-render-hinting=none",
+        "--no-proxy-server",
+        "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+    ]
+    expect.set_options(timeout=PATIENCE_MS)
+    with (
+        sync_playwright() as driver,
+        contextlib.closing(driver.chromium.launch(executable_path=program, args=flags)) as browser,
+    ):
+        yield browser
+
+
+class Console:
+    """One tab. Every method waits until the page has what it names."""
+
+    def __init__(self, page: Page, url: str) -> None:
+        self.page, self._url = page, url
+
+    def visit(self, address: str) -> None:
+        self.page.goto(f"{self._url}/ui/#/{address}")
+        self._draws()
+
+    def shows(self, text: str) -> None:
+        expect(self.page.locator("body")).to_contain_text(text)
+
+    def settles(self) -> None:
+        """Waits until no part of the screen is loading."""
+        expect(self.page.locator("h1")).to_be_visible()
+        expect(self.page.locator(".loading")).to_have_count(0)
+
+    def tour(self) -> Iterator[str]:
+        """Opens all `SCREENS`, and yields the name of each when it is complete."""
+        for name, (address, text) in SCREENS.items():
+            self.visit(address)
+            if address.startswith("path-test"):
+                self.tests_path(text)
+            self.shows(text)
+            self.settles()
+            yield name
+
+    def tests_path(self, text: str) -> None:
+        """Runs the path test until it shows the text. On a busy machine, a probe may time out."""
+
+        def attempt() -> None:
+            self.press("Run the test")
+            self._draws()
+            self.settles()
+            if text not in (shown := self.page.get_by_role("main").inner_text()):
+                raise Missing(shown)
+
+        until(attempt, f"the path test shows {text}", PATIENCE_MS / 1000, 1.0)
+
+    def resize(self, size: ViewportSize) -> None:
+        self.page.set_viewport_size(size)
+        self._draws()
+
+    def _draws(self) -> None:
+        self.page.evaluate(
+            "new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)))"
+        )
+
+    def press(self, name: str) -> None:
+        self.page.get_by_role("button", name=name, exact=True).click()
+
+    def follow(self, name: str) -> None:
+        self.page.get_by_role("main").get_by_role("link", name=name, exact=True).click()
+
+    def row(self, text: str) -> Locator:
+        return self.page.get_by_role("row").filter(has_text=text)
+
+    def submit(self, verb: str, **fields: str) -> None:
+        """Fills the dialog's fields, by their labels, and presses its button."""
+        dialog = self.page.get_by_role("dialog")
+        for label, value in fields.items():
+            dialog.get_by_role("textbox", name=label).fill(value)
+        dialog.get_by_role("button", name=verb).click()
+
+
+@contextlib.contextmanager
+def tab(browser: Browser, url: str, token: str | None = None, **options: Any) -> Iterator[Console]:
+    """Opens a tab with an empty cache. Fails if a script throws or violates the security policy."""
+    faults: list[str] = []
+    with contextlib.closing(browser.new_context(**{"viewport": DESKTOP, **options})) as context:
+        context.set_default_timeout(PATIENCE_MS)
+        context.add_init_script(
+            "addEventListener('securitypolicyviolation', e => reportError(e.violatedDirective))"
+        )
+        if token is not None:
+            context.add_init_script(
+                f"if (location.host) sessionStorage['proconsul.token'] ??= {json.dumps(token)}"
+            )
+        page = context.new_page()
+        page.on("pageerror", lambda error: faults.append(error.stack or error.message))
+        yield Console(page, url)
+    assert faults == []

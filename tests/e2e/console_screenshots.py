@@ -1,0 +1,96 @@
+"""`make screenshots`: pictures of every screen of the console, in a healthy world and in a broken one.
+
+All go into build/screenshots, in light, in dark and at the width of a phone. Those that the documentation
+shows are copied to docs/console. They look as in the documentation if the font Inter is installed.
+"""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+from console_browser import DESKTOP, PHONE, Console, chromium, tab
+from console_world import shop
+from playwright.sync_api import expect
+
+from proconsul.testing.worlds import World
+
+ROOT = Path(__file__).parents[2]
+PICTURES = ROOT / "build/screenshots"
+DOCUMENTED = (
+    "federation",
+    "broken-federation-dark",
+    "path-test",
+    "what-if",
+    "service",
+    "servers-dark",
+)
+
+
+def photograph(console: Console, name: str) -> None:
+    page = console.page
+    console.settles()
+    page.screenshot(path=PICTURES / f"{name}.png")
+    page.emulate_media(color_scheme="dark")
+    page.screenshot(path=PICTURES / f"{name}-dark.png")
+    page.emulate_media(color_scheme="light")
+    console.resize(PHONE)
+    page.screenshot(path=PICTURES / f"{name}-phone.png")
+    console.resize(DESKTOP)
+
+
+def healthy(console: Console, token: str) -> None:
+    console.visit("federation")
+    console.shows("Sign in with a token")
+    photograph(console, "sign-in")
+    console.submit("Sign in", Secret=token)
+    console.shows("Everything works")
+    console.page.wait_for_timeout(30_000)  # The charts of the servers need some points.
+    for name in console.tour():
+        photograph(console, name)
+
+
+def broken(console: Console, world: World) -> None:
+    console.visit("services")
+    console.shows("storefront")
+    console.visit("nodes?dc=singapore")
+    console.shows("singapore-app1")
+    world.envoy(world.gateways("singapore")[0]).kill()
+    for address, text in (
+        ("nodes?dc=singapore", "singapore does not answer"),
+        ("services", "singapore does not answer"),
+        ("path-test?from=virginia&to=singapore", "does not reach"),
+        ("what-if?datacenter=virginia", "incomplete"),
+        ("certificates", "incomplete"),
+        ("keys?dc=singapore", "singapore does not answer"),
+        ("federation", "singapore-g1: fails"),
+    ):
+        console.visit(address)
+        console.shows(text)
+        expect(console.page.get_by_label("virginia: unknown", exact=True)).to_have_count(0)
+        photograph(console, f"broken-{address.partition('?')[0]}")
+    world.kill_host(world.servers("frankfurt")[2])
+    console.visit("servers")
+    console.shows("What to do")
+    photograph(console, "broken-servers")
+    world.kill_host(world.servers("frankfurt")[0])
+    console.shows("The agent does not answer")
+    photograph(console, "broken-agent")
+
+
+def main() -> None:
+    with (
+        shop(primary_servers=3) as world,
+        chromium() as browser,
+        tab(browser, world.url(world.servers()[0])) as console,
+    ):
+        assert world.spec.acl is not None
+        healthy(console, world.spec.acl.master)
+        broken(console, world)
+    for name in DOCUMENTED:
+        shutil.copy(PICTURES / f"{name}.png", ROOT / "docs/console")
+    print(f"The pictures are in {PICTURES}")
+
+
+if __name__ == "__main__":
+    main()

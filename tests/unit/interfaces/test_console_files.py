@@ -1,0 +1,78 @@
+"""How an agent serves the console. What the console does is tested in tests/e2e/test_console.py."""
+
+from __future__ import annotations
+
+import gzip
+from pathlib import Path
+
+import pytest
+from http_asking import get
+from http_fake_agent import FakeAgent
+
+from proconsul.app.http import _console_routes, http_config
+from proconsul.config.errors import SettingError
+from proconsul.config.load import load_config
+from proconsul.interfaces.console.files import PAGE
+from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.routes import build_api
+
+
+def agent(*flags: str) -> HttpApi:
+    config = load_config(("-data-dir=/nonexistent/d", "-bind=127.0.0.1", "-node=n1", *flags)).config
+    return build_api(FakeAgent(), http_config(config, str), *_console_routes(config))
+
+
+@pytest.mark.parametrize(
+    "flag", ["-ui", "-dev", "-hcl=ui = true", "-hcl=ui_config { enabled = true }"]
+)
+def test_the_root_leads_to_an_enabled_console(flag: str) -> None:
+    api = agent(flag)
+    assert b"Location: /ui/\r\n" in get(api, "/").head
+    assert b"Location: /ui/\r\n" in get(api, "/ui").head
+    assert get(api, "/ui/").body == (PAGE / "index.html").read_bytes()
+
+
+@pytest.mark.parametrize("flags", [(), ("-dev", "-hcl=ui = false")])
+def test_a_disabled_console_does_not_exist(flags: tuple[str, ...]) -> None:
+    api = agent(*flags)
+    assert get(api, "/").body == b"Consul Agent"
+    assert get(api, "/ui/").status == 404
+
+
+def test_the_content_path_moves_the_console() -> None:
+    api = agent("-ui", "-ui-content-path=a/b/c/d/e/f")
+    assert b"Location: /a/b/c/d/e/f/\r\n" in get(api, "/").head
+    assert get(api, "/a/b/c/d/e/f/lib/api.js").status == 200
+    assert get(api, "/ui/").status == 404
+
+
+@pytest.mark.parametrize("path", ["/", "/v1/", "/v1/kv/", "/a b/", "/a/../b/", "a/b/c/d/e/f/g"])
+def test_unusable_content_paths_are_refused(path: str) -> None:
+    with pytest.raises(SettingError, match="ui-content-path"):
+        agent("-ui", f"-ui-content-path={path}")
+
+
+def test_the_policy_forbids_foreign_scripts_and_markup_from_text() -> None:
+    head = get(agent("-ui"), "/ui/").head
+    assert b"default-src 'none'; script-src 'self';" in head
+    assert b"require-trusted-types-for 'script'; trusted-types 'none'" in head
+
+
+def test_files_are_compressed_and_not_sent_twice() -> None:
+    api = agent("-ui")
+    first = get(api, "/ui/icon.svg", accept_encoding="gzip")
+    assert gzip.decompress(first.body) == (PAGE / "icon.svg").read_bytes()
+    tag = first.head.decode().split("ETag: ")[1].split()[0]
+    assert get(api, "/ui/icon.svg", if_none_match=tag).status == 304
+    assert get(api, "/ui/main.js", if_none_match=tag).status == 200
+
+
+def test_a_directory_replaces_the_console_and_nothing_outside_it_is_served(tmp_path: Path) -> None:
+    (tmp_path / "site/empty").mkdir(parents=True)
+    (tmp_path / "site/index.html").write_text("mine")
+    (tmp_path / "secret").write_text("secret")
+    (tmp_path / "site/link").symlink_to(tmp_path / "secret")
+    api = agent("-ui", f"-ui-dir={tmp_path}/site")
+    assert get(api, "/ui/").body == b"mine"
+    for name in ("..%2Fsecret", f"%2F{tmp_path}/secret", "link", "empty/", "x" * 5000):
+        assert get(api, f"/ui/{name}").status == 404
