@@ -1,0 +1,334 @@
+"""The console in a real browser, against three federated datacenters with ACLs.
+
+All tests share one world. Those that damage it come last.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from urllib.parse import quote
+
+import pytest
+from console_browser import PHONE, Console, chromium, tab
+from console_world import register_many, shop, token_with
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from playwright.sync_api import Browser, expect
+
+from proconsul.testing import peers
+from proconsul.testing.worlds import Api, World
+
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
+
+HOSTILE = "\"'><img src=x onerror=alert(1)><script>alert(2)</script>${3}`#?%&"
+VIOLATIONS = """async (rules) => {
+  const { violations } = await axe.run({ runOnly: rules, resultTypes: ["violations"] });
+  return violations.map(({ id, nodes }) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`);
+}"""
+
+
+@pytest.fixture(scope="module")
+def world() -> Iterator[World]:
+    peers.chromium()
+    with shop() as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def browser(world: World) -> Iterator[Browser]:
+    with chromium() as running:
+        yield running
+
+
+@pytest.fixture
+def api(world: World) -> Api:
+    return world.api(world.servers()[0], 60.0)
+
+
+@pytest.fixture
+def console(browser: Browser, world: World) -> Iterator[Console]:
+    """The console of the primary's server, with the token that may do everything."""
+    with tab(browser, world.url(world.servers()[0]), world.spec.acl.master) as opened:
+        yield opened
+
+
+def test_the_first_picture_needs_less_than_200_kb_from_the_agent_alone(
+    console: Console, world: World
+) -> None:
+    console.visit("federation")
+    expect(console.page.locator(".map .site")).to_have_count(3)
+    loaded = console.page.evaluate(
+        "performance.getEntries().filter(e => e.initiatorType).map(e => [e.name, e.transferSize])"
+    )
+    assert all(url.startswith(world.url(world.servers()[0])) for url, _ in loaded)
+    assert 20_000 < sum(size for _, size in loaded) < 200_000
+
+
+def test_every_screen_shows_the_world_and_is_accessible(console: Console) -> None:
+    console.visit("federation")
+    console.page.evaluate(peers.axe().read_text())
+    for name in console.tour():
+        assert console.page.evaluate(VIOLATIONS, ["wcag2a", "wcag2aa"]) == [], name
+
+
+def test_every_screen_fits_a_phone(console: Console) -> None:
+    console.resize(PHONE)
+    for name in console.tour():
+        assert console.page.evaluate("document.documentElement.scrollWidth") == PHONE["width"], name
+
+
+def test_the_dark_theme_is_remembered_and_legible(console: Console) -> None:
+    console.visit("services")
+    console.press("Light or dark")
+    console.page.reload()
+    console.shows("1 of 6 critical")
+    expect(console.page.locator("html")).to_have_css("color-scheme", "dark")
+    console.page.evaluate(peers.axe().read_text())
+    assert console.page.evaluate(VIOLATIONS, ["color-contrast"]) == []
+
+
+def test_a_path_and_a_loss_are_chosen_on_their_screens(console: Console) -> None:
+    console.visit("path-test")
+    console.shows("virginia")
+    target = console.page.get_by_role("group", name="To")
+    target.locator("[name=kind]").select_option("Server")
+    target.locator("[name=name]").fill("virginia-s1")
+    target.locator("[name=datacenter]").select_option("virginia")
+    console.tests_path("frankfurt reaches virginia-s1")
+    console.visit("what-if")
+    console.press("server virginia-s1")
+    console.shows("Quorum lost")
+
+
+def test_a_key_is_created_edited_and_deleted(console: Console, api: Api) -> None:
+    console.visit("keys")
+    console.press("New key")
+    console.submit("Save", Key="notes/greeting", Value="hello")
+    console.shows("Flags 0")
+    console.page.get_by_label("Value").fill("grüß dich")
+    console.press("Save")
+    console.shows("Saved notes/greeting")
+    assert api.kv_get("notes/greeting") == "grüß dich"
+    console.shows(f"Index {api.get('/v1/kv/notes/greeting')[0]['ModifyIndex']} ")
+    console.press("Delete")
+    console.submit("Delete")
+    console.shows("No such key")
+
+
+def test_an_edit_does_not_overwrite_somebody_elses(console: Console, api: Api) -> None:
+    api.kv_put("contested", "first")
+    console.visit("keys?key=contested")
+    console.page.get_by_label("Value").fill("mine")
+    api.kv_put("contested", "theirs")
+    console.shows("Somebody else has changed this key")
+    console.press("Save")
+    console.shows("nothing was written")
+    assert api.kv_get("contested") == "theirs"
+    console.press("Let mine replace theirs")
+    console.press("Save")
+    console.shows("Saved contested")
+    assert api.kv_get("contested") == "mine"
+
+
+def test_a_lock_keeps_binary_values_and_large_flags(console: Console, api: Api) -> None:
+    api.request("PUT", f"/v1/kv/binary?flags={2**64 - 3}", b"\xff\x00\r")
+    console.visit("keys?key=binary")
+    console.shows("Value in Base64")
+    console.press("Lock")
+    console.page.get_by_role("combobox", name="Node").select_option("frankfurt-s1")
+    console.submit("Lock", Name="by-hand")
+    console.shows("Locked by session")
+    console.press("Unlock")
+    console.submit("Unlock")
+    console.shows("Unlocked binary")
+    (entry,) = api.get("/v1/kv/binary")
+    assert (entry["Value"], entry["Flags"], entry.get("Session")) == ("/wAN", 2**64 - 3, None)
+    console.visit("sessions")
+    console.row("by-hand").get_by_role("button").click()
+    console.submit("Delete")
+    console.shows("Deleted the session by-hand")
+
+
+def test_an_intention_is_created_denied_and_deleted(console: Console, api: Api) -> None:
+    console.visit("intentions?source=crawler&destination=search")
+    console.press("New intention")
+    console.submit("Save", Source="crawler", Destination="search")
+    console.shows("crawler may call search")
+    for action, verdict in (("Deny", "crawler may not call"), ("By HTTP request", "It depends")):
+        console.row("crawler").get_by_role("button", name="Edit").click()
+        console.page.get_by_role("combobox", name="Action").select_option(action)
+        expect(console.page.get_by_label("Permissions")).to_have_count(int(action != "Deny"))
+        console.submit("Save")
+        console.shows(verdict)
+    console.row("crawler").get_by_role("button", name="Delete").click()
+    console.submit("Delete")
+    console.shows("Deleted the intention")
+    assert "crawler" not in [row["SourceName"] for row in api.get("/v1/connect/intentions")]
+
+
+def test_a_client_of_a_secondary_edits_a_config_entry_safely(
+    browser: Browser, world: World, api: Api
+) -> None:
+    entry = '{"Kind": "service-defaults", "Name": "mail", "Protocol": "%s"}'
+    with tab(browser, world.url(world.gateways("virginia")[0]), world.spec.acl.master) as console:
+        console.visit("config-entries")
+        console.press("New entry")
+        console.submit("Save", Entry=entry % "tcp")
+        console.shows('"Protocol": "tcp"')
+        console.press("Edit")
+        api.request("PUT", "/v1/config", (entry % "grpc").encode())
+        console.submit("Save", Entry=entry % "http2")
+        console.shows("Somebody else has changed this entry")
+        console.press("Cancel")
+        console.shows('"Protocol": "grpc"')
+        console.press("Edit")
+        console.submit("Save", Entry=entry % "http2")
+        console.shows('"Protocol": "http2"')
+        console.press("Delete")
+        console.submit("Delete")
+        console.shows("Deleted service-defaults mail")
+
+
+def test_a_policy_a_role_and_a_token_are_written_and_tried(console: Console) -> None:
+    console.visit("policies")
+    console.press("New policy")
+    console.submit("Save", Name="auditing", Rules='key_prefix "audit/" { policy = "read" }')
+    console.shows("Saved the policy")
+    console.visit("roles")
+    console.press("New role")
+    console.page.get_by_label("auditing").check()
+    console.submit("Save", Name="auditor")
+    console.row("auditor").get_by_role("button", name="Edit").click()
+    console.submit("Save", Description="Reads the books")
+    console.shows("Reads the books")
+    console.visit("tokens")
+    console.press("New token")
+    console.page.get_by_label("auditor").check()
+    console.submit("Save", Description="Ada", Expires="2h")
+    console.follow("Ada")
+    console.press("Edit")
+    console.submit("Save", Service="books")
+    console.shows("service: books")
+    console.page.get_by_label("with the name").fill("audit/2026")
+    console.press("Try")
+    console.shows('The rule key_prefix "audit/" of auditing decides')
+    console.press("Delete")
+    console.submit("Delete")
+    console.shows("Deleted Ada")
+
+
+def test_a_token_of_few_rights_is_told_which_it_lacks(
+    browser: Browser, world: World, api: Api
+) -> None:
+    secret = token_with(api, "banner", 'key "shop/banner" { policy = "read" }')
+    with tab(browser, world.url(world.servers()[0])) as console:
+        console.visit("federation")
+        console.submit("Sign in", Secret="wrong")
+        console.shows("The servers do not know this token")
+        with console.page.expect_event("load"):
+            console.submit("Sign in", Secret=secret)
+        for address, text in (
+            ("federation", 'It needs operator = "read"'),
+            ("tokens", 'It needs acl = "read"'),
+            ("services", "your token lacks service:read"),
+            ("tokens?accessor=self", 'key "shop/banner"'),
+            ("keys?key=shop/leader", "It needs key:read"),
+            ("keys?key=shop/banner", "Flags 0"),
+        ):
+            console.visit(address)
+            console.shows(text)
+        console.page.get_by_label("Value").fill("off")
+        console.press("Save")
+        console.shows("This needs key:write")
+        assert console.page.context.storage_state() == {"cookies": [], "origins": []}
+
+
+def test_hostile_names_stay_text(console: Console, api: Api) -> None:
+    service = {"Service": HOSTILE, "Tags": [HOSTILE]}
+    check = {"Name": HOSTILE, "ServiceID": HOSTILE, "Status": "critical", "Output": HOSTILE}
+    api.put(
+        "/v1/catalog/register",
+        {"Node": HOSTILE, "Address": "10.6.6.6", "Service": service, "Check": check},
+    )
+    api.put("/v1/session/create", {"Name": HOSTILE})
+    api.put("/v1/acl/token", {"Description": HOSTILE})
+    key = quote(f"a/../../agent/self{HOSTILE}", safe="")
+    api.put(f"/v1/kv/{key}", "the right key")
+    name = quote(HOSTILE, safe="")
+    for address in (
+        "services",
+        f"services?service={name}",
+        "nodes",
+        f"nodes?node={name}",
+        "sessions",
+        "tokens",
+        f"keys?key={key}",
+    ):
+        console.visit(address)
+        expect(console.page.locator(".card", has_text=HOSTILE).first).to_be_visible()
+        assert console.page.locator("main img, main script").count() == 0
+    expect(console.page.get_by_label("Value")).to_have_value('"the right key"')
+
+
+def test_a_node_shows_its_distance_to_others(console: Console, api: Api) -> None:
+    for node, position_s in (("frankfurt-app1", 0.0), ("frankfurt-app2", 0.04)):
+        coordinate = {"Vec": [position_s, *[0.0] * 7], "Height": 0.001, "Error": 0.1}
+        api.put("/v1/coordinate/update", {"Node": node, "Coord": coordinate})
+    console.visit("nodes?node=frankfurt-app1")
+    expect(console.row("frankfurt-app2")).to_contain_text("42 ms")
+
+
+def test_a_rotation_of_the_root_is_followed(console: Console, api: Api) -> None:
+    console.visit("certificates")
+    console.shows("Intermediate of virginia")
+    settings = api.get("/v1/connect/ca/configuration")["Config"]
+    key = ec.generate_private_key(ec.SECP256R1())
+    pem = key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
+    changed = settings | {"PrivateKey": pem.decode()}
+    api.put("/v1/connect/ca/configuration", {"Provider": "consul", "Config": changed})
+    console.shows("Retired")
+
+
+def test_10000_services_are_scrolled_and_searched_with_few_elements(
+    console: Console, api: Api
+) -> None:
+    register_many(api, 10_000)
+    console.visit("services?q=bulk-")
+    console.shows("10,000 services")
+    console.page.get_by_role("group", name="Services").press("End")
+    expect(console.row("bulk-09999")).to_be_in_viewport()
+    assert console.page.locator("*").count() < 1500
+    console.page.keyboard.press("/")
+    console.page.keyboard.press("End")
+    console.page.keyboard.type("04711")
+    expect(console.page.locator("tbody a")).to_have_text(["bulk-04711"])
+
+
+def test_a_killed_gateway_turns_red_and_old_answers_show_their_age(
+    console: Console, world: World
+) -> None:
+    console.visit("nodes?dc=singapore")
+    console.shows("singapore-app1")
+    console.visit("federation")
+    expect(console.page.get_by_label("frankfurt to singapore: works")).to_be_visible()
+    world.envoy(world.gateways("singapore")[0]).kill()
+    failing = console.page.get_by_label("frankfurt to singapore: fails")
+    expect(failing.locator(".line")).to_have_css("stroke", "rgb(196, 47, 18)")
+    console.shows("singapore-g1: fails")
+    console.shows("What to do")
+    console.page.evaluate(peers.axe().read_text())
+    assert console.page.evaluate(VIOLATIONS, ["wcag2a", "wcag2aa"]) == []
+    console.visit("nodes?dc=singapore")
+    console.shows("Datacenter singapore does not answer")
+    console.shows("You see the answer from")
+    console.shows("singapore-app1")
+
+
+def test_the_page_outlives_its_agent(console: Console, world: World) -> None:
+    console.visit("roles")
+    console.shows("on-call")
+    world.kill_host(world.servers()[0])
+    console.shows("The agent does not answer")
+    world.start_host(world.servers()[0])
+    expect(console.page.get_by_role("alert")).to_have_count(0)
+    console.shows("on-call")
