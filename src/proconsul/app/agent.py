@@ -36,6 +36,7 @@ from proconsul.config.load import load_config
 from proconsul.config.model import AgentConfig
 from proconsul.config.reload import reloadable
 from proconsul.drivers import logs, memory, systemd
+from proconsul.drivers.host_metrics import HostMetrics
 from proconsul.drivers.runtime import RuntimeMetrics
 from proconsul.drivers.scope import TaskScope
 from proconsul.util.errors import ConfigError, ProconsulError
@@ -194,6 +195,8 @@ class _Process:
     def _start_loops(self, agent: Agent) -> None:
         config, scope = self._config, self._scope
         _ = scope.supervise("runtime-metrics", RuntimeMetrics(self._metrics).run)
+        if config.telemetry.enable_host_metrics:
+            _ = scope.supervise("host-metrics", HostMetrics(self._metrics, config.data_dir).run)
         if config.auto_reload_config:
             watch = partial(reload_when_changed, lambda: self._config, self._reload_logged)
             _ = scope.supervise("auto-reload", watch)

@@ -229,6 +229,7 @@ class Acl(Section, frozen=True):
 class Telemetry(Section, frozen=True):
     metrics_prefix: str = defaults.METRICS_PREFIX
     disable_hostname: bool = False
+    enable_host_metrics: bool = False
     prometheus_retention_time_s: float = 0.0
     """0 turns the Prometheus format off."""
     filter_default: bool = True

@@ -62,7 +62,6 @@ WITHOUT_EFFECT: dict[str, str] = {
     "limits.rpc_client_timeout": "calls to servers have time limits of their own",
     "dns_config.recursor_strategy": "recursors are asked in the order of the list",
     "http_config.max_header_bytes": "the headers of a request may have 64 KiB",
-    "telemetry.enable_host_metrics": "the machine's own metrics are not measured",
     "telemetry.disable_compat_1.9": _METRIC_NAMES,
     "telemetry.disable_compat_1.10": _METRIC_NAMES,
     "telemetry.disable_compat_1.11": _METRIC_NAMES,

@@ -62,7 +62,6 @@ def test_a_tls_port_is_served_with_a_certificate_only(port: str) -> None:
         ('license_path = "/etc/consul.d/license.hclic"', "license_path", "no licence is needed"),
         ("peering { enabled = true }", "peering", "not by cluster peering"),
         ('raft_logstore { backend = "wal" }', "raft_logstore", "a store of its own"),
-        ("telemetry { enable_host_metrics = true }", "telemetry.enable_host_metrics", "machine's"),
         ('telemetry { "disable_compat_1.9" = true }', "telemetry.disable_compat_1.9", "names"),
         ('autopilot { redundancy_zone_tag = "zone" }', "autopilot.redundancy_zone_tag", "alike"),
         ('check_reap_interval = "1s"', "check_reap_interval", "does not let it be changed"),
