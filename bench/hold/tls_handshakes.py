@@ -12,6 +12,7 @@ from bench.hold.cluster import GRPC_PORT, HTTPS_PORT, RPC_PORT, SERVER_NAME
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Send, Target, connect
 from bench.hold.state import NOBODY
+from bench.hold.xds_requests import open_grpc_port
 
 _SECONDS = 3.0
 _TLS = b"\x03"
@@ -32,6 +33,8 @@ def _begun(port: int, at_once: int, first: bytes = b"") -> Send:
     """`at_once` clients that begin handshakes, take the server's part, and begin anew."""
 
     def send(target: Target) -> str:
+        if port == GRPC_PORT:
+            open_grpc_port(target)
         hello, answered = first + _client_hello(), 0
         deadline = time.monotonic() + _SECONDS
         with selectors.DefaultSelector() as selector:

@@ -20,6 +20,11 @@ _REGISTER, _DEREGISTER = "/v1/agent/service/register", "/v1/agent/service/deregi
 _GATEWAY = {"ID": "gateway", "Name": "gateway", "Kind": "mesh-gateway", "Port": 8443}
 
 
+def open_grpc_port(target: Target) -> None:
+    """Registers a gateway with the leader, since an agent opens the port for its first proxy."""
+    target.cluster.ask("PUT", _REGISTER, _GATEWAY, host=target.leader)
+
+
 def _subscription(names: int) -> bytes:
     """A first request for so many clusters, about 4 MB long if there are 150,000."""
     request = discovery_pb2.DeltaDiscoveryRequest(type_url=_CLUSTERS)
@@ -33,7 +38,7 @@ def _asked(streams: int, names: int, repeated: int) -> Send:
     """The same request `repeated` times on each of so many streams, ten of them a connection."""
 
     def send(target: Target) -> str:
-        target.cluster.ask("PUT", _REGISTER, _GATEWAY, host=target.leader)  # opens the port
+        open_grpc_port(target)
         credentials = grpc.ssl_channel_credentials(target.cluster.ca_file.read_bytes())
         request = _subscription(names)
         options = (
