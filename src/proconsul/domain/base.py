@@ -231,10 +231,11 @@ def _builtins(value: object, depth: int = 0) -> object:
         return msgpack.unpackb(value, raw=True, strict_map_key=False)
     if isinstance(value, msgspec.Struct):
         return {
-            key: _builtins(getattr(value, name), depth + 1)
+            key: _builtins(item, depth + 1)
             for name, key in zip(
                 value.__struct_fields__, value.__struct_encode_fields__, strict=True
             )
+            if (item := getattr(value, name)) is not msgspec.UNSET
         }
     if isinstance(value, dict):
         return {key: _builtins(item, depth + 1) for key, item in value.items()}

@@ -14,6 +14,7 @@ from proconsul.domain.catalog import (
     Upstream,
 )
 from proconsul.domain.golang.json import free_form, number, to_json
+from proconsul.domain.intention import Intention
 from proconsul.domain.kv import DirEntry, KVSRequest
 from proconsul.domain.session import Session
 from proconsul.domain.validate import check_service
@@ -145,3 +146,9 @@ def test_text_of_middling_length_has_a_head_of_its_own(size: int, head: bytes) -
     assert decode(data, Session).name == "a" * size
     old = data.replace(head + b"a", b"\xda" + size.to_bytes(2, "big") + b"a", 1)
     assert decode(old, Session).name == "a" * size
+
+
+def test_an_unset_field_is_left_out_beside_text_that_is_not_utf8() -> None:
+    data = encode(Intention(description="\udcff"))
+    assert b"Permissions" not in data
+    assert decode(data, Intention).description == "\udcff"
