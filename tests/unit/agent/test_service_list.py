@@ -3,13 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Any
 
-from proconsul.agent.estate.service_list import FIRST_ANSWER_S, IDLE_S, Listing, ServiceLists
+from proconsul.agent.estate.service_list import (
+    FIRST_ANSWER_S,
+    IDLE_S,
+    LISTS_MAX,
+    Listing,
+    ServiceLists,
+)
 from proconsul.agent.estate.service_rows import ServiceRow, summarised
 from proconsul.cluster.rate import Signal
 from proconsul.domain import catalog
-from proconsul.domain.acl.authorizers import EVERYTHING
+from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
+from proconsul.domain.acl.rules import NO_RULES
+from proconsul.domain.errors import DomainError
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import Turns
 from proconsul.testing import virtual_time
@@ -25,7 +34,7 @@ class Servers:
     def __init__(self, scope: TaskScope) -> None:
         self.states = {"dc1": "passing", "dc2": "passing"}
         self.silent, self.changed = "", Signal()
-        self._lists, self._seen = ServiceLists("dc1", self._rpc, Turns(), scope), 0
+        self.lists, self._seen = ServiceLists("dc1", self._rpc, Turns(), scope), 0
 
     async def _rpc(self, method: str, request: Any) -> Any:
         if method == "Catalog.ListDatacenters":
@@ -39,7 +48,7 @@ class Servers:
         )
 
     async def next(self) -> Listing:
-        listing = await self._lists.get("", EVERYTHING, self._seen, 100)
+        listing = await self.lists.get("", EVERYTHING, self._seen, 100)
         self._seen = listing.version
         return listing
 
@@ -90,5 +99,17 @@ def test_the_agent_stops_following_when_nobody_asks() -> None:
             await Servers(scope).next()
             await asyncio.sleep(2 * IDLE_S)
             assert len(scope) == 0
+
+    virtual_time.run(scenario())
+
+
+def test_invented_tokens_leave_room_for_those_with_rights() -> None:
+    async def scenario() -> None:
+        async with TaskScope("test") as scope:
+            servers, nothing = Servers(scope), PolicyAuthorizer(NO_RULES, default_allow=False)
+            for number in range(LISTS_MAX):
+                with suppress(DomainError):
+                    await servers.lists.get(f"invented-{number}", nothing, 0, 0)
+            assert (await servers.next()).datacenters
 
     virtual_time.run(scenario())

@@ -31,6 +31,8 @@ INSTANCES_PER_PAUSE = 5000
 BLOCK_S = 60
 IDLE_S = 30.0
 LISTS_MAX = 32
+LISTS_WITHOUT_RIGHTS_MAX = 8
+"""The share of tokens that may read no service here. While ACLs cannot be resolved, any text is one."""
 
 
 class Contact(GoStruct, frozen=True):
@@ -64,13 +66,18 @@ class ServiceLists:
         """
         key = token, authorizer
         if key not in self._lists:
-            if len(self._lists) >= LISTS_MAX:
-                raise DomainError(
-                    f"{RETRY_ELSEWHERE}: this agent follows the services for {LISTS_MAX} tokens"
-                )
+            self._require_room(authorizer)
             self._lists[key] = _List(self._datacenter, Inquiry(self._rpc, token), self._turns)
             _ = self._scope.spawn("service-list", self._keep(key))
         return await self._lists[key].get(seen, wait_s)
+
+    def _require_room(self, authorizer: Authorizer) -> None:
+        refusal = f"{RETRY_ELSEWHERE}: this agent follows the services for"
+        if len(self._lists) >= LISTS_MAX:
+            raise DomainError(f"{refusal} {LISTS_MAX} tokens")
+        without_rights = sum(not other.service_read_any() for _, other in self._lists)
+        if without_rights >= LISTS_WITHOUT_RIGHTS_MAX and not authorizer.service_read_any():
+            raise DomainError(f"{refusal} {without_rights} tokens without service:read")
 
     async def _keep(self, key: tuple[str, Authorizer]) -> None:
         async with TaskScope("service list") as scope:
