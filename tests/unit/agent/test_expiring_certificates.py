@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from datetime import UTC, datetime
 from types import SimpleNamespace
 from typing import Any
@@ -9,10 +11,11 @@ from typing import Any
 from proconsul.agent.estate.certificates import Inventory, report
 from proconsul.core.gossip.serf import MemberStatus
 from proconsul.domain import held_certificates as held
-from proconsul.domain.acl.authorizers import PolicyAuthorizer
+from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import parse_rules
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.drivers.gossip.pool import QueryResult
+from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import Turns
 from proconsul.rpc.table import Call
 from proconsul.server.operator.census import CertificateCensus
@@ -27,6 +30,9 @@ def leaf(name: str, ends_s: int = 1000, signer: str = "new") -> held.HeldCertifi
 class Pool:
     """An agent with many leaves, one that answers nonsense, and one of Consul."""
 
+    def __init__(self) -> None:
+        self.asked_pages: list[int] = []
+
     def members(self) -> list[Any]:
         tags = {"busy": {"proconsul": "1"}, "broken": {"proconsul": "1"}, "consul": {}}
         return [
@@ -34,6 +40,8 @@ class Pool:
         ]
 
     async def query(self, _name: str, payload: bytes, *_: Any, **__: Any) -> QueryResult:
+        self.asked_pages.append(payload[0])
+        await asyncio.sleep(0.5)
         page = held.encode_page([leaf(f"web-{number}") for number in range(80)], payload[0])
         assert len(page) < 1024
         return QueryResult(responses={"busy": page, "broken": b"\xc1"})
@@ -43,7 +51,9 @@ def census(rules: str) -> dict[str, tuple[int, str]]:
     pool: Any = Pool()
     call = Call(PolicyAuthorizer(parse_rules(rules), default_allow=True), None)
     found = virtual_time.run(
-        CertificateCensus(pool, Turns()).certificates(DCSpecificRequest(), call)
+        CertificateCensus(pool, Turns(), TaskScope("test").spawn).certificates(
+            DCSpecificRequest(), call
+        )
     )
     return {agent.node: (len(agent.certificates), agent.problem) for agent in found.agents or ()}
 
@@ -59,6 +69,21 @@ def test_pages_are_joined_and_agents_without_an_answer_are_named() -> None:
 def test_the_token_decides_which_nodes_and_leaves_are_shown() -> None:
     assert "busy" not in census('node "busy" { policy = "deny" }')
     assert census('service "web-7" { policy = "deny" }')["busy"] == (79, "")
+
+
+def test_callers_that_hang_up_cause_no_further_rounds_of_gossip() -> None:
+    pool: Any = Pool()
+
+    async def scenario() -> None:
+        async with TaskScope("test") as scope:
+            shared = CertificateCensus(pool, Turns(), scope.spawn)
+            for _ in range(5):
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(0.1):
+                        await shared.certificates(DCSpecificRequest(), Call(EVERYTHING, None))
+
+    virtual_time.run(scenario())
+    assert pool.asked_pages.count(0) == 1
 
 
 def test_a_rotation_is_not_done_while_a_leaf_has_the_old_signer() -> None:

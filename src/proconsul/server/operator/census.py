@@ -14,6 +14,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.drivers.gossip.pool import GossipPool
+from proconsul.drivers.shared_result import SharedResult, Spawn
 from proconsul.drivers.turns import Turns
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint, UnknownMethod
@@ -28,28 +29,22 @@ AGENTS_PER_S = 50
 
 
 class CertificateCensus:
-    """All callers share one round of queries."""
+    """All callers share one round of queries. It continues if they hang up, so that its result is kept."""
 
-    def __init__(self, lan: GossipPool, turns: Turns) -> None:
+    def __init__(self, lan: GossipPool, turns: Turns, spawn: Spawn) -> None:
         self._lan, self._turns = lan, turns
-        self._asking = asyncio.Lock()
-        self._agents: list[held.AgentCertificates] = []
-        self._kept_until = 0.0
+        self._agents = SharedResult("certificate-census", self._ask_all, spawn, KEPT_S_MIN)
 
     async def certificates(self, _request: DCSpecificRequest, call: Call) -> held.Census:
         """Returns the agents and leaves that the caller may see."""
         if not call.authorizer.operator_read():
             raise PermissionDeniedError('the token needs operator = "read"')
         await asyncio.sleep(0)  # `Forwarder.try_call` gives up here, before anything is sent
-        clock = asyncio.get_running_loop().time
-        async with self._asking:
-            if clock() >= self._kept_until:
-                self._agents = await self._ask_all()
-                self._kept_until = clock() + max(KEPT_S_MIN, len(self._agents) / AGENTS_PER_S)
-        return await self._turns.run(_visible(self._agents, call.authorizer))
+        return await self._turns.run(_visible(await self._agents.get(), call.authorizer))
 
     async def _ask_all(self) -> list[held.AgentCertificates]:
         members = [each for each in self._lan.members() if each.status is not MemberStatus.LEFT]
+        self._agents.fresh_s = max(KEPT_S_MIN, len(members) / AGENTS_PER_S)
         ours = [member for member in members if "proconsul" in member.tags]
         pages: dict[str, list[held.Page]] = {member.name: [] for member in ours}
         expected = sum(member.status is MemberStatus.ALIVE for member in ours)

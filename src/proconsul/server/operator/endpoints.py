@@ -155,7 +155,7 @@ def operator(
         Endpoint(METHODS["Operator.ServerHealth"], Cost.POINT, operator.health),
         Endpoint(METHODS["Operator.Usage"], Cost.ROWS, operator.usage),
         *Status(views).endpoints(),
-        *CertificateCensus(gossip.lan, context.turns).endpoints(network.router),
+        *CertificateCensus(gossip.lan, context.turns, context.spawn).endpoints(network.router),
         *GossipOps(context, gossip.lan, gossip.wan, network.router.datacenters).endpoints(),
     ]
     return Subject(endpoints, operator.prepare, duties={"autopilot": autopilot.run})
