@@ -74,5 +74,7 @@ def test_a_directory_replaces_the_console_and_nothing_outside_it_is_served(tmp_p
     (tmp_path / "site/link").symlink_to(tmp_path / "secret")
     api = agent("-ui", f"-ui-dir={tmp_path}/site")
     assert get(api, "/ui/").body == b"mine"
+    for detour in ("..%2Fsite", f"%2F{tmp_path}/site"):
+        assert get(api, f"/ui/{detour}/index.html").status == 404
     for name in ("..%2Fsecret", f"%2F{tmp_path}/secret", "link", "empty/", "x" * 5000):
         assert get(api, f"/ui/{name}").status == 404

@@ -78,6 +78,9 @@ def _datacenters(api: HttpApi, ask: Ask) -> Response:
 def _read(root: Path, name: str) -> tuple[bytes, str, str]:
     """Returns the content, media type and entity tag of a file below `root`. Raises `HttpError`."""
     try:
+        # A path that leaves `root` and returns to it would reveal the names of the directories above.
+        if name.startswith("/") or ".." in name.split("/"):
+            raise FileNotFoundError
         path = root / name
         path = (path / "index.html" if path.is_dir() else path).resolve()
         if not path.is_relative_to(root.resolve()) or not path.is_file():
