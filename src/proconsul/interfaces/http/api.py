@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 import logging
 import time
@@ -19,6 +18,7 @@ from proconsul.agent.cache_types import CacheType
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.drivers.fair_slots import FairSlots
 from proconsul.drivers.http import Request, Response
 from proconsul.drivers.turns import budget_s, caller, client
 from proconsul.interfaces.http.answers import (
@@ -113,7 +113,7 @@ class HttpApi:
         self.config = config
         self.profiler = Profiler()
         self.encodings = SharedEncodings(agent.turns)
-        self.surveys = asyncio.Semaphore(SURVEYS_MAX)
+        self.surveys = FairSlots(SURVEYS_MAX)
         self._exact = {p: r for p, r in routes.items() if not p.endswith("/")}
         self._below = {p: r for p, r in routes.items() if p.endswith("/")}
         self._head = b"".join(

@@ -36,7 +36,7 @@ async def calls(api: HttpApi, ask: Ask) -> Response:
             'the token needs service_prefix "" { policy = "read" } and'
             ' node_prefix "" { policy = "read" }, or the same for some names'
         )
-    async with api.surveys:
+    async with api.surveys.slot():
         estate = await _estate(api, ask, authorizer, with_servers=False)
         report = await api.agent.turns.run(all_calls(estate, ask.first("service")))
     return await _answer(api, ask, report)
@@ -52,7 +52,7 @@ async def what_if(api: HttpApi, ask: Ask) -> Response:
         raise bad_request(
             "Bad request: name the loss with ?datacenter=DC, ?server=DC/NODE or ?gateway=DC/NODE"
         )
-    async with api.surveys:
+    async with api.surveys.slot():
         estate = await _estate(api, ask, authorizer, with_servers=True)
         try:
             report = await api.agent.turns.run(predicted(estate, loss))

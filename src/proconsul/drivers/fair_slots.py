@@ -1,0 +1,26 @@
+"""Limits how many requests do something at once, without letting one client fill the queue."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Hashable
+from contextlib import asynccontextmanager
+from weakref import WeakValueDictionary
+
+from proconsul.drivers.turns import client
+
+
+class FairSlots:
+    """`count` slots. A client's first request waits for at most `count` requests of each other client."""
+
+    def __init__(self, count: int) -> None:
+        self._count, self._shared = count, asyncio.Semaphore(count)
+        self._of_clients = WeakValueDictionary[Hashable, asyncio.Semaphore]()
+        """An entry lasts as long as a request of its client waits or runs."""
+
+    @asynccontextmanager
+    async def slot(self) -> AsyncIterator[None]:
+        """Waits for a slot for the current `client`, and holds it during the block."""
+        own = self._of_clients.setdefault(client.get(), asyncio.Semaphore(self._count))
+        async with own, self._shared:
+            yield
