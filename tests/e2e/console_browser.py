@@ -52,6 +52,7 @@ def chromium() -> Iterator[Browser]:
     flags = [
         "--disable-gpu",
         "--disable-lcd-text",
+        "--disable-smooth-scrolling",
         "--font-render-hinting=none",
         "--no-proxy-server",
         "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
@@ -76,6 +77,15 @@ class Console:
 
     def shows(self, text: str) -> None:
         expect(self.page.locator("body")).to_contain_text(text)
+
+    def evaluates(self, script: str, expected: object, argument: object = None) -> None:
+        """Waits until the script returns this. The page may be drawn anew while it is examined."""
+
+        def attempt() -> None:
+            if (found := self.page.evaluate(script, argument)) != expected:
+                raise Missing(repr(found))
+
+        until(attempt, f"{self.page.url} gives {expected!r}", PATIENCE_MS / 1000, 1.0)
 
     def settles(self) -> None:
         """Waits until no part of the screen is loading."""
@@ -123,11 +133,13 @@ class Console:
         return self.page.get_by_role("row").filter(has_text=text)
 
     def submit(self, verb: str, **fields: str) -> None:
-        """Fills the dialog's fields, by their labels, and presses its button."""
+        """Fills the dialog's fields by their labels, presses its button, and waits for the outcome."""
         dialog = self.page.get_by_role("dialog")
         for label, value in fields.items():
             dialog.get_by_role("textbox", name=label).fill(value)
         dialog.get_by_role("button", name=verb).click()
+        # A blocking query may show the change earlier, while the dialog still takes all keystrokes.
+        expect(self.page.locator("dialog:not(:has([role=alert]))")).to_have_count(0)
 
 
 @contextlib.contextmanager

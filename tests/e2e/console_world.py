@@ -13,10 +13,9 @@ from functools import partial
 from typing import Any
 
 from proconsul.testing.datacenters.mesh import Mesh
-from proconsul.testing.datacenters.waiting import Missing, until
+from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing, until
 from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, World, WorldSpec, running_world
 
-PATIENCE_S = 120.0
 EVERYWHERE = ("frankfurt", "virginia", "singapore")
 SERVICES = {
     "storefront": (EVERYWHERE, ["public", "v41"]),
@@ -47,12 +46,12 @@ def shop(primary_servers: int = 1) -> Iterator[World]:
     datacenters = (primary, DatacenterSpec("virginia"), DatacenterSpec("singapore"))
     spec = WorldSpec(datacenters, acl=AclSpec(), log_level="INFO", agent_config={"ui": True})
     with running_world(spec, ready_s=PATIENCE_S) as world:
-        api = world.api(world.servers()[0], 30.0)
+        api = world.api(world.servers()[0], PATIENCE_S)
         until(lambda: _all_works(api), "the federation works", PATIENCE_S, 0.5)
         _configure_mesh(Mesh(world))
         _grant_access(api)
         for datacenter in EVERYWHERE:
-            _fill(world.api(world.servers(datacenter)[0], 30.0), datacenter)
+            _fill(world.api(world.servers(datacenter)[0], PATIENCE_S), datacenter)
         yield world
 
 

@@ -47,7 +47,7 @@ def settles(check: Callable[[], T]) -> T:
     def condition() -> T:
         try:
             return check()
-        except AssertionError as error:
+        except (AssertionError, LookupError) as error:
             raise Missing(str(error)) from error
 
     return until(condition, check.__name__, interval_s=0.2)

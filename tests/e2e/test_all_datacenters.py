@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from e2e_support import command
+from e2e_support import command, settles
 
 from proconsul.testing.datacenters.mesh import PATIENCE_S, Mesh, upstream
 from proconsul.testing.datacenters.waiting import Missing, until
@@ -38,7 +38,7 @@ def test_the_loss_of_the_primary_has_the_predicted_effects(worlds: Worlds) -> No
     acl = AclSpec()
     with worlds(world_spec(2, acl=acl)) as world:
         mesh, there, here = Mesh(world), world.host("dc1-g1"), world.host("dc2-g1")
-        agent = world.api(here)
+        agent = world.api(here, PATIENCE_S)
         mesh.intention("web", "*", "allow")
         mesh.configure("service-resolver", "api", Failover={"*": {"Datacenters": ["dc2"]}})
         mesh.primary.put("/v1/acl/token", {"ExpirationTTL": "1h"})
@@ -61,7 +61,7 @@ def test_the_loss_of_the_primary_has_the_predicted_effects(worlds: Worlds) -> No
             ("leaf", "mesh-root"), ("leaf", "mesh-intermediate"),
         }  # fmt: skip
         _shows(agent, "certificates", _signers, signers)
-        _rights_are_those_of_the_token(agent, world.api(here, token=mesh.token("web")))
+        _rights_are_those_of_the_token(agent, world.api(here, PATIENCE_S, mesh.token("web")))
         _shows(world.api(here, token=""), "federation/services", _columns("Services"), [])
 
         routes = _columns("Routes", "Destination", "Outcome", "Callers")
@@ -72,15 +72,22 @@ def test_the_loss_of_the_primary_has_the_predicted_effects(worlds: Worlds) -> No
         ]
         _shows(agent, "federation/what-if?gateway=dc1/dc1-g1", routes, predicted)
         _shows(agent, "federation/what-if?datacenter=dc1", routes, predicted)
-        status, text = command(world, here, "federation", "what-if", f"-token={acl.master}", "dc1")
-        assert (status, text.splitlines()[-1]) == (1, "There would be an outage.")
+
+        @settles
+        def the_command_predicts_an_outage() -> None:
+            token = f"-token={acl.master}"
+            status, text = command(world, here, "federation", "what-if", token, "dc1")
+            assert (status, text.splitlines()[-1]) == (1, "There would be an outage.")
 
         world.kill_host(world.host("dc1-s1"))
         world.kill_host(there)
         web.reaches("api", "local")
         web.is_refused("db")
         _shows(agent, "federation/services", states, [("unreachable",), ("ok",)])
-        assert not world.api(here, PATIENCE_S).get("/v1/query/any-db/execute")["Nodes"]
+
+        @settles
+        def the_query_finds_nothing() -> None:
+            assert not agent.get("/v1/query/any-db/execute")["Nodes"]
 
 
 def _rights_are_those_of_the_token(manager: Api, web: Api) -> None:

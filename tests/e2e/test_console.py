@@ -67,14 +67,14 @@ def test_the_first_picture_needs_less_than_200_kb_from_the_agent_alone(
 def test_every_screen_shows_the_world_and_is_accessible(console: Console) -> None:
     console.visit("federation")
     console.page.evaluate(peers.axe().read_text())
-    for name in console.tour():
-        assert console.page.evaluate(VIOLATIONS, ["wcag2a", "wcag2aa"]) == [], name
+    for _ in console.tour():
+        console.evaluates(VIOLATIONS, [], argument=["wcag2a", "wcag2aa"])
 
 
 def test_every_screen_fits_a_phone(console: Console) -> None:
     console.resize(PHONE)
-    for name in console.tour():
-        assert console.page.evaluate("document.documentElement.scrollWidth") == PHONE["width"], name
+    for _ in console.tour():
+        console.evaluates("document.documentElement.scrollWidth", PHONE["width"])
 
 
 def test_the_dark_theme_is_remembered_and_legible(console: Console) -> None:
@@ -84,7 +84,7 @@ def test_the_dark_theme_is_remembered_and_legible(console: Console) -> None:
     console.shows("1 of 6 critical")
     expect(console.page.locator("html")).to_have_css("color-scheme", "dark")
     console.page.evaluate(peers.axe().read_text())
-    assert console.page.evaluate(VIOLATIONS, ["color-contrast"]) == []
+    console.evaluates(VIOLATIONS, [], argument=["color-contrast"])
 
 
 def test_a_path_and_a_loss_are_chosen_on_their_screens(console: Console) -> None:
@@ -317,7 +317,7 @@ def test_a_killed_gateway_turns_red_and_old_answers_show_their_age(
     console.shows("singapore-g1: fails")
     console.shows("What to do")
     console.page.evaluate(peers.axe().read_text())
-    assert console.page.evaluate(VIOLATIONS, ["wcag2a", "wcag2aa"]) == []
+    console.evaluates(VIOLATIONS, [], argument=["wcag2a", "wcag2aa"])
     console.visit("nodes?dc=singapore")
     console.shows("Datacenter singapore does not answer")
     console.shows("You see the answer from")

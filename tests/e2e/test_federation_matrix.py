@@ -1,15 +1,17 @@
-"""The matrix, the path test and the overview of servers, asked of a client, with Envoy and real Consul."""
+"""The matrix, the path test and the overview of servers, asked of a client, with Envoy and real Consul.
+
+Assertions are repeated until they hold, because any probe may time out on a busy machine.
+"""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from e2e_support import command
+from e2e_support import command, settles
 
-from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import (
     AclSpec,
     Api,
@@ -24,7 +26,6 @@ from proconsul.testing.worlds import (
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 
 API = "/v1/internal/federation"
-PATIENCE_S = 90.0
 
 
 @pytest.fixture(scope="module")
@@ -46,18 +47,6 @@ def client(world: World) -> Api:
     return world.api(world.host("dc1-g1"), 40.0)
 
 
-def eventually(check: Callable[[], None]) -> None:
-    """Repeats assertions until they hold, because any probe may time out on a busy machine."""
-
-    def attempt() -> None:
-        try:
-            check()
-        except (AssertionError, LookupError) as error:
-            raise Missing(repr(error)) from error
-
-    until(attempt, check.__name__, PATIENCE_S, 0.2)
-
-
 def links(matrix: Any) -> dict[str, str]:
     return {f"{link['From']}>{link['To']}": link["State"] for link in matrix["Links"]}
 
@@ -71,7 +60,7 @@ def hops(report: Any) -> list[str]:
 
 
 def test_consul_is_reached_directly_but_cannot_probe(beside_consul: Api) -> None:
-    @eventually
+    @settles
     def one_direction_is_known() -> None:
         matrix = beside_consul.get(f"{API}/matrix")
         assert links(matrix) == {"dc1>dc2": "unknown", "dc2>dc1": "works"}
@@ -82,7 +71,7 @@ def test_consul_is_reached_directly_but_cannot_probe(beside_consul: Api) -> None
 
 
 def test_both_directions_and_all_kinds_of_replication_are_measured(client: Api) -> None:
-    @eventually
+    @settles
     def all_is_seen() -> None:
         matrix = client.get(f"{API}/matrix")
         assert links(matrix) == {"dc1>dc2": "works", "dc2>dc1": "works"}
@@ -92,7 +81,7 @@ def test_both_directions_and_all_kinds_of_replication_are_measured(client: Api) 
 
 
 def test_a_path_is_tested_from_the_server_where_it_starts(world: World, client: Api) -> None:
-    @eventually
+    @settles
     def all_hops_work() -> None:
         report = path(client, f"server:{world.host('dc2-s1').name}@dc2", "service:consul@dc1")
         assert report["Verdict"] == "works"
@@ -114,7 +103,7 @@ def test_a_path_is_tested_from_the_server_where_it_starts(world: World, client: 
 def test_an_end_that_cannot_be_tested_is_explained(
     client: Api, source: str, to: str, verdict: str, cause: str
 ) -> None:
-    @eventually
+    @settles
     def it_is_explained() -> None:
         report = path(client, source, to)
         assert report["Verdict"] == verdict
@@ -122,7 +111,7 @@ def test_an_end_that_cannot_be_tested_is_explained(
 
 
 def test_servers_of_both_programs_have_an_overview(beside_consul: Api) -> None:
-    @eventually
+    @settles
     def both_are_shown() -> None:
         ours, theirs = (
             beside_consul.get(f"{API}/servers", dc=dc)["Servers"][0] for dc in ("dc2", "dc1")
@@ -150,7 +139,7 @@ def test_a_datacenter_does_not_report_to_a_token_without_rights_there(world: Wor
     primary.put("/v1/acl/policy", policy)
     token = json.loads(primary.put("/v1/acl/token", {"Policies": [{"Name": "local"}]}))["SecretID"]
 
-    @eventually
+    @settles
     def only_dc1_reports() -> None:
         rows = world.api(server, 40.0, token).get(f"{API}/matrix")["Datacenters"]
         assert [row["View"] for row in rows] == ["live", "denied"]
@@ -173,18 +162,18 @@ def test_a_blocking_query_sees_a_gateway_die(fragile: World) -> None:
         index = {name.lower(): value for name, value in headers.items()}["x-consul-index"]
         return json.loads(body)["Datacenters"][1]
 
-    @eventually
+    @settles
     def it_works() -> None:
         row = second_datacenter()
         assert (row["View"], row["Leader"]) == ("live", world.host("dc2-s1").name)
 
     world.envoy(world.host("dc2-g1")).kill()
 
-    @eventually
+    @settles
     def the_gateway_fails() -> None:
         assert second_datacenter()["Gateways"][0]["State"] == "fails"
 
-    @eventually
+    @settles
     def the_commands_explain_it() -> None:
         for words in (["matrix"], ["test", "dc1", "dc2"]):
             host = world.host("dc1-g1")

@@ -112,12 +112,12 @@ def test_the_list_of_certificates_follows_a_rotation(agents: Agents) -> None:
 
     until(lambda: listed() == ["agent-ca", "auto-encrypt", "mesh-root", "server"])
     until(lambda: rotation()["Renewed"] == 1)
-    old = rotation()["ActiveRoot"]
+    old = until(rotation)["ActiveRoot"]
     config = server.get("/v1/connect/ca/configuration")
     config["Config"]["PrivateKey"] = new_key()
     server.put("/v1/connect/ca/configuration", config)
     until(lambda: rotation()["ActiveRoot"] != old)
-    assert listed().count("mesh-root") == 1
+    until(lambda: listed().count("mesh-root") == 1)
 
 
 def test_who_may_not_be_a_node_gets_no_certificate(agents: Agents) -> None:

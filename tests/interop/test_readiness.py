@@ -8,9 +8,21 @@ from pathlib import Path
 
 import pytest
 from acl_support import MASTER, acl_ready, acls
-from agent_support import OURS, QUICK, THEIRS, AgentProcess, Agents, needs_consul, ready, until
+from agent_support import (
+    OURS,
+    QUICK,
+    STEADY,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    needs_consul,
+    ready,
+    until,
+)
 
 GAVE_UP = "the HTTP port opens although this agent is not ready"
+TOLERANT = {"suspicion_mult": 300}
+"""With this gossip setting, a slow restart cannot turn `serfHealth` critical."""
 DNS_QUESTION = b"\1\2\1\0\0\1\0\0\0\0\0\0\2vm\4node\6consul\0\0\1\0\1"
 
 
@@ -56,7 +68,7 @@ def test_an_agent_that_finds_a_leader_is_ready_when_its_http_port_answers(
     tmp_path: Path, command: tuple[str, ...]
 ) -> None:
     def start_and_check(agent: AgentProcess, version: str) -> None:
-        agent.config["node_meta"] = {"version": version}
+        agent.config.update(node_meta={"version": version}, gossip_lan=TOLERANT, performance=STEADY)
         until(lambda: _starts_in_time(agent))
         (node,) = first.get(f"/v1/internal/ui/nodes?filter=Node=={agent.name}")
         assert node["Meta"]["version"] == version
@@ -66,7 +78,7 @@ def test_an_agent_that_finds_a_leader_is_ready_when_its_http_port_answers(
     with closing(Agents(tmp_path)) as agents:
         # The second server gets no vote, so that the first one leads whatever happens to it.
         autopilot = {"server_stabilization_time": "1h"}
-        first = ready(agents.server(command, "first", autopilot=autopilot))
+        first = ready(agents.server(command, "first", autopilot=autopilot, gossip_lan=TOLERANT))
         start_and_check(agents.make(OURS, "second", server=True, start_join=[first.address]), "1")
         client = agents.make(OURS, "client", retry_join=[first.address])
         start_and_check(client, "1")
