@@ -86,7 +86,7 @@ lint: setup lint-console
 	git grep -lw 'async def' -- 'src/*.py' | \
 	  xargs -P 2 -n 24 $(BIN)/flake8-async --disable=ASYNC9,ASYNC100,ASYNC300
 
-# Outside CI the tools may be missing, like every peer; in CI only if their registry cannot be reached
+# Without its tools, this check is skipped. In CI it fails instead, unless their registry cannot be reached
 lint-console:
 	@if scripts/get-console-tools; then \
 	  set -x; $(NODE_BIN)/tsc -p $(CONSOLE) && $(NODE_BIN)/prettier --check --log-level warn $(CONSOLE); \
