@@ -62,9 +62,8 @@ class Running:
 
     def cpu_s(self) -> float:
         """Returns the CPU time that it has used, including that of threads which have ended."""
-        return time.clock_gettime(
-            ~self.pid << 3 | 2
-        )  # what clock_getcpuclockid(3) returns on Linux
+        clock_id = ~self.pid << 3 | 2  # as clock_getcpuclockid(3) computes it on Linux
+        return time.clock_gettime(clock_id)
 
 
 Load = Callable[[str, Running], float]

@@ -85,7 +85,7 @@ def _referring_entries(count: int) -> Send:
         made = managed(
             [entry("service-resolver", spoke, Redirect={"Service": "hub"}) for spoke in spokes]
         )
-        protocols = [entry("service-defaults", "hub", Protocol=one) for one in ("http", "grpc")]
+        protocols = [entry("service-defaults", "hub", Protocol=name) for name in ("http", "grpc")]
         changed = managed(protocols * 3, 1)
         managed([("DELETE", f"/v1/config/service-resolver/{spoke}", b"") for spoke in spokes])
         managed([("DELETE", "/v1/config/service-defaults/hub", b"")], 1)

@@ -1,6 +1,6 @@
 """Small requests that change thousands of rows, and requests about a large service mesh.
 
-What they write is deleted again, so that later requests meet the same state.
+Each scenario deletes its rows again, so that later requests find the same state.
 """
 
 from __future__ import annotations

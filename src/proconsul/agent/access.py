@@ -71,6 +71,13 @@ class Access:
         authorizer = await self.authorizer(token)
         _require(authorizer.operator_read() or self._tokens.is_agent_master(token))
 
+    async def require_operator_read(self, token: str) -> Authorizer:
+        """Returns the token's rights. Raises a `PermissionDeniedError` that names the missing rule."""
+        authorizer = await self.authorizer(token)
+        if not authorizer.operator_read():
+            raise PermissionDeniedError('the token needs operator = "read"')
+        return authorizer
+
     async def require_operator_write(self, token: str) -> None:
         _require((await self.authorizer(token)).operator_write())
 

@@ -163,7 +163,7 @@ class _Process:
             self._dns = await start_dns(agent, self._config, token)
 
     async def _serve_http(self, agent: Agent) -> bool:
-        """Joins, and opens the port when the agent is ready. False if the process is to end before."""
+        """Joins, and opens the port when the agent is ready. False if it has to stop first."""
         config = self._config
         plans = watch_plans(config)
         if config.addresses.https or config.addresses.grpc_tls:

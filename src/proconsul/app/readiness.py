@@ -27,9 +27,9 @@ log = logging.getLogger("proconsul.agent")
 ALONE_S_MAX = 10.0
 """How long a server that is alone may need to elect itself and to apply its log."""
 CONTACT_S_MAX = 1.0
-"""How long other agents may need to join and to hear of a leader. Only silent addresses use this up."""
+"""How long other agents may need to join and to hear of a leader. Only silent addresses take so long."""
 REGISTERED_S_MAX = WAIT_S_MAX
-"""How long they then wait for that leader: as long as any registration does."""
+"""How long they then wait for their node to appear in the catalog."""
 POLL_S = 0.01
 
 

@@ -1,4 +1,4 @@
-"""`certificates`: all that expires in all datacenters, soonest first."""
+"""`certificates`: everything that expires in all datacenters, soonest first."""
 
 from __future__ import annotations
 

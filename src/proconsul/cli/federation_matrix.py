@@ -15,8 +15,8 @@ from proconsul.cli.command import (
     connect,
     out,
 )
-from proconsul.cli.reports import printable, table
-from proconsul.config.goflags import FlagError, Parsed, bool_flag, parse
+from proconsul.cli.reports import printable, table, two_ends
+from proconsul.config.goflags import Parsed, bool_flag
 
 _EXIT_STATUS = {"works": 0, "fails": 1, "unknown": 2, "degraded": 3, "depends": 3}
 _FLAGS = (bool_flag("json", "Print the report as JSON."), *CLIENT_FLAGS)
@@ -35,19 +35,13 @@ def _matrix(parsed: Parsed) -> int:
 
 
 def _test(parsed: Parsed) -> int:
-    try:
-        trailing = parse(_FLAGS, parsed.args[2:])
-    except FlagError as error:
-        raise UsageError(str(error)) from None
-    parsed.given.update(trailing.given)
-    if len(parsed.args) < 2 or trailing.args:
-        raise UsageError("Name two ends: the source and the destination")
-    query = {"from": parsed.args[0], "to": parsed.args[1]}
+    source, destination = two_ends(parsed, _FLAGS, "ends")
+    query = {"from": source, "to": destination}
     try:
         report = connect(parsed).get("/v1/internal/federation/test", query)
     except CommandError as error:
         raise CommandError(f"Error testing the path: {error}") from None
-    lines = [f"From {query['from']} to {query['to']}", *mesh_why.render_paths(report)]
+    lines = [f"From {source} to {destination}", *mesh_why.render_paths(report)]
     out(json.dumps(report, indent=4) if parsed["json"] else "\n".join(lines))
     return _EXIT_STATUS[report["Verdict"]]
 

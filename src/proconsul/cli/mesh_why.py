@@ -15,8 +15,8 @@ from proconsul.cli.command import (
     connect,
     out,
 )
-from proconsul.cli.reports import printable
-from proconsul.config.goflags import FlagError, Parsed, bool_flag, parse, string_flag
+from proconsul.cli.reports import printable, two_ends
+from proconsul.config.goflags import Parsed, bool_flag, string_flag
 
 _VERDICTS = {
     "works": (0, "Calls work."),
@@ -33,16 +33,10 @@ _ROLES = {
 
 
 def _explain(parsed: Parsed) -> int:
-    try:
-        trailing = parse(COMMAND.flags, parsed.args[2:])
-    except FlagError as error:
-        raise UsageError(str(error)) from None
-    parsed.given.update(trailing.given)
-    if len(parsed.args) < 2 or trailing.args:
-        raise UsageError("Name two services: the source and the destination")
+    source, destination = two_ends(parsed, COMMAND.flags, "services")
     if parsed["format"] not in {"pretty", "json"}:
         raise UsageError(f'Unknown format "{parsed["format"]}": use pretty or json')
-    query = {"source": parsed.args[0], "destination": parsed.args[1]}
+    query = {"source": source, "destination": destination}
     if parsed["upstream-datacenter"]:
         query["upstream-dc"] = parsed["upstream-datacenter"]
     try:

@@ -1,13 +1,26 @@
-"""Formats the parts that reports about the mesh and the federation have in common."""
+"""Arguments and formats that the reports about the mesh and the federation have in common."""
 
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from proconsul.cli.command import columnize
+from proconsul.cli.command import UsageError, columnize
+from proconsul.config.goflags import Flag, FlagError, Parsed, parse
 
 LINE_CHARS = 100
+
+
+def two_ends(parsed: Parsed, flags: Sequence[Flag], noun: str) -> tuple[str, str]:
+    """Returns source and destination, and adds the flags after them to `parsed`. Raises `UsageError`."""
+    try:
+        trailing = parse(flags, parsed.args[2:])
+    except FlagError as error:
+        raise UsageError(str(error)) from None
+    parsed.given.update(trailing.given)
+    if len(parsed.args) < 2 or trailing.args:
+        raise UsageError(f"Name two {noun}: the source and the destination")
+    return parsed.args[0], parsed.args[1]
 
 
 def printable(text: str) -> str:

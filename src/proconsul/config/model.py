@@ -377,7 +377,6 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     """It begins and ends with a slash."""
     ui_dir: str
     """Files that are served instead of the console. If it is set, so is `enable_ui`."""
-    """True if the web console was requested, which does not exist yet."""
     pid_file: str
     tls: Tls
     """TLS between agents."""

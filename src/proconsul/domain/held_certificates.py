@@ -43,7 +43,7 @@ class HeldCertificate(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Page(msgspec.Struct, frozen=True, array_like=True):
-    """One answer of an agent, which holds `total` certificates on so many `pages`."""
+    """One answer of an agent. `pages` and `total` count all its pages and all its certificates."""
 
     pages: int
     total: int
@@ -65,7 +65,7 @@ class Census(GoStruct, frozen=True):
 
 
 def short_id(text: str) -> str:
-    """Returns twelve digits that stand for a long ID; "" for an empty one."""
+    """Returns twelve hex digits that stand for a long ID; "" for an empty one."""
     return hashlib.blake2b(text.encode(), digest_size=6).hexdigest() if text else ""
 
 

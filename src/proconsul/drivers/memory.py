@@ -78,7 +78,7 @@ class Trimmer:
 
 
 def settle() -> None:
-    """Returns what the start of the process has freed, and excludes all else from garbage collections."""
+    """Gives free memory back to the system, and excludes all present objects from garbage collections."""
     gc.freeze()
     gc.enable()
     if (heap := system_heap()) is not None:

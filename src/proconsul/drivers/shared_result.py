@@ -12,7 +12,7 @@ Spawn: TypeAlias = Callable[[str, Coroutine[Any, Any, Any]], asyncio.Task[Any]]
 
 
 class SharedResult(Generic[T]):
-    """Runs `work` on demand, once at a time. Its result or error is reused for `fresh_s` after its end."""
+    """Runs `work` on demand, never twice at once. Its result or error is then reused for `fresh_s`."""
 
     def __init__(
         self, name: str, work: Callable[[], Awaitable[T]], spawn: Spawn, fresh_s: float

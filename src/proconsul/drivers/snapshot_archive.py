@@ -109,7 +109,7 @@ def _put(tar: gzip.GzipFile, name: str, data: bytes, mtime: int) -> None:
 
 
 def _header(name: str, size: int, mtime: int) -> bytes:
-    import tarfile  # not earlier, since it needs 400 KB
+    import tarfile  # imported late, since it takes 400 KB
 
     info = tarfile.TarInfo(name)
     info.size, info.mode, info.mtime = size, 0o600, mtime

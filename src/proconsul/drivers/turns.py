@@ -228,9 +228,8 @@ class Turns:
             return await work
         finally:
             work.cancel()  # if the caller is closed while it waits; does nothing if the work is done
-            del (
-                work
-            )  # an error refers to this frame, and the cycle would keep the data of the steps
+            # An error refers to this frame, and that cycle would keep the data of the steps.
+            del work
 
     def begin(self, steps: Steps[T]) -> asyncio.Future[T]:
         """Does the same as `run`, for several callers that wait. Cancelling the result ends the work."""

@@ -20,9 +20,8 @@ class Settings:
 
     def __init__(self, config: Any) -> None:
         self._values: dict[str, Any] = {}
-        for block in (
-            config if isinstance(config, list) else [config]
-        ):  # HCL makes a list of a block
+        blocks = config if isinstance(config, list) else [config]  # HCL makes a list of a block
+        for block in blocks:
             if block and isinstance(block, Mapping):
                 self._values |= {str(key).lower(): value for key, value in block.items()}
 

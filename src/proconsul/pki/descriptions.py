@@ -1,4 +1,4 @@
-"""Describes certificates for the list of all that expires. It verifies no signatures."""
+"""Describes certificates for the list of everything that expires. It verifies no signatures."""
 
 from __future__ import annotations
 

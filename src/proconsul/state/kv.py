@@ -25,7 +25,7 @@ SCOPES_WATCHED_MAX = 64
 COMMITS_COMPARED_MAX = 256
 """After so many commits, a list is made again: to compare their keys with its prefix would take longer."""
 KEYS_COPIED_MAX = 65_536
-"""A list copies so many keys in its first step. More are read from a view, which is slower but divisible."""
+"""A list copies up to this many keys at once. More are read from a view, which is slower but can pause."""
 REAPED_AT_ONCE = 500
 """Tombstones that one command forgets: that takes a few milliseconds."""
 _REAPING_COMMANDS_MAX = 128

@@ -1,4 +1,4 @@
-"""Lists all that expires in all datacenters: the agents' certificates, the mesh's CAs, and tokens."""
+"""Lists everything that expires in all datacenters: the agents' certificates, the mesh's CAs, and tokens."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ class CertificatesReport(GoStruct, frozen=True):
 async def inventory(inquiry: Inquiry, datacenter: str, *, with_tokens: bool) -> Inventory:
     """Asks one datacenter. Each part that fails leaves a gap in `inquiry`."""
     request = DCSpecificRequest(datacenter=datacenter)
-    await inquiry.reads_all(datacenter, "node", "service")
+    await inquiry.check_read_rights(datacenter, "node", "service")
     census = await inquiry.optional("agents' certificates", "Internal.Certificates", request)
     agents = (census and census.agents) or ()
     inquiry.gaps += _gaps(datacenter, agents)

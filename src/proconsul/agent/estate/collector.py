@@ -27,7 +27,7 @@ async def collect(
         entries = (await inquiry.ask("ConfigEntry.ListAll", request)).entries
         queries = (await inquiry.ask("PreparedQuery.List", request)).queries
         intentions = (await inquiry.ask("Intention.List", request)).intentions
-        await inquiry.reads_all(name, "service", "node", "query")
+        await inquiry.check_read_rights(name, "service", "node", "query")
         if with_servers:
             raft = await inquiry.optional("servers", "Operator.RaftGetConfiguration", request)
             found.servers = (raft and raft.servers) or ()

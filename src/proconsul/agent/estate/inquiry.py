@@ -72,7 +72,7 @@ class Inquiry:
         return sorted(await self.ask("Catalog.ListDatacenters", DatacentersRequest()) or ())
 
     async def optional(self, subject: str, method: str, request: Any) -> Any:
-        """Returns the answer, or else None. That leaves a gap, unless the feature is disabled there."""
+        """Returns the answer, or None on failure. A failure adds a gap, unless the feature is disabled."""
         try:
             return await self.ask(method, request)
         except FAILURES as error:
@@ -80,16 +80,18 @@ class Inquiry:
                 self._failed(request.datacenter, f"The {subject} are unknown", error)
             return None
 
-    async def reads_all(self, datacenter: str, *resources: str) -> None:
-        """Leaves a gap for each resource whose empty prefix the token may not read there."""
+    async def check_read_rights(self, datacenter: str, *resources: str) -> None:
+        """Adds a gap for each resource whose empty prefix the token may not read there."""
         wanted = [ACLAuthorizationRequest(resource, "", "read") for resource in resources]
         request = RemoteACLAuthorizationRequest(datacenter=datacenter, requests=wanted)
         for right in await self.optional("token's rights", "ACL.Authorize", request) or ():
             if not right.allow:
-                self.lacks(datacenter, f'{right.resource}_prefix "" {{ policy = "read" }}')
+                self.note_missing_rule(
+                    datacenter, f'{right.resource}_prefix "" {{ policy = "read" }}'
+                )
 
-    def lacks(self, datacenter: str, rule: str) -> None:
-        """Leaves a gap for a rule that the token does not have."""
+    def note_missing_rule(self, datacenter: str, rule: str) -> None:
+        """Adds a gap for a rule that the token does not have."""
         reason = "The report has only the part that the token may see."
         self.gaps.append(Gap(datacenter, "denied", reason, f"The token needs {rule}."))
 

@@ -32,7 +32,7 @@ BLOCK_S = 60
 IDLE_S = 30.0
 LISTS_MAX = 32
 LISTS_WITHOUT_RIGHTS_MAX = 8
-"""The share of tokens that may read no service here. While ACLs cannot be resolved, any text is one."""
+"""The limit for tokens that may read no service. While ACLs cannot be resolved, any text is such a token."""
 
 
 class Contact(GoStruct, frozen=True):
@@ -60,7 +60,7 @@ class ServiceLists:
         self._lists: dict[tuple[str, Authorizer], _List] = {}
 
     async def get(self, token: str, authorizer: Authorizer, seen: int, wait_s: float) -> Listing:
-        """Waits up to `wait_s` for another version than `seen`. Raises `DomainError` if there is no room.
+        """Waits up to `wait_s` for a version other than `seen`. Raises `DomainError` if there is no room.
 
         A token whose rights have changed has another `authorizer`, and therefore gets a new list.
         """
@@ -150,7 +150,7 @@ class _List:
             await asyncio.sleep(PAUSE_S * (1 + size / INSTANCES_PER_PAUSE))
 
     async def _refresh(self, name: str, index: int) -> tuple[int, int]:
-        """Takes over the next catalog after `index`. Returns its index and its number of instances."""
+        """Reads the next catalog after `index`. Returns its index and its number of instances."""
         dump = await self._next_dump(name, index)
         self._heard[name] = datetime.now(UTC).replace(microsecond=0)
         rows = await self._turns.run(summarised(name, dump.nodes or ()))

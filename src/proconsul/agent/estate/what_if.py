@@ -67,7 +67,7 @@ def what_if(estate: Estate, loss: Loss) -> Steps[Prediction]:
     now, then = comparison.now, comparison.then
     routes = yield from comparison.changed_routes()
     services = yield from comparison.changed_services(routes)
-    quorums = [found for each in estate.answered if (found := changed_quorum(each, now, then))]
+    quorums = [found for facts in estate.answered if (found := changed_quorum(facts, now, then))]
     effects = yield from consequences(estate, now, then)
     gaps = estate.gaps + comparison.routes.gaps
     worst = {rows[0].outcome for rows in (routes, services) if rows}
@@ -83,13 +83,15 @@ def what_if(estate: Estate, loss: Loss) -> Steps[Prediction]:
 
 
 def _check_names(estate: Estate, loss: Loss) -> None:
-    servers = {f"{each.name}/{server.node}" for each in estate.answered for server in each.servers}
+    servers = {
+        f"{facts.name}/{server.node}" for facts in estate.answered for server in facts.servers
+    }
     gateways = {
         name
-        for each in estate.answered
+        for facts in estate.answered
         for kind in catalog.GATEWAY_KINDS
-        for row in each.kinds.get(kind, ())
-        for name in gateway_names(each.name, row)
+        for row in facts.kinds.get(kind, ())
+        for name in gateway_names(facts.name, row)
     }
     silent = tuple(f"{name}/" for name, facts in estate.datacenters.items() if facts is None)
     for noun, named, known in (
@@ -116,7 +118,7 @@ class _Comparison:
 
     def __init__(self, estate: Estate, loss: Loss) -> None:
         self._estate, self._loss = estate, loss
-        self._remaining = [each for each in estate.answered if each.name not in loss.datacenters]
+        self._remaining = [facts for facts in estate.answered if facts.name not in loss.datacenters]
         self.now, self.then = Situation(estate, Loss()), Situation(estate, loss)
         self.routes = Routes(estate.datacenters)
 
@@ -135,7 +137,7 @@ class _Comparison:
                     before = yield from self.now.arrival(route, branch)
                     after = yield from self.then.arrival(route, branch)
                     if before is not None and before != after:
-                        changed |= dict.fromkeys((yield from self._hit(route, before, after)))
+                        changed |= dict.fromkeys((yield from self._affected(route, before, after)))
         return (
             yield from ordered(
                 [*changed],
@@ -143,8 +145,10 @@ class _Comparison:
             )
         )
 
-    def _hit(self, route: Route, before: Place, after: Place | None) -> Steps[list[ChangedRoute]]:
-        """Groups the callers by where they arrive. Those that are lost or already denied are not hit."""
+    def _affected(
+        self, route: Route, before: Place, after: Place | None
+    ) -> Steps[list[ChangedRoute]]:
+        """Groups the callers by where they arrive. Those that are lost or already denied are left out."""
 
         def admits(place: Place, source: str) -> bool:
             return self._estate.decision(source, place.service, place.datacenter)[0] != DENY
@@ -153,9 +157,8 @@ class _Comparison:
         for row in route.callers:
             source = source_of(row)
             if not self._loss.takes(route.origin, row) and admits(before, source):
-                groups.setdefault(after if after and admits(after, source) else None, set()).add(
-                    source
-                )
+                arrival = after if after and admits(after, source) else None
+                groups.setdefault(arrival, set()).add(source)
             yield
         name = route.wanted.name
         return [
@@ -181,8 +184,8 @@ class _Comparison:
         changed = []
         for home in self._estate.answered:
             for name, rows in home.services.items():
-                is_plumbing = rows[0].service.kind in {catalog.CONNECT_PROXY, catalog.MESH_GATEWAY}
-                if not is_plumbing and name != catalog.CONSUL_SERVICE:
+                is_proxy = rows[0].service.kind in {catalog.CONNECT_PROXY, catalog.MESH_GATEWAY}
+                if not is_proxy and name != catalog.CONSUL_SERVICE:
                     changed += yield from self._service(
                         home, rows, failovers.get((home.name, name), [])
                     )

@@ -27,7 +27,7 @@ class Holdings:
     ) -> None:
         self._node, self._core, self._uses = node, core, uses
         self._leaves, self._scope = leaves, scope
-        self._turn, self._waiting = asyncio.Lock(), 0
+        self._lock, self._waiting = asyncio.Lock(), 0
 
     def heard(self, query: QueryEvent) -> None:
         """Answers the query in a task, if it asks for certificates."""
@@ -38,7 +38,7 @@ class Holdings:
 
     async def _answer(self, query: QueryEvent) -> None:
         try:
-            async with self._turn:
+            async with self._lock:
                 loaded, leaves = self._loaded(), self._leaves.of_services()
                 page = await asyncio.to_thread(_page, loaded, leaves, query.payload[0])
             self._core.lan.respond(query, page)
@@ -68,7 +68,7 @@ def _page(
         from proconsul.pki.descriptions import described  # agents without TLS never load X.509
 
         rows = described(pem, kind)
-        # The servers report the CAs of the mesh, which follow a certificate of auto_encrypt.
+        # A certificate of auto_encrypt comes with the mesh's CAs, which the servers already report.
         for row in rows[:1] if kind == held.AUTO_ENCRYPT else rows:
             own.setdefault(row.id, row)
     of_services = [

@@ -29,7 +29,7 @@ class Answers:
         self._served_token: str | None = None
         """The token of the last run that had a result."""
         self.is_token_unknown = False
-        """True if the servers have told a query of the last run that its token does not exist."""
+        """True if a query of the last run failed because its token does not exist."""
         self.changed = asyncio.Event()
 
     def compute(self, token: str, computation: Steps[T]) -> Steps[T | None]:

@@ -69,19 +69,19 @@ class _ReadingToken:
     Otherwise the proxy would enforce its last intentions for ever.
     """
 
-    def __init__(self, proxy_id: str, of_envoy: str) -> None:
-        self._proxy_id, self._of_envoy = proxy_id, of_envoy
+    def __init__(self, proxy_id: str, envoy_token: str) -> None:
+        self._proxy_id, self._envoy_token = proxy_id, envoy_token
         self._clock = asyncio.get_running_loop().time
         self._unknown, self._retry_at = "", 0.0
 
     def token(self, registered: str) -> str:
         """An unknown token is tried again from time to time, since it may only have been replicated late."""
         is_replaced = registered == self._unknown and self._clock() < self._retry_at
-        return self._of_envoy if is_replaced else registered
+        return self._envoy_token if is_replaced else registered
 
     def replace(self, registered: str) -> bool:
         """Notes that the servers do not know the token in use. Returns True if there is another one."""
-        if self.token(registered) == self._of_envoy:
+        if self.token(registered) == self._envoy_token:
             return False
         log.warning(
             "the token with which proxy %s was registered does not exist, so that of its Envoy is used: "

@@ -17,7 +17,7 @@ NO_SUCH_DATACENTER = "unknown-datacenter"
 
 
 class State(StrEnum):
-    """How something is, from the best case to the worst."""
+    """The health of a part of the federation, from the best case to the worst."""
 
     WORKS = "works"
     UNKNOWN = "unknown"

@@ -23,7 +23,7 @@ DATACENTERS_MAX = 64
 REFRESH_S = 2.0
 """The pause between the answer of a datacenter and the next question."""
 TICK_S = 0.25
-"""How long a picture waits for answers, and how long it is reused."""
+"""How long a new matrix waits for answers, and how long it is reused."""
 COMPLETE_S = 20.0
 WAIT_S_MAX = 60.0
 
@@ -44,24 +44,27 @@ class LiveMatrix:
         """Has the same keys as `_sightings`, and always the agent's own datacenter."""
         self._listing = SharedResult("matrix-datacenters", self._list, spawn, REFRESH_S)
         self._listed: list[str] = []
-        self._picture = SharedResult("matrix", self._draw, spawn, TICK_S)
-        self._drawn_at = 0.0
-        self._index = self._essence = self.omitted = 0
+        self._matrix = SharedResult("matrix", self._compose, spawn, TICK_S)
+        self._composed_at = 0.0
+        self._index = self._fingerprint = self.omitted = 0
 
     async def get(self, seen_index: int, wait_s: float) -> tuple[int, Matrix]:
-        """Returns index and matrix once the index is not `seen_index`, or for 0 once no view is pending."""
+        """Returns index and matrix once the index differs from `seen_index`.
+
+        If `seen_index` is 0, it waits until no view is pending instead.
+        """
         clock = asyncio.get_running_loop().time
         deadline = clock() + (min(wait_s or WAIT_S_MAX, WAIT_S_MAX) if seen_index else COMPLETE_S)
         while True:
-            index, matrix = await self._picture.get()
+            index, matrix = await self._matrix.get()
             is_complete = all(row.view is not View.PENDING for row in matrix.datacenters)
             if (index != seen_index if seen_index else is_complete) or clock() >= deadline:
                 return index, matrix
             await asyncio.sleep(min(TICK_S, deadline - clock()))
 
-    async def _draw(self) -> tuple[int, Matrix]:
+    async def _compose(self) -> tuple[int, Matrix]:
         clock = asyncio.get_running_loop().time
-        if clock() - self._drawn_at > REFRESH_S:  # nobody has looked, so all data are old
+        if clock() - self._composed_at > REFRESH_S:  # nobody has looked, so all data are old
             for name, last in self._sightings.items():
                 if self._wall() - last.seen_at > REFRESH_S:
                     self._sightings[name] = replace(last, view=View.PENDING, problem=PENDING)
@@ -71,10 +74,10 @@ class LiveMatrix:
         self._follow_datacenters()  # our own survey may have named more of them
         steps = compose(self._questions.home, dict(self._sightings), self._wall())
         matrix = await self._turns.run(steps)
-        if matrix.essence != self._essence:
+        if matrix.fingerprint != self._fingerprint:
             # With the time as its base, the index still grows after the agent has restarted.
             self._index = max(self._index + 1, int(self._wall() * 1000))
-        self._essence, self._drawn_at = matrix.essence, clock()
+        self._fingerprint, self._composed_at = matrix.fingerprint, clock()
         return self._index, matrix
 
     async def _list(self) -> None:

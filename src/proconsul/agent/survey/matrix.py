@@ -21,7 +21,7 @@ from proconsul.federation.status_rows import rfc3339
 from proconsul.util.steps import Steps
 
 OVERDUE_S = 5.0
-"""A report of this age is not current if the route is cut, although the next question is still waiting."""
+"""If the route is cut, an older report counts as outdated, even before the next question has failed."""
 PENDING = Problem("pending", "The datacenter has been asked, and has not answered yet.")
 _NEAR_CAUSES = {
     Cause.NO_GATEWAY.value,
@@ -33,7 +33,7 @@ _NEAR_CAUSES = {
 
 
 class Sighting(Struct, frozen=True):
-    """The last that is known of one datacenter. `problem` is None exactly if the view is live."""
+    """The latest data about one datacenter. `problem` is None exactly if the view is live."""
 
     view: View = View.PENDING
     problem: Problem | None = PENDING
@@ -51,7 +51,7 @@ class Matrix(Struct, frozen=True):
     state: State
     datacenters: list[rows.Datacenter]
     links: list[rows.Link]
-    essence: int
+    fingerprint: int
     """A hash of everything whose change ends a blocking query."""
 
 
@@ -70,7 +70,7 @@ def compose(home: str, sightings: Mapping[str, Sighting], now: float) -> Steps[M
         datacenters.append(datacenter)
         links += outgoing
         states.update(row.state for row in (datacenter, *outgoing))
-        hashes.append(hash(tuple(_essence(datacenter, outgoing))))
+        hashes.append(hash(tuple(_watched_fields(datacenter, outgoing))))
         yield
     primary = own.survey.status.primary_datacenter if own.survey else ""
     return Matrix(primary, worst(states), datacenters, links, hash(tuple(hashes)))
@@ -155,7 +155,7 @@ def _finding(
     return State.FAILS if is_lost else State.UNKNOWN, sighting.problem
 
 
-def _essence(datacenter: rows.Datacenter, links: Sequence[rows.Link]) -> Iterator[object]:
+def _watched_fields(datacenter: rows.Datacenter, links: Sequence[rows.Link]) -> Iterator[object]:
     """Leaves out times, and reasons, which may contain times or the ports of single connections."""
     members: list[rows.Server | rows.Gateway] = [*datacenter.servers, *datacenter.gateways]
     yield datacenter.name, datacenter.view, datacenter.leader

@@ -52,7 +52,7 @@ def connection_hops(probe: Probe, gateway: str, here: str, there: str) -> list[H
 
 
 def _passed(probe: Probe, gateway: str, here: str, there: str) -> Iterator[Hop]:
-    """Yields all hops as they read if they work."""
+    """Yields all hops, each with its text for success."""
     peer, address = probe.peer, gateway or probe.address
     yield Hop("dns", here).works(_lookup(address, probe))
     kind = "gateway" if gateway else "server"

@@ -55,7 +55,7 @@ def effective_rights(
 
 
 def _flattened(rules: PolicyRules) -> Iterator[tuple[tuple[str, str, bool], Rule]]:
-    """Yields each rule after its resource, its name, and whether that is a prefix."""
+    """Yields each rule with its key: the resource, the name, and whether the name is a prefix."""
     for noun, level in zip(_NAMELESS, (rules.acl, rules.keyring, rules.operator), strict=True):
         if level:
             yield (noun, "", False), Rule("", level)

@@ -64,7 +64,7 @@ _OWN_DECODER = frozenset(
 """Types that Consul decodes through an anonymous struct. Go's error texts then do not name the struct."""
 _INT_BITS = 63
 _UNCHANGED = (str, bool)
-"""Values of these types need no conversion and no check. Most fields are of them."""
+"""Values of these types need no conversion and no check. Most fields have such a type."""
 
 
 def decode_struct(value: Any, type_: type[T], where: str = "") -> T:

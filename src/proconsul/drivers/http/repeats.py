@@ -40,7 +40,7 @@ class Repeatable(Protocol):
         ...
 
     def may_wait_together(self, data: bytes, /) -> bool:
-        """Returns True for a blocking query of which one run may answer several."""
+        """Returns True for a blocking query that may share its evaluation with equal ones."""
         ...
 
 

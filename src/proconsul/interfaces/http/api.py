@@ -68,7 +68,7 @@ BODY_BYTES_MAX = 1 << 20
 """The largest body, except for keys, transactions and snapshots, which have their own limits."""
 VETTED_BYTES_MIN = 64 * 1024
 """Larger bodies are decoded only for tokens that may write anything at all."""
-SURVEYS_MAX = 2
+ESTATES_MAX = 2
 """How many requests may hold the catalogs of all datacenters in memory at once."""
 _SPOOLED = b"/v1/snapshot"
 _TRANSACTION = b"/v1/txn"
@@ -113,7 +113,7 @@ class HttpApi:
         self.config = config
         self.profiler = Profiler()
         self.encodings = SharedEncodings(agent.turns)
-        self.surveys = FairSlots(SURVEYS_MAX)
+        self.estates = FairSlots(ESTATES_MAX)
         self._exact = {p: r for p, r in routes.items() if not p.endswith("/")}
         self._below = {p: r for p, r in routes.items() if p.endswith("/")}
         self._head = b"".join(

@@ -36,7 +36,7 @@ async def calls(api: HttpApi, ask: Ask) -> Response:
             'the token needs service_prefix "" { policy = "read" } and'
             ' node_prefix "" { policy = "read" }, or the same for some names'
         )
-    async with api.surveys.slot():
+    async with api.estates.slot():
         estate = await _estate(api, ask, authorizer, with_servers=False)
         report = await api.agent.turns.run(all_calls(estate, ask.first("service")))
     return await _answer(api, ask, report)
@@ -44,7 +44,7 @@ async def calls(api: HttpApi, ask: Ask) -> Response:
 
 async def what_if(api: HttpApi, ask: Ask) -> Response:
     """GET /v1/internal/federation/what-if?datacenter=&server=&gateway="""
-    authorizer = await _operator(api, ask)
+    authorizer = await api.agent.access.require_operator_read(api.token(ask))
     loss = Loss(
         *(frozenset(ask.params.get(key, ())) for key in ("datacenter", "server", "gateway"))
     )
@@ -52,7 +52,7 @@ async def what_if(api: HttpApi, ask: Ask) -> Response:
         raise bad_request(
             "Bad request: name the loss with ?datacenter=DC, ?server=DC/NODE or ?gateway=DC/NODE"
         )
-    async with api.surveys.slot():
+    async with api.estates.slot():
         estate = await _estate(api, ask, authorizer, with_servers=True)
         try:
             report = await api.agent.turns.run(predicted(estate, loss))
@@ -63,22 +63,15 @@ async def what_if(api: HttpApi, ask: Ask) -> Response:
 
 async def certificates(api: HttpApi, ask: Ask) -> Response:
     """GET /v1/internal/certificates"""
-    authorizer = await _operator(api, ask)
+    authorizer = await api.agent.access.require_operator_read(api.token(ask))
     inquiry = Inquiry(api.agent.rpc, api.token(ask))
     with_tokens = api.config.acls_enabled and authorizer.acl_read()
     found = await inquiry.everywhere(partial(expiring.inventory, inquiry, with_tokens=with_tokens))
     if api.config.acls_enabled and not with_tokens:
-        inquiry.lacks(api.config.datacenter, 'acl = "read" to list tokens')
+        inquiry.note_missing_rule(api.config.datacenter, 'acl = "read" to list tokens')
     primary = api.agent.settings.identity.primary_datacenter
     steps = expiring.report(found, primary, inquiry.gaps, datetime.now(UTC))
     return await _answer(api, ask, await api.agent.turns.run(steps))
-
-
-async def _operator(api: HttpApi, ask: Ask) -> Authorizer:
-    authorizer = await api.agent.access.authorizer(api.token(ask))
-    if not authorizer.operator_read():
-        raise PermissionDeniedError('the token needs operator = "read"')
-    return authorizer
 
 
 async def _estate(api: HttpApi, ask: Ask, authorizer: Authorizer, *, with_servers: bool) -> Estate:
@@ -86,7 +79,9 @@ async def _estate(api: HttpApi, ask: Ask, authorizer: Authorizer, *, with_server
     datacenters = await collect(inquiry, api.agent.turns, with_servers=with_servers)
     # The servers were asked only about the empty prefix, which does not show rules that deny a name.
     if not authorizer.reads_whole_catalog() and all(gap.cause != "denied" for gap in inquiry.gaps):
-        inquiry.lacks(api.config.datacenter, "to read all services and nodes, without exceptions")
+        inquiry.note_missing_rule(
+            api.config.datacenter, "to read all services and nodes, without exceptions"
+        )
     primary = api.agent.settings.identity.primary_datacenter
     default_allows = not api.config.acls_enabled or api.config.default_policy_allows
     return Estate(datacenters, primary, authorizer, default_allows, inquiry.gaps)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from importlib import import_module
 
-from proconsul.domain.errors import PermissionDeniedError
 from proconsul.drivers.http import Response
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
@@ -66,8 +65,7 @@ async def _load(module: str) -> None:
 
 async def _operator_token(api: HttpApi, ask: Ask) -> str:
     token = api.token(ask)
-    if not (await api.agent.access.authorizer(token)).operator_read():
-        raise PermissionDeniedError('the token needs operator = "read"')
+    await api.agent.access.require_operator_read(token)
     return token
 
 

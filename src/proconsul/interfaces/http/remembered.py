@@ -49,7 +49,7 @@ _SHARED = re.compile(
 _WAITING = re.compile(
     rb"GET /v1/(?:kv|health|catalog)/[^ ?]*\?(?![^ ]*(?:near|cached|%))(?:[^ ]*&)?index=[1-9]"
 )
-"""The same reads as blocking queries."""
+"""Blocking queries whose answers do not depend on the client's address or on the cache."""
 _OF_REQUESTS = tuple(f"consul.{part}." for part in ("http", "client.api"))
 """The metrics that count requests. Others count work, which shared requests cause only once."""
 

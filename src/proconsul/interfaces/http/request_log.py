@@ -23,7 +23,7 @@ _SPACE = re.compile(r"[ \t\n\r]")
 SECRETS_MAX = 8
 """Each secret is searched for in the whole line. A URL with more of them is not shown at all."""
 ESCAPES_MAX = 512
-"""Nor is a URL with more escaped characters, since decoding thousands takes milliseconds."""
+"""A URL with more escaped characters is not shown, since decoding thousands takes milliseconds."""
 
 
 class FailedRequest:

@@ -240,7 +240,7 @@ class _Stream:
                 if data is grpc.aio.EOF:
                     self._finish(grpc.StatusCode.OK, "")
                     return
-                # Proxies that still wait for a change go before the acknowledgements of the others.
+                # Sending a change to other proxies is more urgent than reading this acknowledgement.
                 await self._server.turns.one_by_one()
                 _, request = await self._decoded(data)
         except WireError as error:

@@ -175,7 +175,7 @@ class Subscriptions:
         self._types: dict[str, _Type] = {}
         self._target: ResourceSet | None = None
         self._unsent: set[str] = set()
-        """All types of which something may be left to send. A change mostly concerns one type."""
+        """The types that may have something left to send. A change mostly concerns one type."""
         self._last_nonce = 0
         self._entrance_deadline: float | None = None
 

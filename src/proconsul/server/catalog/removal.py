@@ -15,7 +15,7 @@ from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
 
 AT_ONCE_MAX = 500
-"""A node with so many instances is removed by one command, which takes up to 5 ms."""
+"""A node with up to this many instances is removed by one command, which takes up to 5 ms."""
 PORTION = 64
 """Instances in one transaction. Removing them one by one costs more than removing them with their node."""
 

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 _ENTRIES_PER_APPLY = 64
 
 PACE = Pace(rounds_per_s=30.0, applies_per_s=30.0)
-"""A change has 100 ms to reach the proxies. In a series of changes, the usual pace alone would take that."""
+"""A change should reach the proxies in 100 ms. At the usual pace, it could wait that long for its round."""
 
 
 def write_datacenter(context: ServerContext) -> str:

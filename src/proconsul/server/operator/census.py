@@ -25,7 +25,7 @@ PAGE_S = 2.0
 ALL_PAGES_S = 8.0
 KEPT_S_MIN = 2.0
 AGENTS_PER_S = 50
-"""Answers are kept for so long that no more agents than these are asked per second, on average."""
+"""The average rate at which agents are asked. Larger datacenters keep their answers longer."""
 
 
 class CertificateCensus:
@@ -43,7 +43,9 @@ class CertificateCensus:
         return await self._turns.run(_visible(await self._agents.get(), call.authorizer))
 
     async def _ask_all(self) -> list[held.AgentCertificates]:
-        members = [each for each in self._lan.members() if each.status is not MemberStatus.LEFT]
+        members = [
+            member for member in self._lan.members() if member.status is not MemberStatus.LEFT
+        ]
         self._agents.fresh_s = max(KEPT_S_MIN, len(members) / AGENTS_PER_S)
         ours = [member for member in members if "proconsul" in member.tags]
         pages: dict[str, list[held.Page]] = {member.name: [] for member in ours}
@@ -55,7 +57,7 @@ class CertificateCensus:
                 held.QUERY, bytes([number]), QueryParams(timeout_s=PAGE_S), enough=expected
             )
             expected = len(result.responses)
-            most = await self._turns.run(_sort_in(result.responses, pages))
+            most = await self._turns.run(_add_pages(result.responses, pages))
             if number + 1 >= most or clock() > deadline:
                 break
         names = sorted(member.name for member in members)
@@ -64,7 +66,7 @@ class CertificateCensus:
     def endpoints(self, router: Router) -> list[Endpoint]:
         """The part of `Internal` that is about certificates."""
 
-        def spare_consul(request: DCSpecificRequest) -> DCSpecificRequest:
+        def refuse_for_consul(request: DCSpecificRequest) -> DCSpecificRequest:
             """Answers in place of a datacenter of Consul, which would log an error for each call."""
             servers = router.servers(request.datacenter)
             if servers and not any(server.is_proconsul for server in servers):
@@ -73,12 +75,15 @@ class CertificateCensus:
 
         return [
             Endpoint(
-                METHODS["Internal.Certificates"], Cost.EVERYBODY, self.certificates, spare_consul
+                METHODS["Internal.Certificates"],
+                Cost.EVERYBODY,
+                self.certificates,
+                refuse_for_consul,
             )
         ]
 
 
-def _sort_in(responses: dict[str, bytes], pages: dict[str, list[held.Page]]) -> Steps[int]:
+def _add_pages(responses: dict[str, bytes], pages: dict[str, list[held.Page]]) -> Steps[int]:
     """Adds the answers to `pages`. Returns the largest number of pages that an agent has."""
     most = 0
     for node, data in responses.items():

@@ -71,10 +71,10 @@ class Relay:
         named = [server for server in known if request.node in {"", server.node}]
         if not named:
             raise DomainError(f"{UNKNOWN_SERVER} in {request.datacenter}")
-        able = [server.destination for server in named if server.is_proconsul]
-        if not able:
+        reporting = [server.destination for server in named if server.is_proconsul]
+        if not reporting:
             raise DomainError(f"{named[0].node} runs Consul {named[0].build}, and {CANNOT_REPORT}")
-        return able[:CROSS_DC_SERVERS_MAX]
+        return reporting[:CROSS_DC_SERVERS_MAX]
 
     async def _ask(self, to: Destination, method: str, token: str, deadline: float) -> ServerReport:
         request = ServerReportRequest(
@@ -91,7 +91,7 @@ def reports(
     raft: RaftNode,
     views: RaftViews,
 ) -> Subject:
-    """Both calls. The code that makes the reports is loaded when the first one is wanted."""
+    """Returns both endpoints. The code that makes the reports is loaded with the first request."""
 
     async def make_survey() -> ServerReport:
         from proconsul.server.reports import documents

@@ -1,4 +1,4 @@
-/** Reads and writes keys. Every write names the version that the user saw, so nobody overwrites somebody. */
+/** Reads and writes keys. Every write names the version that the user saw, so no other change is lost. */
 
 import { ApiError, path, request, send } from "./api.js";
 import { watch } from "./live.js";

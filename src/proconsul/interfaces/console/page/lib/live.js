@@ -23,7 +23,7 @@ const POLL_MS = 2000;
 const PAUSE_MS = 250;
 /** The agent logs each refusal, so refused reads are repeated rarely. */
 const REFUSED_MS = 30_000;
-/** Answers of screens that were left are kept, for the case that their datacenter becomes unreachable. */
+/** Answers of earlier screens are kept, in case their datacenter becomes unreachable. */
 const KEPT_MAX = 24;
 
 /** @type {Map<string, Feed<any>>} By URL, the least recently used first. */

@@ -59,7 +59,7 @@ async function signIn(token) {
 }
 
 /**
- * Loads the page anew, so that nothing remains that the former token has read.
+ * Loads the page anew, to discard everything that the previous token has read.
  * @param {string} token
  */
 function switchTo(token) {
