@@ -5,6 +5,7 @@ All tests share one world. Those that damage it come last.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from urllib.parse import quote
 
@@ -160,6 +161,7 @@ def test_an_intention_is_created_denied_and_deleted(console: Console, api: Api) 
         expect(console.page.get_by_label("Permissions")).to_have_count(int(action != "Deny"))
         console.submit("Save")
         console.shows(verdict)
+        expect(console.row("crawler")).to_contain_text(action.replace("HTTP ", ""))
     console.row("crawler").get_by_role("button", name="Delete").click()
     console.submit("Delete")
     console.shows("Deleted the intention")
@@ -215,6 +217,39 @@ def test_a_policy_a_role_and_a_token_are_written_and_tried(console: Console) -> 
     console.press("Delete")
     console.submit("Delete")
     console.shows("Deleted Ada")
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "fields", "address"),
+    [
+        ("acl/policy", {"Name": "disputed"}, "policies?name=disputed"),
+        ("acl/role", {"Name": "disputed"}, "roles?q=disputed"),
+        ("acl/token", {}, "tokens?accessor={}"),
+        (
+            "connect/intentions",
+            {"SourceName": "disputed", "DestinationName": "search", "Action": "deny"},
+            "intentions?q=disputed",
+        ),
+    ],
+)
+def test_a_dialog_does_not_overwrite_a_change_made_meanwhile(
+    console: Console, api: Api, endpoint: str, fields: dict[str, str], address: str
+) -> None:
+    method = "PUT" if endpoint.startswith("acl") else "POST"
+    _, _, answer = api.request(method, f"/v1/{endpoint}", json.dumps(fields).encode())
+    created = json.loads(answer)
+    identifier = created.get("AccessorID") or created["ID"]
+    console.visit(address.format(identifier))
+    console.press("Edit")
+    api.put(f"/v1/{endpoint}/{identifier}", fields | {"Description": "theirs"})
+    console.submit("Save", Description="mine")
+    console.shows("Somebody else has changed this")
+    assert api.get(f"/v1/{endpoint}/{identifier}")["Description"] == "theirs"
+    console.press("Cancel")
+    console.shows("theirs")
+    console.press("Edit")
+    console.submit("Save", Description="mine")
+    console.shows("Saved")
 
 
 def test_a_token_of_few_rights_is_told_which_it_lacks(

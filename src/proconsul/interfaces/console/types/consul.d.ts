@@ -69,6 +69,7 @@ export interface Intention {
   Permissions?: object[];
   Description: string;
   Precedence: number;
+  ModifyIndex: number;
 }
 
 export interface ConfigEntry {
@@ -97,14 +98,17 @@ export interface Token extends Grants {
   Local: boolean;
   CreateTime: string;
   ExpirationTime?: string;
+  ModifyIndex: number;
 }
 
 export interface Policy extends AclLink {
   Description: string;
   Rules?: string;
+  ModifyIndex: number;
   Datacenters?: string[] | null;
 }
 
 export interface Role extends AclLink, Grants {
+  ModifyIndex: number;
   Description: string;
 }

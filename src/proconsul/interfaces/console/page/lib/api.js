@@ -97,3 +97,20 @@ export async function send(method, endpoint, query = {}, value) {
   const { text } = await request(method, endpoint, query, { body: JSON.stringify(value) });
   return JSON.parse(text || "null");
 }
+
+/**
+ * Replaces an object for which the API has no check-and-set. Throws if it has changed since the user saw it.
+ * A change between this read and this write is not noticed.
+ * @param {string} endpoint
+ * @param {{ModifyIndex?: number}} seen
+ * @param {unknown} value
+ * @param {Query} query
+ */
+export async function update(endpoint, seen, value, query = {}) {
+  const stored = await send("GET", endpoint, query);
+  if (!stored) throw new Error("Somebody else has deleted this, so nothing was written.");
+  if (stored.ModifyIndex !== seen.ModifyIndex) {
+    throw new Error("Somebody else has changed this, so nothing was written. Copy your changes, and open it again.");
+  }
+  return send("PUT", endpoint, query, value);
+}

@@ -1,6 +1,6 @@
 /** Intentions: which service may call which. They are the same in all datacenters. */
 
-import { path, send } from "../lib/api.js";
+import { path, send, update } from "../lib/api.js";
 import { count, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
@@ -129,7 +129,7 @@ export function editIntention(intention) {
       ${textField("Description", "Description", intention.Description)}`,
     async submit(fields) {
       const changed = { ...intention, ...fields, Permissions: JSON.parse(fields.Permissions ?? "null") };
-      if (intention.ID) await send("PUT", path`connect/intentions/${intention.ID}`, {}, changed);
+      if (intention.ID) await update(path`connect/intentions/${intention.ID}`, intention, changed);
       else await send("POST", "connect/intentions", {}, changed);
       return `Saved the intention ${fields.SourceName} → ${fields.DestinationName}.`;
     },

@@ -1,6 +1,6 @@
 /** Policies, which have the rules, and roles, which bundle policies. Both are the same in all datacenters. */
 
-import { path, send } from "../lib/api.js";
+import { path, send, update } from "../lib/api.js";
 import { html } from "../lib/html.js";
 import { watch } from "../lib/live.js";
 import { choose, link, linkWith, parameter } from "../lib/route.js";
@@ -78,7 +78,8 @@ function editPolicy(policy) {
     ],
     async submit(fields) {
       const changed = { ...fields, Datacenters: listed(fields.Datacenters) };
-      await send("PUT", policy.ID ? path`acl/policy/${policy.ID}` : "acl/policy", {}, changed);
+      if (policy.ID) await update(path`acl/policy/${policy.ID}`, policy, changed);
+      else await send("PUT", "acl/policy", {}, changed);
       choose({ name: fields.Name });
       return `Saved the policy ${fields.Name}.`;
     },
@@ -125,7 +126,8 @@ function editRole(role) {
     async submit(fields) {
       const { Policies, ServiceIdentities } = chosenGrants(fields, role);
       const changed = { ...role, Name: fields.Name, Description: fields.Description, Policies, ServiceIdentities };
-      await send("PUT", role.ID ? path`acl/role/${role.ID}` : "acl/role", {}, changed);
+      if (role.ID) await update(path`acl/role/${role.ID}`, role, changed);
+      else await send("PUT", "acl/role", {}, changed);
       return `Saved the role ${fields.Name}.`;
     },
   });

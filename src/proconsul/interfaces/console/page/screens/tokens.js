@@ -1,6 +1,6 @@
 /** Tokens, and the answer to "what may this token do?". */
 
-import { path, send } from "../lib/api.js";
+import { path, send, update } from "../lib/api.js";
 import { count, date, relative } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { poll, watch } from "../lib/live.js";
@@ -186,7 +186,9 @@ function edit(row, dc) {
     async submit(fields) {
       const base = AccessorID ? row : { Local: Boolean(fields.local), ExpirationTTL: fields.lifetime || undefined };
       const changed = { ...base, Description: fields.Description, ...chosenGrants(fields, row) };
-      const saved = await send("PUT", AccessorID ? path`acl/token/${AccessorID}` : "acl/token", { dc }, changed);
+      const saved = AccessorID
+        ? await update(path`acl/token/${AccessorID}`, row, changed, { dc })
+        : await send("PUT", "acl/token", { dc }, changed);
       return `Saved ${nameOf(saved)}.`;
     },
   });
