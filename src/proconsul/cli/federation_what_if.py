@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from itertools import takewhile
 from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, UsageError, connect, out
 from proconsul.cli.reports import findings, table
-from proconsul.config.goflags import Parsed, bool_flag, strings_flag
+from proconsul.config.goflags import FlagError, Parsed, bool_flag, parse, strings_flag
 
 _VERDICTS = {
     "unaffected": (0, "Nothing would change."),
@@ -20,9 +21,15 @@ _VERDICTS = {
 
 
 def _predict(parsed: Parsed) -> int:
-    if any(word.startswith("-") for word in parsed.args):
-        raise UsageError("Put the options before the names of the datacenters")
-    loss = {"datacenter": parsed.args, "server": parsed["server"], "gateway": parsed["gateway"]}
+    datacenters = list(takewhile(lambda word: not word.startswith("-"), parsed.args))
+    try:
+        trailing = parse(COMMAND.flags, parsed.args[len(datacenters) :])
+    except FlagError as error:
+        raise UsageError(str(error)) from None
+    if trailing.args or trailing.given.keys() & parsed.given.keys():
+        raise UsageError("Put the options either before or after the names of the datacenters")
+    parsed.given.update(trailing.given)
+    loss = {"datacenter": datacenters, "server": parsed["server"], "gateway": parsed["gateway"]}
     if not (query := {kind: names for kind, names in loss.items() if names}):
         raise UsageError("Name a datacenter, or use -server or -gateway")
     try:

@@ -30,7 +30,8 @@ _TEXTS = {
         "Bring the server back before you stop the next one.",
     ),
     "gateways-lost": (
-        "No mesh gateway remains for calls from other datacenters, or none that exposes the servers.",
+        "No mesh gateway remains, or none that exposes the servers. Calls, lookups and writes from "
+        "other datacenters fail if they need such a gateway.",
         "Run two mesh gateways with -expose-servers, on different machines.",
     ),
     "fewer-gateways": (

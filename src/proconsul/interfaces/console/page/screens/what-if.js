@@ -18,7 +18,7 @@ const SYMBOLS = /** @type {const} */ ({ datacenter: "federation", server: "serve
 /** @type {Record<string, [Tone, string, string]>} */
 const VERDICTS = {
   outage: ["bad", "There would be an outage", "A service would have nowhere to go, or a quorum would be lost."],
-  degraded: ["warn", "Services would keep working", "Some would fail over, or have fewer reserves."],
+  degraded: ["warn", "Services would keep working", "The loss would still have the effects below."],
   unknown: ["unknown", "The effect is not certain", "Some datacenters could not be examined."],
   unaffected: ["good", "Nothing would change", "No service and no quorum depends on this."],
 };
@@ -98,13 +98,14 @@ function serviceTable({ Services }) {
     },
     { name: "Healthy", kind: "wide", width: "14%", cell: (row) => `${row.Before} → ${row.After}` },
     { name: "Outcome", cell: (row) => status(...OUTCOMES[row.Outcome]) },
-    { name: "Goes to", cell: (row) => row.FailsOverTo.map(targetText).join(", ") || remaining(row.RemainsIn) },
+    { name: "Goes to", cell: (row) => row.FailsOverTo.map(targetText).join(", ") || remaining(row) },
   ]);
 }
 
-/** @param {string[]} datacenters */
-function remaining(datacenters) {
-  const text = datacenters.length ? `Still runs in ${datacenters.join(", ")}` : "Runs nowhere else";
+/** @param {Prediction["Services"][number]} service */
+function remaining({ Outcome, RemainsIn }) {
+  const lead = Outcome === "nowhere" ? "No failover to" : "Still runs in";
+  const text = RemainsIn.length ? `${lead} ${RemainsIn.join(", ")}` : "Runs nowhere else";
   return html`<span class="muted">${text}</span>`;
 }
 
