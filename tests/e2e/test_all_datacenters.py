@@ -76,7 +76,7 @@ def test_the_loss_of_the_primary_has_the_predicted_effects(worlds: Worlds) -> No
         @settles
         def the_command_predicts_an_outage() -> None:
             token = f"-token={acl.master}"
-            status, text = command(world, here, "federation", "what-if", token, "dc1")
+            status, text = command(world, here, "federation", "what-if", "dc1", token)
             assert (status, text.splitlines()[-1]) == (1, "There would be an outage.")
 
         world.kill_host(world.host("dc1-s1"))

@@ -15,7 +15,7 @@ from proconsul.cli.command import (
     connect,
     out,
 )
-from proconsul.cli.reports import printable, table, two_ends
+from proconsul.cli.reports import failing_part, printable, table, two_ends
 from proconsul.config.goflags import Parsed, bool_flag
 
 _EXIT_STATUS = {"works": 0, "fails": 1, "unknown": 2, "degraded": 3, "depends": 3}
@@ -42,6 +42,8 @@ def _test(parsed: Parsed) -> int:
     except CommandError as error:
         raise CommandError(f"Error testing the path: {error}") from None
     lines = [f"From {source} to {destination}", *mesh_why.render_paths(report)]
+    if report["Problem"] and report["Problem"]["Cause"] == "unknown-datacenter":
+        lines.append("  A plain name is a datacenter. Other ends are service:NAME and server:NODE.")
     out(json.dumps(report, indent=4) if parsed["json"] else "\n".join(lines))
     return _EXIT_STATUS[report["Verdict"]]
 
@@ -92,7 +94,7 @@ def _count(members: list[_Row]) -> str:
 
 def _cell(link: _Row) -> str:
     if link["State"] == "fails":
-        return f"FAILS ({link['Problem']['Hop']})"
+        return f"FAILS ({failing_part(link['Problem'])})"
     if link["State"] == "unknown":
         return "unknown"
     return f"{link['RoundTripMS']:.1f} ms" + (" DEGRADED" if link["Problem"] else "")

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, columnize, connect, out
+from proconsul.cli.reports import failing_part
 from proconsul.config.goflags import Parsed, bool_flag
 
 _DASH = "-"
@@ -132,7 +133,7 @@ def _is_used(gateway: dict[str, Any]) -> bool:
 def _failure(row: dict[str, Any], indent: str) -> Iterator[str]:
     if row["Reachable"]:
         return
-    yield f"{indent}{row['Hop']} fails ({row['Cause']}): {row['Reason']}"
+    yield f"{indent}{failing_part(row)} fails ({row['Cause']}): {row['Reason']}"
     if row.get("NeededName"):
         yield f"{indent}needed name:   {row['NeededName']}"
         yield f"{indent}offered names: {', '.join(row['OfferedNames']) or 'none'}"

@@ -28,6 +28,11 @@ def printable(text: str) -> str:
     return "".join(char if char.isprintable() else "?" for char in text)
 
 
+def failing_part(failure: Mapping[str, str]) -> str:
+    """Returns a word for the part that is at fault. Older servers report only the hop."""
+    return failure.get("Part") or failure.get("Hop", "")
+
+
 def table(head: list[str], rows: Iterable[list[str]]) -> Iterator[str]:
     """Yields the table, or nothing if it has no rows."""
     if cells := [[printable(cell) or "-" for cell in row] for row in rows]:

@@ -34,6 +34,7 @@ class Probe(Record, frozen=True):
     address: str = ""
     gateway: str = ""
     hop: str = ""
+    part: str = ""
     cause: str = ""
     reason: str = ""
     remedy: str = ""
@@ -61,7 +62,7 @@ class DatacenterProbe(Probe, frozen=True):
         return any(server.peer and not server.peer.alpn for server in self.servers)
 
     def local_gateways(self) -> list[GatewayProbe]:
-        """Returns the probes through the source's own gateways. It need not have a route to the others."""
+        """Returns the probes through the source's own gateways. It may have no route to the others."""
         return [gateway for gateway in self.gateways if gateway.source == "catalog"]
 
 

@@ -59,6 +59,20 @@ class Cause(Enum):
     RPC = "rpc"
 
 
+_PARTS = {
+    Cause.NO_GATEWAY: "gateway",
+    Cause.GATEWAY_REFUSED: "gateway",
+    Cause.GATEWAY_SILENT: "gateway",
+    Cause.GATEWAY_ROUTES_NOTHING: "gateway",
+    Cause.REMOTE_GATEWAY_UNREACHABLE: "gateway",
+    Cause.REMOTE_SERVERS_UNREACHABLE: "server",
+    Cause.SERVER_DOWN: "server",
+    Cause.SERVER_UNREACHABLE: "server",
+    Cause.UNRESOLVED: "DNS",
+}
+"""The part that is at fault, where the hop would mislead: a dead remote gateway is noticed at the hop SNI."""
+
+
 class Failure(Struct, frozen=True):
     """A failed step. `needed` and `offered` are names in certificates."""
 
@@ -76,6 +90,7 @@ class Failure(Struct, frozen=True):
         """Returns the fields that describe the failure in a row of the report."""
         out: dict[str, Any] = {
             "Hop": self.hop.value,
+            "Part": _PARTS.get(self.cause, self.hop.value),
             "Cause": self.cause.value,
             "Reason": self.reason,
             "Remedy": self.remedy,
@@ -138,7 +153,7 @@ def _of_connect(error: ConnectError, reason: str, gateway: str) -> Failure:
         Hop.DIAL,
         Cause.GATEWAY_SILENT,
         reason,
-        "no answer: the host is down, or a firewall or a missing route drops the packets",
+        "check that the host is up, and that no firewall or missing route drops the packets",
         gateway,
     )
 
@@ -185,8 +200,8 @@ def _of_tls(error: TlsError, hop: Hop, reason: str, gateway: str) -> Failure:
                 Hop.ALPN,
                 Cause.NO_COMMON_PROTOCOL,
                 reason,
-                "the peer is not a server of a federation through mesh gateways: is "
-                "`connect.enable_mesh_gateway_wan_federation` on there, and its version new enough?",
+                "the peer is not a server of a federation through mesh gateways: check its version, "
+                "and set `connect.enable_mesh_gateway_wan_federation` there",
                 gateway,
             )
         case TlsEofError() | TlsTimeoutError():
@@ -194,7 +209,7 @@ def _of_tls(error: TlsError, hop: Hop, reason: str, gateway: str) -> Failure:
             return Failure(hop, Cause.BEYOND_GATEWAY, reason, "", gateway, timed_out=timed_out)
         case _:
             return Failure(
-                hop, Cause.NOT_TLS, reason, "is this address a mesh gateway's listener?", gateway
+                hop, Cause.NOT_TLS, reason, "check that a mesh gateway listens there", gateway
             )
 
 
@@ -234,7 +249,9 @@ def denied(primary: str, right: str, reason: str, *, has_token: bool) -> Failure
     else:
         problem = f'the replication token lacks `operator = "{right}"`'
         remedy = f"add that permission in {primary}, or set acl.tokens.replication to {wanted}"
-    reason = f"{primary} does not allow us to {right} federation states: {reason}; {problem}"
+    reason = (
+        f"datacenter {primary} does not allow us to {right} federation states: {reason}; {problem}"
+    )
     return Failure(Hop.ACL, Cause.ACL, reason, remedy)
 
 
@@ -253,6 +270,6 @@ def _of_rpc(error: BaseException, hop: Hop, reason: str, gateway: str) -> Failur
             Hop.RPC, Cause.NO_LEADER, reason, "the datacenter has no leader: look at its servers"
         )
     if isinstance(error, DeadlineError | TimeoutError):
-        return Failure(hop, Cause.RPC, reason or "no answer in time", "is the server overloaded?")
+        return Failure(hop, Cause.RPC, reason or "no answer in time", "check the server's load")
     remedy = "" if isinstance(error, RemoteError) else "look at the server's log"
     return Failure(hop, Cause.RPC, reason, remedy, gateway)

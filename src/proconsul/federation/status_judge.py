@@ -59,10 +59,10 @@ class Judge:
                 replace(
                     failure,
                     cause=Cause.GATEWAY_ROUTES_NOTHING,
-                    reason=f"{failure.reason}; the local gateway {gateway} does not answer for a "
-                    "server of our own datacenter either",
-                    remedy="look at this gateway: was it started with -expose-servers, does it get "
-                    "its configuration from its agent, and can it reach our servers' port 8300?",
+                    reason=f"the local gateway {gateway} routes nothing, not even to the servers of "
+                    f"its own datacenter ({failure.reason})",
+                    remedy="check that the gateway was started with -expose-servers, gets its "
+                    "configuration from its agent, and can reach the servers' RPC port",
                 )
             )
         return Outcome(self._beyond(failure, gateway, beyond))
@@ -73,35 +73,35 @@ class Judge:
         return replace(
             failure,
             cause=Cause.GATEWAY_SILENT,
-            reason=f"{failure.reason}; the local gateway {gateway} accepts connections, but answers none",
+            reason=f"the local gateway {gateway} accepts connections, but answers none ({failure.reason})",
             remedy="its Envoy hangs or is overloaded: look at its process and its host, and restart it",
         )
 
     def _nothing_behind(self, failure: Failure, gateway: Gateway) -> Failure:
         """The gateway belongs to the requested datacenter itself, so its servers are missing."""
-        owner = "our own" if self._is_own else f"{self._name}'s"
         return replace(
             failure,
             cause=Cause.REMOTE_SERVERS_UNREACHABLE
             if not self._is_own
             else Cause.GATEWAY_ROUTES_NOTHING,
-            reason=f"{failure.reason}; {owner} gateway {gateway} listens",
-            remedy="are that datacenter's servers running, can the gateway reach their port 8300, "
-            "and was it started with -expose-servers?",
+            reason=f"the gateway {gateway} of {self._name} listens, but no server answers through it "
+            f"({failure.reason})",
+            remedy=f"check that the servers of {self._name} are running, that the gateway can reach "
+            "their RPC port, and that it was started with -expose-servers",
         )
 
     def _beyond(
         self, failure: Failure, gateway: Gateway, beyond: Sequence[tuple[Gateway, Outcome]]
     ) -> Failure:
         """The local gateway works for our own servers, so the fault is further away."""
-        works = f"the local gateway {gateway} works for our own servers"
+        works = f"the local gateway {gateway} works"
         if not beyond:
             return replace(
                 failure,
                 cause=Cause.GATEWAY_LACKS_ROUTE,
-                reason=f"{works}; no gateway of {self._name} is known here, so it has no route",
+                reason=f"{works}, but no gateway of {self._name} is known here, so it has no route",
                 remedy=f"register a mesh gateway in {self._name} and wait for its federation state; "
-                "see Replication for what keeps it from us",
+                "if that does not arrive, look at the replication",
             )
         if any(outcome.is_ok for _, outcome in beyond):
             reached = next(str(g) for g, outcome in beyond if outcome.is_ok)
@@ -114,33 +114,35 @@ class Judge:
                 f"port) and at its route to {reached}",
             )
         failures = [(g, o.failure) for g, o in beyond if o.failure is not None]
-        details = "; ".join(f"{g}: {f.reason}" for g, f in failures)
+        details = "; ".join(
+            f.reason if str(g) in f.reason else f"{g}: {f.reason}" for g, f in failures
+        )
         # A gateway that accepts connections but says nothing passed them to a server that hangs or is gone
         listening = [g for g, f in failures if is_silent(f)]
         if listening:
             return replace(
                 failure,
                 cause=Cause.REMOTE_SERVERS_UNREACHABLE,
-                reason=f"{works}; {self._name}'s gateway {listening[0]} listens but has no server that "
-                f"answers ({details})",
-                remedy=f"are {self._name}'s servers running and not hung, can its gateway reach their "
-                "port 8300, and does the gateway's Envoy itself not hang?",
+                reason=f"{works}, and the gateway {listening[0]} of {self._name} listens, but no "
+                f"server answers through it ({details})",
+                remedy=f"check that the servers of {self._name} are running, that its gateway can "
+                "reach their RPC port, and that neither they nor its Envoy hang",
             )
         gone = "" if exposed(self._registered) else " and are not registered any more"
         return replace(
             failure,
             cause=Cause.REMOTE_GATEWAY_UNREACHABLE,
-            reason=f"{works}; {self._name}'s gateways do not answer{gone} ({details})",
-            remedy=f"are {self._name}'s gateways running, reachable from {gateway} at their WAN "
-            "addresses, and not behind a firewall? (Asked from this server, which need not have a "
-            "route to them)",
+            reason=f"the gateways of {self._name} do not answer{gone}, although {works} "
+            f"(tried directly from a server: {details})",
+            remedy=f"start the gateways of {self._name}. If they are running, check their WAN "
+            f"addresses, the firewalls between them and {gateway}, and the servers behind them",
         )
 
     def server(self, node: str, outcome: Outcome, through: list[Outcome]) -> Outcome:
         failure = outcome.failure
         if failure is None or not self._gateways or self._is_own:
             if failure is not None and failure.hop is Hop.DIAL:
-                text = "the server does not answer: is it running, and its RPC port open?"
+                text = f"start the server {node}. If it is running, check that its RPC port is open"
                 changed = replace(failure, cause=Cause.SERVER_UNREACHABLE, remedy=text)
                 return Outcome(changed)
             return outcome
@@ -154,9 +156,10 @@ class Judge:
                     failure,
                     hop=Hop.SNI,
                     cause=Cause.SERVER_DOWN,
-                    reason=f"{failure.reason}; other servers of {self._name} answer through a gateway",
-                    remedy=f"is {node} running? If it is: does {self._name}'s gateway know it "
-                    "(catalog), and can it reach its port 8300?",
+                    reason=f"the server {node} does not answer through the gateways, although other "
+                    f"servers of {self._name} do",
+                    remedy=f"start {node}. If it is running, check that it is in the catalog of "
+                    f"{self._name}, and that the gateways there can reach its RPC port",
                 )
             )
         better = next((o.failure for o in through if o.failure is not None), failure)

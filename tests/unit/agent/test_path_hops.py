@@ -10,6 +10,7 @@ from survey_support import Servers, probe
 from why_support import NOW, TwoDatacenters, to_api
 
 from proconsul.agent.cache import Rpc
+from proconsul.agent.survey.findings import Problem
 from proconsul.agent.survey.path_ends import End
 from proconsul.agent.survey.paths import PathTest
 from proconsul.agent.survey.questions import Questions
@@ -19,6 +20,7 @@ from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.drivers.tcp import ConnectError
 from proconsul.drivers.turns import Turns
+from proconsul.federation.reports import Probe
 from proconsul.federation.status_causes import Cause, failure_of
 from proconsul.testing import virtual_time
 
@@ -36,7 +38,7 @@ def follow(rpc: Rpc, source: str, to: str) -> Report:
         ("dial", "name-not-resolved", "source dns"),
         ("dial", "gateway-refused", "source dns tcp"),
         ("SNI", "gateway-lacks-route", "source dns tcp sni"),
-        ("TLS", "remote-gateway-unreachable", "source dns tcp sni"),
+        ("TLS", "remote-gateway-unreachable", "source dns tcp remote-gateway"),
         ("TLS", "certificate-expired", "source dns tcp sni tls"),
         ("ALPN", "no-common-protocol", "source dns tcp sni tls alpn"),
         ("RPC", "rpc", "source dns tcp sni tls alpn rpc"),
@@ -50,6 +52,17 @@ def test_a_path_ends_at_the_hop_that_fails(hop: str, cause: str, passed: str) ->
     assert " ".join(step.hop for step in hops) == passed
     assert (report.verdict, report.problem, hops[-1].cause) == ("fails", hops[-1], cause)
     assert follow(servers.rpc, "dc1", "dc2").verdict == "works"
+
+
+@pytest.mark.parametrize(
+    ("reason", "shown"),
+    [
+        ("the gateways do not answer", "The gateways do not answer."),
+        ("server.dc2.consul: timed out", "The connection fails: server.dc2.consul: timed out."),
+    ],
+)
+def test_reasons_become_sentences_and_names_keep_their_case(reason: str, shown: str) -> None:
+    assert Problem.of(Probe(reachable=False, reason=reason)).reason == shown
 
 
 def test_a_failed_lookup_has_a_cause_of_its_own() -> None:

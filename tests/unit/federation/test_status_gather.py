@@ -294,6 +294,7 @@ def test_remote_gateway_refuses(authority: TestAuthority) -> None:
         async with world(authority, remote_at=closed_port()) as w:
             row = await w.row()
             assert (row["Hop"], row["Cause"]) == ("SNI", "remote-gateway-unreachable")
+            assert row["Part"] == "gateway"
             assert "connection refused" in row["Reason"]
             assert row["RemoteGateways"][0]["Hop"] == "dial"
 

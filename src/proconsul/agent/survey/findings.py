@@ -7,6 +7,7 @@ from enum import StrEnum
 from typing import Self
 
 from proconsul.federation.reports import Probe, Record
+from proconsul.rpc.dialer import Hop
 
 DENIED = "missing-rights"
 SILENT = "no-answer"
@@ -40,17 +41,26 @@ class Problem(Record, frozen=True):
     reason: str
     remedy: str = ""
     hop: str = ""
+    part: str = ""
 
     @classmethod
     def of(cls, probe: Probe) -> Self:
-        """Returns the problem of a probe that has failed."""
+        """Returns the problem of a probe that has failed, in whole sentences."""
         remedy = probe.remedy or "Run `proconsul federation status` on a server at both ends."
-        return cls(probe.cause, probe.reason, remedy, probe.hop)
+        reason = probe.reason
+        # Errors of the network may begin with a name or an address, which must keep its case.
+        if probe.hop == Hop.DIAL.value or not reason.partition(" ")[0].isalpha():
+            reason = f"The connection fails: {reason}"
+        return cls(probe.cause, _sentence(reason), _sentence(remedy), probe.hop, probe.part)
 
     @property
     def view(self) -> View:
         """The view of a datacenter that gave this problem instead of its report."""
         return {DENIED: View.DENIED, CANNOT_PROBE: View.LIMITED}.get(self.cause, View.UNREACHABLE)
+
+
+def _sentence(text: str) -> str:
+    return text[0].upper() + text[1:] + ("" if text.endswith((".", "?")) else ".")
 
 
 def worst(states: Iterable[State]) -> State:

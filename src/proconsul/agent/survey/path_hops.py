@@ -47,7 +47,9 @@ def connection_hops(probe: Probe, gateway: str, here: str, there: str) -> list[H
         failing = "sni"
     for position, hop in enumerate(hops):
         if hop.hop == failing:
-            return [*hops[:position], failed(hop, Problem.of(probe))]
+            is_gone = probe.cause == Cause.REMOTE_GATEWAY_UNREACHABLE.value
+            last = Hop("remote-gateway", there) if is_gone else hop
+            return [*hops[:position], failed(last, Problem.of(probe))]
     return [failed(Hop("route", here), Problem.of(probe))]
 
 

@@ -1,6 +1,7 @@
 /** The fields that the console reads from the matrix, the path test and the report on servers. */
 
 export interface Problem {
+  Part?: string;
   Hop: string;
   Reason: string;
   Remedy: string;

@@ -53,7 +53,8 @@ export function answered(feed, rights, show) {
       "Start it, or open the console of another agent. This page keeps trying.",
     );
   }
-  return statePage("bad", failure(feed, error), error.message, anchor(link("federation"), "Open the map"));
+  const reason = `The agent says: ${error.message}`;
+  return statePage("bad", failure(feed, error), reason, anchor(link("federation"), "Open the map"));
 }
 
 /**
@@ -72,7 +73,7 @@ export function empty(things, advice, rights) {
 function ageNotice(feed) {
   const { error } = feed;
   if (error) {
-    const reason = error.isAgentGone ? "This page keeps trying." : error.message;
+    const reason = error.isAgentGone ? "This page keeps trying." : `The agent says: ${error.message}`;
     const text = `You see the answer from ${relative(feed.answeredAtMs)}. ${reason}`;
     return html`<div class="outdated">${notice("bad", failure(feed, error), text)}</div>`;
   }

@@ -45,11 +45,11 @@ export function federationMap(matrix, chosen) {
 }
 
 /**
- * Returns the round-trip time, or the hop that fails.
+ * Returns the round-trip time, or the part that fails.
  * @param {Link} route
  */
 export function linkText({ State, RoundTripMS, Problem }) {
-  if (State === "fails") return Problem?.Hop ? `${title(Problem.Hop)} fails` : "Fails";
+  if (State === "fails") return Problem?.Hop ? `${title(Problem.Part || Problem.Hop)} fails` : "Fails";
   return State === "unknown" || RoundTripMS === null ? title(State) : milliseconds(RoundTripMS);
 }
 

@@ -119,7 +119,7 @@ function problems(matrix) {
     <details key=${subjects[0]} open=${at < 2}>
       <summary>
         ${marked(state, subjects.length > 1 ? `${subjects[0]} and ${subjects.length - 1} more` : subjects[0])}
-        ${problem.Hop && html`<span class="chip">${title(problem.Hop)}</span>`}
+        ${problem.Hop && html`<span class="chip">${title(problem.Part || problem.Hop)}</span>`}
       </summary>
       <p>${prose(problem.Reason)}</p>
       ${subjects.length > 1 && html`<p>${chips(subjects.slice(1), 6)}</p>`}
