@@ -90,6 +90,7 @@ class ServerInMemory:
             coordinate_update_s=0.001,  # type: ignore[arg-type]
         )
         self.datacenter, self.blocking_limits = "dc1", BlockingLimits()
+        self.spawn: Any = lambda _name, work: asyncio.ensure_future(work)
         self.consistent = 0
         self.refuses = 0
         self.raft: Any = RaftInMemory()
