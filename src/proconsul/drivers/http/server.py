@@ -27,7 +27,7 @@ log = logging.getLogger("proconsul.http")
 SWEEP_INTERVAL_S = 1.0
 TURN_S = 0.002
 """How much of one turn of the event loop may be spent on requests that had to wait."""
-AT_ONCE_S = 0.008
+AT_ONCE_S = 0.003
 """How much of a turn may be spent on requests that have just arrived. The others wait, and clients take
 turns."""
 _TOO_MANY = b"Your IP is issuing too many concurrent connections, please rate limit your calls\n"
