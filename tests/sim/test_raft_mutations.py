@@ -21,7 +21,7 @@ SEEDS = range(1, 61)
 def test_a_planted_bug_is_found(mutation: Mutation, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(mutation, monkeypatch)
     # Frequent heartbeats mend most of what goes wrong before it shows.
-    monkeypatch.setattr(replication, "SILENCE_S", 1.0)
+    monkeypatch.setattr(replication, "SILENCE_S", 2.0**20)
     for seed in SEEDS:
         try:
             run_seed(seed, focus=mutation.focus, old=mutation.without_pre_votes)

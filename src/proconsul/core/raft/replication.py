@@ -24,13 +24,12 @@ REFUSALS_MAX = 4
 """A follower that refused this many appends gets a snapshot, if there is one that goes beyond its log."""
 HEARTBEATS_MAX = 3
 """Heartbeats to one follower that await an answer: the timer's, and those for verifications."""
-SILENCE_S = 0.05
-"""An idle follower is contacted after this time, and at the latest after twice as long. It does not depend on
-the heartbeat timeout.
+SILENCE_S = 0.125
+"""The longest time without a message to an idle follower. It does not depend on the heartbeat timeout.
 
-hashicorp/raft repeats its empty appends at this rate (`CommitTimeout`). Autopilot, in proconsul and in
-Consul, considers a server unhealthy if it has not heard from its leader for 200 ms, regardless of
-`raft_multiplier`.
+Autopilot, in proconsul and in Consul, considers a server unhealthy if it has not heard from its leader for
+200 ms, regardless of `raft_multiplier`. hashicorp/raft sends empty appends every 50 to 100 ms
+(`CommitTimeout`). Such messages are most of an idle server's work. A power of two has exact multiples.
 """
 
 
@@ -293,8 +292,9 @@ class Replication:
         self._plan_heartbeat(progress, now)
 
     def _plan_heartbeat(self, progress: Progress, now: float) -> None:
-        interval = min(self._state.config.heartbeat_timeout_s / 10, SILENCE_S)
-        progress.heartbeat_at = now + self._state.rng.uniform(interval, 2 * interval)
+        interval = self._state.config.heartbeat_timeout_s / 10
+        together = (now // SILENCE_S + 1) * SILENCE_S  # the leader wakes once for all followers
+        progress.heartbeat_at = min(now + self._state.rng.uniform(interval, 2 * interval), together)
 
     def _forget(self, progress: Progress) -> None:
         self._leaving = [other for other in self._leaving if other is not progress]
