@@ -26,8 +26,8 @@ from proconsul.wire.raft import Entry, encode_entry
 FILE_BYTES = 4 << 20
 BATCH_BYTES_MAX = 48 << 10
 """Larger batches go directly to LMDB, because writing them twice would cost more than the saved sync."""
-ENTRIES_MAX = 4096
-"""LMDB needs about 10 ms for this many, and the next batch waits for that."""
+ENTRIES_MAX = 512
+"""The next batch waits while LMDB takes them. With 4,096, the p99 of writes was a third higher."""
 _PAGE_BYTES = 4096
 _HEADER = struct.Struct(">QIII")
 _ENTRY = struct.Struct(">QI")

@@ -92,7 +92,8 @@ def test_every_batch_is_there_after_a_crash(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_full_journal_moves_on_to_lmdb(tmp_path: Path) -> None:
+def test_a_full_journal_moves_on_to_lmdb(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(journal, "ENTRIES_MAX", 4096)  # so that small entries can fill the file
     store = LmdbStore(tmp_path / "log")
     store.write([Output(1, HardState(1))])
     records_max = journal.FILE_BYTES // _PAGE
