@@ -163,7 +163,8 @@ def test_no_call_is_lost_when_the_catalog_confirms_a_failover(services: Services
     """Envoy gets new clusters then, and applies them one after the other."""
     with dead_instances(services):
         services.are_answered_by("spare")
-        with _traffic(services, interval_s=0.02) as by_route:
+        # 200 calls a second. Twice as many saturate two cores, and Envoy then ejects too late.
+        with _traffic(services, interval_s=len(services.routes) / 200) as by_route:
             for _ in range(20):
                 with services.maintenance(services.home):
                     time.sleep(0.1)
