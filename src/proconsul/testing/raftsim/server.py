@@ -15,7 +15,15 @@ from msgspec.structs import replace
 from proconsul.core.raft.log import Log
 from proconsul.core.raft.machine import Raft
 from proconsul.core.raft.membership import of_entry
-from proconsul.core.raft.types import Output, RaftError, Role, RoleChanged, SnapshotMeta, Verified
+from proconsul.core.raft.types import (
+    Diverged,
+    Output,
+    RaftError,
+    Role,
+    RoleChanged,
+    SnapshotMeta,
+    Verified,
+)
 from proconsul.testing.raftsim.clock import Life
 from proconsul.testing.raftsim.disk import Image, SimDisk
 from proconsul.wire.raft import (
@@ -74,6 +82,8 @@ class SimServer:
         self._waiting: dict[int, tuple[int, bytes, Answerer]] = {}
         """Index -> (term, data, client) for entries whose clients wait for the commit."""
         self._taking = False
+        self.has_diverged = False
+        """True if it has reported that its restored snapshot reached no quorum."""
         self.read_only = False
         """True if the last write found the disk full."""
         meta = SnapshotMeta(0, 0, Configuration(), 0) if disk.image is None else disk.image.meta
@@ -90,6 +100,13 @@ class SimServer:
         """Turns off the power. Some, all or none of the data being written is on the disk."""
         self.life.alive = False
         self.disk.crashed(self._writing)
+
+    def start_empty(self) -> None:
+        """Restarts without log and snapshot. It keeps its term and vote, which must never go back."""
+        self.crash()
+        hard, self.disk = self.disk.hard, SimDisk(self.world.rng)
+        self.disk.hard = hard
+        self.boot()
 
     def pause(self, duration_s: float) -> None:
         """Stops the process (SIGSTOP) for a while."""
@@ -111,6 +128,8 @@ class SimServer:
             for event in out.events:
                 if isinstance(event, RoleChanged):
                     self._role_changed(event)
+                elif isinstance(event, Diverged):
+                    self.has_diverged = True
                 elif isinstance(event, Verified):
                     assert callable(event.token)
                     event.token(event.ok)

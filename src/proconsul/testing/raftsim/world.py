@@ -150,8 +150,20 @@ class World:
                     leader.propose(b"set final  1", accepted.append)
                 # This brings back servers that have a restored snapshot which reached no quorum
                 leader.take_snapshot()
+                if self.time.now > until - HEALED_S_MAX / 2:
+                    self._empty_diverged(leader)
             self.time.run(0.5)
         return self.time.now
+
+    def _empty_diverged(self, leader: SimServer) -> None:
+        """Acts as the operator whom such servers ask for help, if the leader can commit nothing without them.
+
+        It then has no later snapshot to send them.
+        """
+        for server in self.servers.values():
+            if server.has_diverged and leader.applied_index < server.core.state.log.snapshot_index:
+                self.note(f"{server.name} is emptied by the operator")
+                server.start_empty()
 
     def _read_all(self) -> None:
         """Reads all keys at the end, since acknowledged writes must still exist."""
