@@ -81,7 +81,10 @@ def _general(config: AgentConfig) -> dict[str, Any]:
         },
         "Telemetry": {
             **_shown(
-                config.telemetry, statsd_address="StatsdAddr", statsite_address="StatsiteAddr"
+                config.telemetry,
+                statsd_address="StatsdAddr",
+                statsite_address="StatsiteAddr",
+                enable_host_metrics="",
             ),
             **dict.fromkeys(_CIRCONUS, ""),
             "CirconusAPIToken": HIDDEN,
