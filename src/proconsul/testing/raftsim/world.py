@@ -158,10 +158,12 @@ class World:
     def _empty_diverged(self, leader: SimServer) -> None:
         """Acts as the operator whom such servers ask for help, if the leader can commit nothing without them.
 
-        It then has no later snapshot to send them.
+        If it can commit, or has any snapshot to send them, they must recover without help.
         """
+        if leader.core.state.commit_index:
+            return
         for server in self.servers.values():
-            if server.has_diverged and leader.applied_index < server.core.state.log.snapshot_index:
+            if server.has_diverged:
                 self.note(f"{server.name} is emptied by the operator")
                 server.start_empty()
 
