@@ -112,14 +112,13 @@ class XdsServer:
 
     def _bind(self, server: grpc.aio.Server) -> tuple[int, ...]:
         config, ports = self._config, []
-        credentials = _credentials(config.certificate) if config.certificate else None
         binds = [(bind, None) for bind in config.binds]
-        for bind, secured in binds + [(bind, credentials) for bind in config.tls_binds]:
+        for bind, certificate in binds + [(bind, config.certificate) for bind in config.tls_binds]:
             try:
-                if secured is None:
+                if certificate is None:
                     ports.append(server.add_insecure_port(bind))
                 else:
-                    ports.append(server.add_secure_port(bind, secured))
+                    ports.append(server.add_secure_port(bind, _credentials(certificate)))
             except RuntimeError as error:
                 raise ProconsulError(
                     f"cannot serve gRPC on {bind}: {error}; see ports.grpc and addresses.grpc"
@@ -304,13 +303,19 @@ class _Stream:
 
 
 def _credentials(certificate: Certificate) -> grpc.ServerCredentials:
-    """Returns credentials that use renewed certificates without a restart. Clients need none."""
+    """Returns the credentials of one port, which take renewed certificates. Clients need none."""
+    shown: tuple[bytes, bytes] | None = None
 
-    def now() -> grpc.ServerCertificateConfiguration:
-        chain, key = certificate()
+    def if_renewed() -> grpc.ServerCertificateConfiguration | None:
+        # gRPC asks before each handshake, and replaces its TLS context unless it gets None. If it does that
+        # while another of its threads begins a handshake, the process can crash.
+        nonlocal shown
+        if (current := certificate()) == shown:
+            return None
+        chain, key = shown = current
         return grpc.ssl_server_certificate_configuration([(key, chain)])
 
-    return grpc.dynamic_ssl_server_credentials(now(), now)
+    return grpc.dynamic_ssl_server_credentials(if_renewed(), if_renewed)
 
 
 def _message(response: Response) -> Any:
