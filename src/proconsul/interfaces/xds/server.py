@@ -306,7 +306,7 @@ def _credentials(certificate: Certificate) -> grpc.ServerCredentials:
     """Returns the credentials of one port, which take renewed certificates. Clients need none."""
     shown: tuple[bytes, bytes] | None = None
 
-    def if_renewed() -> grpc.ServerCertificateConfiguration | None:
+    def if_renewed() -> Any:  # gRPC documents None as an answer, but its type stubs lack it
         # gRPC asks before each handshake, and replaces its TLS context unless it gets None. If it does that
         # while another of its threads begins a handshake, the process can crash.
         nonlocal shown
