@@ -41,7 +41,7 @@ class Cluster:
             server.start()
 
     def leader(self, among: list[AgentProcess] | None = None) -> AgentProcess:
-        """Whom all of `among` (all servers) call the leader."""
+        """Returns the leader on which all of `among` agree, by default all servers."""
         return leader_of(among or self.servers)
 
     def led_by(self, *, ours: bool) -> None:

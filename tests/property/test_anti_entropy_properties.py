@@ -1,5 +1,4 @@
-"""Whatever is registered, in whatever order and however often the catalog refuses: in the end the
-catalog has what the agent has."""
+"""The catalog ends up equal to the agent, after any order of registrations and refusals."""
 
 from __future__ import annotations
 

@@ -201,7 +201,7 @@ _STEPS = st.lists(
 @settings(max_examples=60, deadline=None)
 @given(_STEPS, st.sampled_from(["dc1", "dc3"]))
 def test_candidates_are_always_exactly_the_known_gateways(steps: list, target: str) -> None:  # type: ignore[type-arg]
-    """Whatever happened, no gateway is lost or doubled, and failed ones are behind the others."""
+    """No gateway is lost or doubled, and failed ones are behind the others."""
     it = locator()
     local: list = []  # type: ignore[type-arg]
     primary: list = []  # type: ignore[type-arg]
