@@ -21,7 +21,7 @@ from bench.beside import ROOT
 HOT = (
     "core/raft/follower", "core/raft/leader", "core/raft/machine", "core/raft/replication",
     "core/yamux/*", "wire/msgpack", "wire/netrpc", "wire/yamux",
-    "state/kv", "state/fsm", "state/sorted_keys", "state/store", "util/metrics", "util/counted",
+    "state/kv", "state/fsm", "state/sorted_rows", "state/store", "util/metrics", "util/counted",
     "drivers/http/incoming", "drivers/http/outgoing", "drivers/raft/applier", "drivers/raft/records",
     "interfaces/http/answers", "interfaces/http/options", "interfaces/http/query",
     "interfaces/http/remembered",

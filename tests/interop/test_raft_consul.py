@@ -32,6 +32,7 @@ from proconsul.drivers.raft.store import LmdbStore
 from proconsul.drivers.raft.transport import Transport
 from proconsul.drivers.stream import PushStream
 from proconsul.testing.ports import free_ports
+from proconsul.util.steps import Steps
 
 CONSUL = Path(
     os.environ.get(
@@ -110,7 +111,10 @@ class Recorder:
         self.commands: list[bytes] = []
         self.restored = b""
 
-    def apply(self, index: int, data: bytes, extensions: bytes = b"", term: int = 0) -> object:
+    def apply_steps(
+        self, index: int, data: bytes, extensions: bytes = b"", term: int = 0
+    ) -> Steps[object]:
+        yield from ()
         self.commands.append(data)
         return None
 

@@ -22,8 +22,10 @@ from proconsul.domain.catalog import (
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.session import Session
 from proconsul.state import catalog, kv, sessions
+from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.store import Store
-from proconsul.state.tables import Tables, Transaction
+from proconsul.state.tables import Tables
+from proconsul.state.transaction import Transaction
 from proconsul.util.steps import finished
 
 _SETTINGS = settings(max_examples=150, deadline=None)
@@ -54,13 +56,12 @@ def _store(world: list[tuple[str, NodeService, str]]) -> Store:
         def fill(
             tx: Transaction, node: str = node, service: NodeService = service, check: str = check
         ) -> None:
-            catalog.ensure_node(tx, Node(node=node, address="10.0.0.9"))
-            catalog.ensure_service(tx, node, service)
+            finished(catalog.ensure_node(tx, Node(node=node, address="10.0.0.9")))
+            finished(catalog.ensure_service(tx, node, service))
             if check:
                 of = service.id if check == "service" else ""
-                catalog.ensure_check(
-                    tx, HealthCheck(node=node, check_id=f"c{of}", service_id=of, status="passing")
-                )
+                row = HealthCheck(node=node, check_id=f"c{of}", service_id=of, status="passing")
+                finished(catalog.ensure_check(tx, row))
                 sessions.create(tx, Session(id=f"s{tx.index}", node=node, checks=[f"c{of}"]))
 
         store.write(at, fill)
@@ -70,7 +71,7 @@ def _store(world: list[tuple[str, NodeService, str]]) -> Store:
 def _contents(tables: Tables) -> dict[str, Any]:
     names = (name for name in Tables.__slots__ if not name.endswith("_views"))
     return {
-        name: list(table) if name.endswith("_keys") and not isinstance(table, dict) else table
+        name: list(table.items()) if isinstance(table, SortedRows) else table
         for name in names
         if name != "instances"
         for table in (getattr(tables, name),)
@@ -79,10 +80,10 @@ def _contents(tables: Tables) -> dict[str, Any]:
 
 def _delete_one_by_one(tx: Transaction) -> None:
     for service in list(tx.t.services.get("n", {}).values()):
-        catalog.delete_service(tx, "n", service.id)
+        finished(catalog.delete_service(tx, "n", service.id))
     for check in list(tx.t.checks.get("n", {}).values()):
-        catalog.delete_check(tx, "n", check.check_id)
-    catalog.delete_node(tx, "n")
+        finished(catalog.delete_check(tx, "n", check.check_id))
+    finished(catalog.delete_node(tx, "n"))
 
 
 @_SETTINGS
@@ -92,7 +93,7 @@ def test_a_node_goes_with_all_that_it_has(world: list[tuple[str, NodeService, st
     assert _contents(at_once.tables) == _contents(untouched.tables)
 
     def fail(tx: Transaction) -> None:
-        catalog.delete_node(tx, "n")
+        finished(catalog.delete_node(tx, "n"))
         raise InterruptedError
 
     with pytest.raises(InterruptedError):
@@ -102,7 +103,7 @@ def test_a_node_goes_with_all_that_it_has(world: list[tuple[str, NodeService, st
     touched = [
         store.write(100, lambda tx, delete=delete: (delete(tx), tx.touched)[1])  # type: ignore[misc]
         for store, delete in (
-            (at_once, lambda tx: catalog.delete_node(tx, "n")),
+            (at_once, lambda tx: finished(catalog.delete_node(tx, "n"))),
             (one_by_one, _delete_one_by_one),
         )
     ]
@@ -128,7 +129,7 @@ def test_a_session_gives_back_all_its_locks(behavior: str, locks: list[tuple[str
         made = Store()
 
         def fill(tx: Transaction) -> None:
-            catalog.ensure_node(tx, Node(node="n", address="10.0.0.9"))
+            finished(catalog.ensure_node(tx, Node(node="n", address="10.0.0.9")))
             for name in ("s1", "s2"):
                 sessions.insert(tx, Session(id=name, node="n", behavior=behavior))
 
@@ -144,18 +145,20 @@ def test_a_session_gives_back_all_its_locks(behavior: str, locks: list[tuple[str
             if behavior == "delete":
                 kv.delete(tx, key)
                 continue
-            kv.set_entry(tx, replace(tx.t.kvs[key], session=""), update_session=True)
-        sessions.destroy(tx, "s1")
+            row = tx.t.kvs.get(key)
+            assert row is not None
+            kv.set_entry(tx, replace(row, session=""), update_session=True)
+        finished(sessions.destroy(tx, ["s1"]))
 
     def fail(tx: Transaction) -> None:
-        sessions.destroy(tx, "s1")
+        finished(sessions.destroy(tx, ["s1"]))
         raise InterruptedError
 
     at_once, expected, untouched = store(), store(), store()
     with pytest.raises(InterruptedError):
         at_once.write(98, fail)
     assert _contents(at_once.tables) == _contents(untouched.tables)
-    at_once.write(99, lambda tx: sessions.destroy(tx, "s1"))
+    at_once.write(99, lambda tx: finished(sessions.destroy(tx, ["s1"])))
     expected.write(99, one_by_one)
     assert _contents(at_once.tables) == _contents(expected.tables)
     for prefix in ("a", "b", "a/", "/"):

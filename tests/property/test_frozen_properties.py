@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from itertools import islice
 from typing import Any
 
@@ -14,101 +14,12 @@ from msgspec.structs import replace
 from proconsul.domain.catalog import DeregisterRequest, HealthCheck, NodeService, RegisterRequest
 from proconsul.domain.kv import DirEntry, KVSRequest, TombstoneRequest
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.state import catalog_queries, snapshot, sorted_keys
-from proconsul.state.frozen import Views
+from proconsul.state import catalog_queries, snapshot
 from proconsul.state.fsm import Fsm
-from proconsul.state.sorted_keys import SortedKeys
 from proconsul.state.store import Store
 from proconsul.state.watch import Answer
 from proconsul.util import steps
 from proconsul.util.steps import Steps, finished
-
-_KEYS = st.integers(0, 60).map(lambda number: f"k{number:02}")
-_Reading = tuple[Iterator[tuple[str, str]], list[tuple[str, str]], list[tuple[str, str]]]
-_STEPS = st.lists(st.tuples(st.sampled_from(["put", "remove", "read", "open"]), _KEYS), max_size=80)
-
-
-@settings(max_examples=300, deadline=None)
-@given(st.sets(_KEYS), _STEPS, st.sampled_from([1, 3, 512]))
-def test_views_show_one_moment(start: set[str], tried: list[tuple[str, str]], chunk: int) -> None:
-    chunk, sorted_keys._CHUNK = sorted_keys._CHUNK, chunk
-    try:
-        rows = {key: f"{key} at the start" for key in start}
-        keys = SortedKeys()
-        keys.extend(list(start))
-        views = Views(rows.get, keys)
-        reading: list[_Reading] = []
-        for number, (what, key) in enumerate([("open", ""), *tried]):
-            match what:
-                case "open":
-                    prefix = key[:2]  # all, or a tenth
-                    expected = [row for row in sorted(rows.items()) if row[0].startswith(prefix)]
-                    reading.append((iter(views.open(prefix)), expected, []))
-                case "read":
-                    for view, _, found in reading:
-                        found.extend([row for row in [next(view, None)] if row is not None])
-                case "put":
-                    views.keep(key)
-                    rows[key] = f"{key} at {number}"
-                    keys.add(key)
-                case _:
-                    if key not in rows:
-                        continue
-                    views.keep(key)
-                    del rows[key]
-                    keys.discard(key)
-        for view, expected, found in reading:
-            assert [*found, *view] == expected
-        reading.clear()
-        del view
-        assert not views
-    finally:
-        sorted_keys._CHUNK = chunk
-
-
-@settings(max_examples=200, deadline=None)
-@given(st.lists(st.lists(_KEYS, max_size=9), max_size=6), _KEYS, st.sampled_from([1, 3, 512]))
-def test_sorted_keys_take_many_at_once(batches: list[list[str]], key: str, chunk: int) -> None:
-    chunk, sorted_keys._CHUNK = sorted_keys._CHUNK, chunk
-    try:
-        keys = SortedKeys()
-        for batch in batches:
-            keys.extend(list(batch))
-        everything = sorted({one for batch in batches for one in batch})
-        assert list(keys) == everything
-        assert len(keys) == len(everything)
-        walked, some = [], keys.beginning_at("")
-        while some:
-            walked += some
-            some = keys.after(some[-1])
-        assert walked == everything
-        assert keys.take_to(key) == [one for one in everything if one <= key]
-        assert list(keys) == [one for one in everything if one > key]
-        assert len(keys) == len(list(keys))
-    finally:
-        sorted_keys._CHUNK = chunk
-
-
-_TEXT = st.text("ab\udcff\U0010ffff", max_size=4)
-
-
-@settings(max_examples=300, deadline=None)
-@given(st.sets(_TEXT, max_size=30), _TEXT, st.sampled_from([1, 3, 512]))
-def test_prefixes_of_any_characters(names: set[str], prefix: str, chunk: int) -> None:
-    chunk, sorted_keys._CHUNK = sorted_keys._CHUNK, chunk
-    try:
-        keys = SortedKeys(index_of=len)
-        keys.extend(list(names))
-        below = sorted(name for name in names if name.startswith(prefix))
-        assert keys.with_prefix(prefix) == below
-        assert keys.newest(prefix) == max(map(len, below), default=0)
-        assert keys.count(prefix) >= len(below)
-        keys.discard_prefix(prefix)
-        assert list(keys) == sorted(names - set(below))
-        assert len(keys) == len(list(keys))
-    finally:
-        sorted_keys._CHUNK = chunk
-
 
 _NODE, _ID = st.sampled_from(["n1", "N2", "n3"]), st.sampled_from(["", "a", "B"])
 _COMMANDS = st.one_of(
@@ -232,25 +143,6 @@ def test_a_query_in_steps_gives_what_it_would_have_given_at_once(
                     running.remove((query, expected))
         for query, expected in running:
             assert finished(query)[:2] == expected[:2]
-
-
-@settings(max_examples=300, deadline=None)
-@given(st.lists(_COMMANDS, max_size=20), st.sampled_from([1, 3, 512]))
-def test_the_index_of_a_prefix_is_that_of_its_newest_row(commands: list[bytes], chunk: int) -> None:
-    chunk, sorted_keys._CHUNK = sorted_keys._CHUNK, chunk
-    try:
-        fsm = Fsm()
-        for index, command in enumerate(commands, start=2):
-            fsm.apply(index, command)
-            tables = fsm.store.tables
-            for prefix in ("", "k", "k1", "k2"):
-                rows = [row for key, row in tables.kvs.items() if key.startswith(prefix)]
-                newest = max((row.modify_index for row in rows), default=0)
-                assert tables.kv_keys.newest(prefix) == newest
-                stones = [at for key, at in tables.tombstones.items() if key.startswith(prefix)]
-                assert tables.tombstone_keys.newest(prefix) == max(stones, default=0)
-    finally:
-        sorted_keys._CHUNK = chunk
 
 
 @settings(max_examples=200, deadline=None)

@@ -12,7 +12,6 @@ from proconsul.domain.kv import DirEntry, KVSRequest
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
-from proconsul.state.sorted_keys import SortedKeys
 from proconsul.util.steps import finished
 
 _SETTINGS = settings(max_examples=150, deadline=None)
@@ -81,34 +80,6 @@ def test_kv_against_a_model(ops: list[tuple[str, str, bytes, int]], watched: lis
     copy = Fsm()
     copy.restore(fsm.snapshot())
     assert b"".join(copy.snapshot()) == b"".join(fsm.snapshot())
-
-
-@_SETTINGS
-@given(st.lists(st.tuples(st.booleans(), st.text(alphabet="abc", max_size=6)), max_size=80))
-def test_sorted_keys_against_a_set(ops: list[tuple[bool, str]]) -> None:
-    keys, model = SortedKeys(), set[str]()
-    for add, key in ops:
-        (keys.add if add else keys.discard)(key)
-        (model.add if add else model.discard)(key)
-        assert (key in keys) == (key in model)
-    assert list(keys) == sorted(model)
-    assert len(keys) == len(model)
-    for prefix in ("", "a", "ab", "c", "ccc"):
-        assert keys.with_prefix(prefix) == sorted(k for k in model if k.startswith(prefix))
-
-
-def test_sorted_keys_across_chunks() -> None:
-    names = [f"{n:05d}" for n in range(5000)]
-    keys = SortedKeys()
-    keys.extend(names[::2])
-    for name in names[1::2]:
-        keys.add(name)
-    assert list(keys) == names
-    assert keys.with_prefix("01") == names[1000:2000]
-    for name in names[500:4500]:
-        keys.discard(name)
-    assert list(keys) == names[:500] + names[4500:]
-    assert keys.with_prefix("0") == list(keys)
 
 
 @_SETTINGS

@@ -23,8 +23,8 @@ from proconsul.pki.certificates import key_pem_of
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.secondary import SecondaryCa
 from proconsul.server.ca.signing import LeafSigner
-from proconsul.server.fsm import RaftFsm
 from proconsul.state.errors import StateError
+from proconsul.state.fsm import Fsm
 
 CLUSTER = "11111111-2222-3333-4444-555555555555"
 
@@ -43,7 +43,7 @@ class Datacenter:
         self.primary: Datacenter = self
         self.primary_appeared = Signal()
         self.now_ns = 1_900_000_000_000_000_000
-        self.fsm = RaftFsm()
+        self.fsm = Fsm()
         self.store = self.fsm.store
         self.ca = CertificateAuthority(self)  # type: ignore[arg-type]
         self.signer = LeafSigner(self.ca)

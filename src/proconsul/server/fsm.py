@@ -12,6 +12,7 @@ from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
 from proconsul.util.metrics import Metrics
+from proconsul.util.steps import Steps
 
 RESTORE_CHUNK = 256 << 10
 _TIMERS: dict[int, str] = {
@@ -42,14 +43,14 @@ class RaftFsm:
         """The state. It is the same object for as long as the server lives."""
         return self._fsm.store
 
-    def apply(self, index: int, data: bytes, extensions: bytes = b"", term: int = 0) -> object:
+    def apply_steps(
+        self, index: int, data: bytes, extensions: bytes = b"", term: int = 0
+    ) -> Steps[object]:
         """Applies a committed entry and returns its result. Measures how long this takes."""
-        if self._metrics is None:
-            return self._fsm.apply(index, data, extensions, term)
         started = time.perf_counter()
-        result = self._fsm.apply(index, data, extensions, term)
+        result = yield from self._fsm.apply_steps(index, data, extensions, term)
         timer = _TIMERS.get(data[0] & ~IGNORE_UNKNOWN_TYPE_FLAG) if data else None
-        if timer is not None:
+        if timer is not None and self._metrics is not None:
             self._metrics.sample(timer, (time.perf_counter() - started) * 1000)
         return result
 

@@ -20,23 +20,27 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import Unknown, decode_whole, each_with_unknown
 from proconsul.state.errors import StateError
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, TOKENS, Table
-from proconsul.state.tables import Transaction
+from proconsul.state.transaction import Transaction
 from proconsul.util.goquote import go_quote
+from proconsul.util.steps import Steps
 
 Named = TypeVar("Named", t.ACLPolicy, t.ACLRole)
 
 BOOTSTRAP = "acl-token-bootstrap"
 """Index of the last bootstrap."""
 _BUILTIN = "builtin global-management policy is not permitted"
+_ROW_EFFORT = 16
 
 
 # --- tokens
 
 
-def _set_tokens(tx: Transaction, body: bytes) -> None:
+def _set_tokens(tx: Transaction, body: bytes) -> Steps[None]:
     request, unknown = decode_whole(body, r.ACLTokenBatchSetRequest)
     for token, rest in each_with_unknown(request.tokens, unknown, b"Tokens"):
         _set_token(tx, token, request, rest)
+        if tx.is_due(_ROW_EFFORT):
+            yield
 
 
 def _set_token(
@@ -122,9 +126,11 @@ def _set_first_token(
     tx.bump(BOOTSTRAP)
 
 
-def _delete_tokens(tx: Transaction, body: bytes) -> None:
+def _delete_tokens(tx: Transaction, body: bytes) -> Steps[None]:
     for accessor in decode(body, r.ACLTokenBatchDeleteRequest).token_ids or ():
         _delete_token(tx, TOKENS.named(tx.t, accessor.lower()))
+        if tx.is_due():
+            yield
 
 
 def _delete_token(tx: Transaction, token: t.ACLToken | None) -> None:
@@ -158,7 +164,7 @@ def _legacy(tx: Transaction, body: bytes) -> ACL | str | bool | None:
 # --- policies and roles
 
 
-def _set_policies(tx: Transaction, body: bytes) -> None:
+def _set_policies(tx: Transaction, body: bytes) -> Steps[None]:
     request, unknown = decode_whole(body, r.ACLPolicyBatchSetRequest)
     for policy, rest in each_with_unknown(request.policies, unknown, b"Policies"):
         _need(POLICIES, ID=policy.id, Name=policy.name)
@@ -170,16 +176,20 @@ def _set_policies(tx: Transaction, body: bytes) -> None:
                 raise StateError(f"Changing the Datacenters of the {_BUILTIN}")
         _check_name(tx, POLICIES, policy)
         POLICIES.put(tx, policy, rest)
+        if tx.is_due(_ROW_EFFORT):
+            yield
 
 
-def _delete_policies(tx: Transaction, body: bytes) -> None:
+def _delete_policies(tx: Transaction, body: bytes) -> Steps[None]:
     for policy_id in decode(body, r.ACLPolicyBatchDeleteRequest).policy_ids or ():
         if policy_id == t.POLICY_MANAGEMENT_ID and policy_id in POLICIES.rows(tx.t):
             raise StateError(f"Deletion of the {_BUILTIN}")
         POLICIES.delete(tx, policy_id.lower())
+        if tx.is_due():
+            yield
 
 
-def _set_roles(tx: Transaction, body: bytes) -> None:
+def _set_roles(tx: Transaction, body: bytes) -> Steps[None]:
     request, unknown = decode_whole(body, r.ACLRoleBatchSetRequest)
     for role, rest in each_with_unknown(request.roles, unknown, b"Roles"):
         _need(ROLES, ID=role.id, Name=role.name)
@@ -189,11 +199,15 @@ def _set_roles(tx: Transaction, body: bytes) -> None:
         )
         _check_identities(role, "Role")
         ROLES.put(tx, replace(role, policies=policies), rest)
+        if tx.is_due(_ROW_EFFORT):
+            yield
 
 
-def _delete_roles(tx: Transaction, body: bytes) -> None:
+def _delete_roles(tx: Transaction, body: bytes) -> Steps[None]:
     for role_id in decode(body, r.ACLRoleBatchDeleteRequest).role_ids or ():
         ROLES.delete(tx, role_id.lower())
+        if tx.is_due():
+            yield
 
 
 def _linked(
@@ -270,7 +284,7 @@ def _set_methods(tx: Transaction, body: bytes) -> None:
         AUTH_METHODS.put(tx, method, rest)
 
 
-def _delete_methods(tx: Transaction, body: bytes) -> None:
+def _delete_methods(tx: Transaction, body: bytes) -> Steps[None]:
     """Delete auth methods with their binding rules, and their tokens of the locality that they give."""
     for name in decode(body, r.ACLAuthMethodBatchDeleteRequest).auth_method_names or ():
         method = AUTH_METHODS.rows(tx.t).get(name.lower())
@@ -283,20 +297,25 @@ def _delete_methods(tx: Transaction, body: bytes) -> None:
         for token in list(TOKENS.rows(tx.t).values()):
             if token.auth_method == method.name and token.local is is_local:
                 TOKENS.delete(tx, token.secret_id)
+            if tx.is_due(1):
+                yield
         AUTH_METHODS.delete(tx, name.lower())
 
 
 COMMANDS: dict[int, Callable[[Transaction, bytes], Any]] = {
     MessageType.ACL: _legacy,
     MessageType.ACL_BOOTSTRAP: _bootstrap,
+    MessageType.ACL_BINDING_RULE_SET: _set_rules,
+    MessageType.ACL_BINDING_RULE_DELETE: _delete_rules,
+    MessageType.ACL_AUTH_METHOD_SET: _set_methods,
+}
+COMMANDS_IN_STEPS: dict[int, Callable[[Transaction, bytes], Steps[None]]] = {
     MessageType.ACL_TOKEN_SET: _set_tokens,
     MessageType.ACL_TOKEN_DELETE: _delete_tokens,
     MessageType.ACL_POLICY_SET: _set_policies,
     MessageType.ACL_POLICY_DELETE: _delete_policies,
     MessageType.ACL_ROLE_SET: _set_roles,
     MessageType.ACL_ROLE_DELETE: _delete_roles,
-    MessageType.ACL_BINDING_RULE_SET: _set_rules,
-    MessageType.ACL_BINDING_RULE_DELETE: _delete_rules,
-    MessageType.ACL_AUTH_METHOD_SET: _set_methods,
     MessageType.ACL_AUTH_METHOD_DELETE: _delete_methods,
 }
+"""Replication writes and deletes thousands of rows with one command."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import sys
 from collections import defaultdict
+from itertools import islice
 
 from msgspec.structs import replace
 
@@ -34,8 +35,12 @@ from proconsul.state.tables import (
     SERVICES,
     InstanceKey,
     Tables,
-    Transaction,
 )
+from proconsul.state.transaction import Transaction
+from proconsul.util.steps import ROWS_PER_STEP, Steps
+
+_CHECK_EFFORT = 8
+"""The microseconds that a check costs in addition to its changes."""
 
 
 def service_index(name: str) -> str:
@@ -48,7 +53,7 @@ def kind_index(kind: str) -> str:
     return f"service_kind.{kind or 'typical'}"
 
 
-def ensure_registration(tx: Transaction, request: RegisterRequest) -> None:
+def ensure_registration(tx: Transaction, request: RegisterRequest) -> Steps[None]:
     """Registers a node with its service and checks. Rows that stay the same are not written."""
     existing = tx.t.nodes.get(request.node.lower())
     if request.changes_node(existing):
@@ -56,29 +61,31 @@ def ensure_registration(tx: Transaction, request: RegisterRequest) -> None:
         if not tx.preserve:
             node = replace(node, create_index=0, modify_index=0)
         try:
-            ensure_node(tx, node)
+            yield from ensure_node(tx, node)
         except StateError as error:
             raise StateError(f"failed inserting node: {error}") from error
     if request.service is not None:
         current = get_service(tx.t, request.node, request.service.id)
         if current is None or not current.is_same(request.service):
             try:
-                ensure_service(tx, request.node, request.service)
+                yield from ensure_service(tx, request.node, request.service)
             except StateError as error:
                 raise StateError(f"failed inserting service: {error}") from error
     for check in ([request.check] if request.check else []) + (request.checks or []):
         if check.node != request.node:
             raise StateError(f'check node "{check.node}" does not match node "{request.node}"')
         try:
-            ensure_check(tx, check)
+            yield from ensure_check(tx, check)
         except StateError as error:
             raise StateError(f'failed inserting check: {error} on node "{check.node}"') from error
+        if tx.is_due(_CHECK_EFFORT):
+            yield
 
 
 # --- nodes
 
 
-def ensure_node(tx: Transaction, node: Node) -> None:
+def ensure_node(tx: Transaction, node: Node) -> Steps[None]:
     """Insert or update; a known ID under a new name renames the node.
 
     Raises `StateError` if the name belongs to another, healthy node.
@@ -95,7 +102,7 @@ def ensure_node(tx: Transaction, node: Node) -> None:
                     raise StateError(
                         f'Error while renaming Node ID: "{node.id}" ({node.address}): {reason}'
                     )
-                delete_node(tx, existing.node)
+                yield from delete_node(tx, existing.node)
         else:
             reason = _name_conflict(t, node, clash_without_id=True)
             if reason:
@@ -116,11 +123,11 @@ def ensure_node(tx: Transaction, node: Node) -> None:
         tx.put(t.node_ids, node.id.lower(), key)
     t.node_changes(key)
     if stored is None:
-        tx.add_sorted(t.node_keys, key)
+        tx.put_sorted(t.node_keys, key, True)
     tx.put(t.nodes, key, node)
     tx.bump(NODES)
     tx.touch(NODES, ("node", key))
-    _raise_services_of_node(tx, key)
+    yield from _raise_services_of_node(tx, key)
 
 
 def _name_conflict(t: Tables, node: Node, *, clash_without_id: bool) -> str | None:
@@ -137,26 +144,26 @@ def _name_conflict(t: Tables, node: Node, *, clash_without_id: bool) -> str | No
     )
 
 
-def delete_node(tx: Transaction, name: str) -> None:
+def delete_node(tx: Transaction, name: str) -> Steps[None]:
     """Remove a node with its services, checks, coordinates and sessions."""
     t, key = tx.t, name.lower()
     node = t.nodes.get(key)
     if node is None:
         return
-    _delete_checks_of(tx, key)
-    _delete_services_of(tx, key)
+    yield from _delete_checks_of(tx, key)
+    yield from _delete_services_of(tx, key)
     if key in t.coordinates:
         tx.remove(t.coordinates, key)
         tx.bump(COORDINATES)
         tx.touch(COORDINATES, ("coordinate", key))
     t.node_changes(key)
-    tx.discard_sorted(t.node_keys, key)
+    tx.remove_sorted(t.node_keys, key)
     tx.remove(t.nodes, key)
     if node.id and t.node_ids.get(node.id.lower()) == key:
         tx.remove(t.node_ids, node.id.lower())
     tx.bump(NODES)
     tx.touch(NODES, ("node", key))
-    sessions.delete_of_node(tx, key)
+    yield from sessions.delete_of_node(tx, key)
 
 
 # --- services
@@ -166,7 +173,7 @@ def get_service(t: Tables, node: str, service_id: str) -> NodeService | None:
     return t.services.get(node.lower(), {}).get(service_id.lower())
 
 
-def ensure_service(tx: Transaction, node: str, service: NodeService) -> None:
+def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[None]:
     """Insert or update an instance. Raises `StateError` if its node is missing."""
     reason = check_service_meta(service.kind, service.meta)
     if reason:
@@ -177,7 +184,7 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> None:
         raise StateError(MISSING_NODE)
     if not service.id:
         raise StateError("failed inserting service: object missing primary index")
-    gateways.service_written(tx, service)
+    yield from gateways.service_written(tx, service)
     weights = service.weights
     row = replace(
         service,
@@ -215,11 +222,14 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> None:
     tx.raise_to(SERVICES, row.modify_index) if tx.preserve else tx.bump(SERVICES)
     tx.touch(SERVICES, ("node-services", key[0]))
     _raise_service(tx, row, row.modify_index)
+    if tx.is_due():
+        yield
 
 
 def _tagged(service: NodeService) -> set[tuple[str, str]]:
     """Returns the instance's keys in `Tables.service_tags`."""
-    return {(service.service.lower(), tag.lower()) for tag in service.tags or ()}
+    name = service.service.lower()
+    return {(name, tag.lower()) for tag in service.tags or ()}
 
 
 def own_addresses(service: NodeService) -> set[str]:
@@ -241,14 +251,16 @@ def _unlink_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None
         tx.touch(("connect", target))
 
 
-def delete_service(tx: Transaction, node: str, service_id: str) -> None:
+def delete_service(tx: Transaction, node: str, service_id: str) -> Steps[None]:
     """Remove an instance and its checks."""
     t, key = tx.t, (node.lower(), service_id.lower())
     row = get_service(t, node, service_id)
     if row is None:
         return
-    for check_id in _checks_of_instance(tx, *key):
-        delete_check(tx, node, check_id)
+    for check_id in (yield from _checks_of_instance(tx, *key)):
+        yield from delete_check(tx, node, check_id)
+        if tx.is_due(_CHECK_EFFORT):
+            yield
     tx.bump(CHECKS)
     t.node_changes(key[0])
     tx.ungroup(t.services, key[0], key[1])
@@ -263,7 +275,7 @@ def delete_service(tx: Transaction, node: str, service_id: str) -> None:
         _extinct(tx, row.service)
 
 
-def _checks_of_instance(tx: Transaction, node: str, service_id: str) -> list[str]:
+def _checks_of_instance(tx: Transaction, node: str, service_id: str) -> Steps[list[str]]:
     """Returns the IDs of an instance's checks. This command may have deleted some already.
 
     A node may have thousands of checks, so they are searched once for all services that the command names.
@@ -271,17 +283,17 @@ def _checks_of_instance(tx: Transaction, node: str, service_id: str) -> list[str
     found = tx.checks_by_service.get(node, {})
     if service_id not in found:
         found = tx.checks_by_service[node] = {key: [] for key in (service_id, *tx.service_ids)}
-        for check_id, check in tx.t.checks.get(node, {}).items():
-            if (owner := check.service_id.lower()) in found:
-                found[owner].append(check_id)
+        checks = tx.t.checks.get(node, {}).values()
+        for check in (yield from tx.chosen(checks, lambda row: row.service_id.lower() in found)):
+            found[check.service_id.lower()].append(check.check_id)
     return found[service_id]
 
 
-def _delete_services_of(tx: Transaction, key: str) -> None:
+def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
     """Removes all instances of a node that is about to be deleted.
 
-    There can be tens of thousands, and no request is answered meanwhile, so this is faster than
-    `delete_service` for each.
+    There can be tens of thousands, and other writes wait meanwhile, so this is faster than `delete_service`
+    for each.
     """
     t = tx.t
     rows = t.services.get(key)
@@ -307,13 +319,14 @@ def _delete_services_of(tx: Transaction, key: str) -> None:
             addresses[address].append(member)
         if target := connect_target(row):
             targets[target].append(member)
-    tx.ungroup_all(t.service_names, names)
-    tx.ungroup_all(t.service_tags, tags)
-    tx.ungroup_all(t.service_addresses, addresses)
-    tx.ungroup_all(t.service_kinds, kinds)
-    tx.ungroup_all(t.connect_names, targets)
-    tx.remove(t.services, key)
-    tx.dropped.append(rows)
+        if tx.is_due(3 + len(row.tags or ())):
+            yield
+    yield from tx.ungroup_all(t.service_names, names)
+    yield from tx.ungroup_all(t.service_tags, tags)
+    yield from tx.ungroup_all(t.service_addresses, addresses)
+    yield from tx.ungroup_all(t.service_kinds, kinds)
+    yield from tx.ungroup_all(t.connect_names, targets)
+    tx.remove_group(t.services, key)
     tx.bump(CHECKS)
     tx.bump(SERVICES)
     tx.touch(SERVICES, ("node-services", key))
@@ -328,6 +341,8 @@ def _delete_services_of(tx: Transaction, key: str) -> None:
             tx.raise_to(service_index(as_written), tx.index)
         else:
             _extinct(tx, as_written)
+        if tx.is_due():
+            yield
 
 
 def _extinct(tx: Transaction, name: str) -> None:
@@ -348,7 +363,7 @@ def _raise(tx: Transaction, name: str, kind: str, index: int) -> None:
     tx.touch(("service", name.lower()), ("kind", kind))
 
 
-def _raise_services_of_node(tx: Transaction, key: str) -> None:
+def _raise_services_of_node(tx: Transaction, key: str) -> Steps[None]:
     """Raises the indexes of all services of a node, at most once in a command.
 
     A command may write thousands of checks of a node with thousands of services. Services that it writes
@@ -358,9 +373,13 @@ def _raise_services_of_node(tx: Transaction, key: str) -> None:
     if raised in tx.touched:
         return
     tx.touch(raised)
-    services = tx.t.services.get(key, {}).values()
-    for name, kind in {(row.service, row.kind) for row in services}:  # often the same for thousands
-        _raise(tx, name, kind, tx.index)
+    left, done = iter(tx.t.services.get(key, {}).values()), set[tuple[str, str]]()
+    while batch := {(row.service, row.kind) for row in islice(left, ROWS_PER_STEP)}:
+        for name, kind in batch - done:  # often the same for thousands
+            _raise(tx, name, kind, tx.index)
+        done |= batch
+        if tx.is_due(ROWS_PER_STEP // 4):
+            yield
 
 
 # --- checks
@@ -370,7 +389,7 @@ def get_check(t: Tables, node: str, check_id: str) -> HealthCheck | None:
     return t.checks.get(node.lower(), {}).get(check_id.lower())
 
 
-def ensure_check(tx: Transaction, check: HealthCheck) -> None:
+def ensure_check(tx: Transaction, check: HealthCheck) -> Steps[None]:
     """Insert or update. A critical one invalidates the sessions that depend on it.
 
     Raises `StateError` if its node or service is missing.
@@ -398,13 +417,13 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> None:
         if service is not None:
             _raise_service(tx, service)
         else:
-            _raise_services_of_node(tx, node)
+            yield from _raise_services_of_node(tx, node)
         if not tx.preserve:
             check = replace(check, modify_index=tx.index)
     elif existing != check:  # `is_same` ignores the type of a check, but answers show it
         tx.touch_silently()
     if check.status == CRITICAL:
-        sessions.delete_of_check(tx, node, check.check_id)
+        yield from sessions.delete_of_check(tx, node, check.check_id)
     if existing is not None:
         _unlink_check(tx, existing)
     key = (node, check.check_id.lower())
@@ -425,7 +444,7 @@ def _unlink_check(tx: Transaction, check: HealthCheck) -> None:
         tx.touch(("check-service", check.service_name.lower()))
 
 
-def delete_check(tx: Transaction, node: str, check_id: str) -> None:
+def delete_check(tx: Transaction, node: str, check_id: str) -> Steps[None]:
     """Remove a check and the sessions that depend on it."""
     key = node.lower()
     existing = get_check(tx.t, node, check_id)
@@ -436,17 +455,17 @@ def delete_check(tx: Transaction, node: str, check_id: str) -> None:
         if service is not None:
             _raise_service(tx, service)
     else:
-        _raise_services_of_node(tx, key)
+        yield from _raise_services_of_node(tx, key)
         tx.bump(SERVICES)
     _unlink_check(tx, existing)
     tx.t.node_changes(key)
     tx.ungroup(tx.t.checks, key, existing.check_id.lower())
     tx.bump(CHECKS)
     tx.touch(CHECKS, ("node-checks", key))
-    sessions.delete_of_check(tx, key, check_id)
+    yield from sessions.delete_of_check(tx, key, check_id)
 
 
-def _delete_checks_of(tx: Transaction, key: str) -> None:
+def _delete_checks_of(tx: Transaction, key: str) -> Steps[None]:
     """Removes all checks of a node that is about to be deleted with its services and sessions."""
     t = tx.t
     checks = t.checks.get(key)
@@ -457,9 +476,10 @@ def _delete_checks_of(tx: Transaction, key: str) -> None:
     for check_id, check in checks.items():
         if check.service_name:
             of_services[check.service_name.lower()].append((key, check_id))
-    tx.ungroup_all(t.check_services, of_services)
-    tx.remove(t.checks, key)
-    tx.dropped.append(checks)
+        if tx.is_due(1):
+            yield
+    yield from tx.ungroup_all(t.check_services, of_services)
+    tx.remove_group(t.checks, key)
     tx.bump(CHECKS)
     if any(not check.service_id for check in checks.values()):
         tx.bump(SERVICES)

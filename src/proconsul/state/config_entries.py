@@ -19,7 +19,8 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole
 from proconsul.state import config_graph, gateways
 from proconsul.state.errors import StateError
-from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, Transaction, entry_key
+from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, entry_key
+from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, chosen, ordered
@@ -31,7 +32,7 @@ E = TypeVar("E", bound=c.ConfigEntry)
 _RECORD = MessageType.CONFIG_ENTRY
 
 
-def apply(tx: Transaction, body: bytes) -> bool | None:
+def apply(tx: Transaction, body: bytes) -> Steps[bool | None]:
     """Writes or deletes an entry. Returns True if it was written, and None for a deletion."""
     op, kind, struct = open_request(body)
     if kind not in c.ENTRY_TYPES:
@@ -42,12 +43,12 @@ def apply(tx: Transaction, body: bytes) -> bool | None:
     match op:
         case c.DELETE:
             if existing is not None:
-                _delete(tx, kind, entry.name)
+                yield from _delete(tx, kind, entry.name)
             return None
         case c.UPSERT_CAS if entry.modify_index != (existing.modify_index if existing else 0):
             return False
         case c.UPSERT | c.UPSERT_CAS:
-            _write(tx, existing, entry, unknown)
+            yield from _write(tx, existing, entry, unknown)
             return True
         case _:
             raise StateError(f"invalid config entry operation type: {op}")
@@ -55,20 +56,20 @@ def apply(tx: Transaction, body: bytes) -> bool | None:
 
 def _write(
     tx: Transaction, existing: c.ConfigEntry | None, entry: c.ConfigEntry, unknown: Unknown
-) -> None:
-    config_graph.check(tx.t, c.kind_of(entry), entry.name, entry)
+) -> Steps[None]:
+    yield from config_graph.check(tx.t, c.kind_of(entry), entry.name, entry)
     if not entry.name:
         raise StateError("failed inserting config entry: object missing primary index")
-    gateways.entry_written(tx, existing, entry, tx.index)
+    yield from gateways.entry_written(tx, existing, entry, tx.index)
     created = tx.index if existing is None else existing.create_index
     _insert(tx, replace(entry, create_index=created, modify_index=tx.index), unknown)
     tx.bump(_index_of(c.kind_of(entry)))
     tx.touch(_index_of(c.kind_of(entry)))
 
 
-def _delete(tx: Transaction, kind: str, name: str) -> None:
-    config_graph.check(tx.t, kind, name, None)
-    gateways.entry_deleted(tx, kind, name)
+def _delete(tx: Transaction, kind: str, name: str) -> Steps[None]:
+    yield from config_graph.check(tx.t, kind, name, None)
+    yield from gateways.entry_deleted(tx, kind, name)
     _clear(tx, entry_key(kind, name))
     tx.remove(tx.t.config_entries, entry_key(kind, name))
     tx.bump(_index_of(kind))
@@ -99,7 +100,7 @@ def _clear(tx: Transaction, key: tuple[str, str]) -> None:
         tx.remove(tx.t.unknown, (_RECORD, key))
 
 
-def restore(tx: Transaction, body: bytes) -> None:
+def restore(tx: Transaction, body: bytes) -> Steps[None]:
     """Inserts the entry of a snapshot's record.
 
     Entries of kinds that only later versions have are kept for the next snapshot, but nobody can read them.
@@ -110,7 +111,7 @@ def restore(tx: Transaction, body: bytes) -> None:
         tx.put(tx.t.unknown, (_RECORD, key), msgpack.unpack(struct))
         return
     entry, unknown = decode_whole(struct, c.ENTRY_TYPES[kind])
-    gateways.entry_written(tx, None, entry, entry.modify_index)
+    yield from gateways.entry_written(tx, None, entry, entry.modify_index)
     _insert(tx, entry, unknown)
 
 

@@ -15,9 +15,9 @@ from proconsul.state.tables import (
     CA_PROVIDER_SERIAL,
     CA_ROOTS,
     Tables,
-    Transaction,
     successor,
 )
+from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
 
 _ONLY = ""

@@ -6,7 +6,8 @@ import math
 from collections.abc import Callable
 
 from proconsul.domain.coordinate import Coordinate, NodeCoordinate
-from proconsul.state.tables import COORDINATES, Tables, Transaction
+from proconsul.state.tables import COORDINATES, Tables
+from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
 from proconsul.util.steps import Steps, ordered
 

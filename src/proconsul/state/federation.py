@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.federation import FederationState
 from proconsul.state.errors import StateError
-from proconsul.state.tables import FEDERATION_STATES, Tables, Transaction
+from proconsul.state.tables import FEDERATION_STATES, Tables
+from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
 
 

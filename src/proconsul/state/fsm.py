@@ -42,10 +42,9 @@ from proconsul.state import (
 from proconsul.state.chunking import Chunker
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.store import Store, set_autopilot
-from proconsul.state.tables import Transaction
+from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
-
-Handler = Callable[[Transaction, bytes], Any]
+from proconsul.util.steps import Steps, finished
 
 
 class _TxnFailedError(Exception):
@@ -64,8 +63,15 @@ class Fsm:
         self._chunker = Chunker()
 
     def apply(self, index: int, data: bytes, extensions: bytes = b"", term: int = 0) -> object:
-        """Apply one committed entry and return its result, a `StateError` if it was refused.
+        """Does the same as `apply_steps`, at once."""
+        return finished(self.apply_steps(index, data, extensions, term))
 
+    def apply_steps(
+        self, index: int, data: bytes, extensions: bytes = b"", term: int = 0
+    ) -> Steps[object]:
+        """Applies one committed entry and returns its result, a `StateError` if it was refused.
+
+        Readers see nothing of it until the last step. No other entry may be applied before that.
         `extensions` and `term` are the log entry's, for commands that a peer sent in chunks; all
         chunks but the last return None. Raises `FsmError` if the entry cannot be applied.
         """
@@ -77,14 +83,17 @@ class Fsm:
         if not data:
             raise FsmError(f"log entry {index} is empty")
         number = data[0] & ~IGNORE_UNKNOWN_TYPE_FLAG
-        handler = _HANDLERS.get(number)
-        if handler is None:
+        if number not in _IN_STEPS and number not in _AT_ONCE:
             if data[0] & IGNORE_UNKNOWN_TYPE_FLAG:
                 return None
             raise FsmError(f"log entry {index} has unknown type {number}: upgrade this server")
         body = data[1:]
         try:
-            return self.store.write(index, lambda tx: handler(tx, body))
+            if number in _AT_ONCE:
+                return self.store.write(index, lambda tx: _AT_ONCE[number](tx, body))
+            return (
+                yield from self.store.write_steps(index, lambda tx: _IN_STEPS[number](tx, body))
+            )
         except StateError as error:
             return error
         except _TxnFailedError as failed:
@@ -126,21 +135,20 @@ class Fsm:
         return replace
 
 
-def _register(tx: Transaction, body: bytes) -> None:
-    catalog.ensure_registration(tx, decode(body, RegisterRequest))
+def _register(tx: Transaction, body: bytes) -> Steps[None]:
+    return catalog.ensure_registration(tx, decode(body, RegisterRequest))
 
 
-def _deregister(tx: Transaction, body: bytes) -> None:
+def _deregister(tx: Transaction, body: bytes) -> Steps[None]:
     request = decode(body, DeregisterRequest)
     if request.service_id:
-        catalog.delete_service(tx, request.node, request.service_id)
-    elif request.check_id:
-        catalog.delete_check(tx, request.node, request.check_id)
-    else:
-        catalog.delete_node(tx, request.node)
+        return catalog.delete_service(tx, request.node, request.service_id)
+    if request.check_id:
+        return catalog.delete_check(tx, request.node, request.check_id)
+    return catalog.delete_node(tx, request.node)
 
 
-def _kvs(tx: Transaction, body: bytes) -> bool | None:
+def _kvs(tx: Transaction, body: bytes) -> Steps[bool | None]:
     request = decode(body, KVSRequest)
     entry = request.dir_ent
     match request.op:
@@ -153,7 +161,7 @@ def _kvs(tx: Transaction, body: bytes) -> bool | None:
         case kv_domain.KV_DELETE_CAS:
             return kv.delete_cas(tx, entry.key, entry.modify_index)
         case kv_domain.KV_DELETE_TREE:
-            kv.delete_tree(tx, entry.key)
+            yield from kv.delete_tree(tx, entry.key)
             return None
         case kv_domain.KV_CAS:
             return kv.set_cas(tx, entry) is not None
@@ -165,32 +173,32 @@ def _kvs(tx: Transaction, body: bytes) -> bool | None:
             raise StateError(f"Invalid KVS operation '{request.op}'")
 
 
-def _session(tx: Transaction, body: bytes) -> str | None:
+def _session(tx: Transaction, body: bytes) -> Steps[str | None]:
     request = decode(body, SessionRequest)
     match request.op:
         case session_domain.SESSION_CREATE:
             return sessions.create(tx, request.session)
         case session_domain.SESSION_DESTROY:
-            sessions.destroy(tx, request.session.id)
+            yield from sessions.destroy(tx, [request.session.id])
             return None
         case _:
             raise StateError(f"Invalid Session operation '{request.op}'")
 
 
-def _tombstone(tx: Transaction, body: bytes) -> None:
+def _tombstone(tx: Transaction, body: bytes) -> Steps[None]:
     request = decode(body, TombstoneRequest)
     if request.op != "reap":
         raise StateError(f"Invalid Tombstone operation '{request.op}'")
-    kv.reap_tombstones(tx, request.reap_index)
+    return kv.reap_tombstones(tx, request.reap_index)
 
 
 def _coordinates(tx: Transaction, body: bytes) -> None:
     coordinates.batch_update(tx, decode(body, list[NodeCoordinate]))
 
 
-def _txn(tx: Transaction, body: bytes) -> txn.Outcome:
+def _txn(tx: Transaction, body: bytes) -> Steps[txn.Outcome]:
     request = decode(body, TxnRequest)
-    outcome = txn.apply(tx, request.ops or [])
+    outcome = yield from txn.apply(tx, request.ops or [])
     if outcome.errors:
         raise _TxnFailedError(outcome)
     return outcome
@@ -226,21 +234,25 @@ def _federation_state(tx: Transaction, body: bytes) -> bool | None:
             raise StateError(f"invalid federation state operation type: {request.op}")
 
 
-_HANDLERS: dict[int, Handler] = {
+_IN_STEPS: dict[int, Callable[[Transaction, bytes], Steps[Any]]] = {
     MessageType.REGISTER: _register,
     MessageType.DEREGISTER: _deregister,
     MessageType.KVS: _kvs,
     MessageType.SESSION: _session,
     MessageType.TOMBSTONE: _tombstone,
-    MessageType.COORDINATE_BATCH_UPDATE: _coordinates,
     MessageType.TXN: _txn,
+    MessageType.CONFIG_ENTRY: config_entries.apply,
+    MessageType.SERVICE_INTENTIONS: config_entries.apply,
+    **acl.COMMANDS_IN_STEPS,
+}
+"""The commands that may read or change many rows."""
+_AT_ONCE: dict[int, Callable[[Transaction, bytes], Any]] = {
+    MessageType.COORDINATE_BATCH_UPDATE: _coordinates,
     MessageType.AUTOPILOT: _autopilot,
     MessageType.CONNECT_CA: _connect_ca,
     MessageType.CONNECT_CA_LEAF: _ca_leaf,
     MessageType.FEDERATION_STATE: _federation_state,
-    **acl.COMMANDS,
-    MessageType.CONFIG_ENTRY: config_entries.apply,
-    MessageType.SERVICE_INTENTIONS: config_entries.apply,
     MessageType.INTENTION: intentions.apply,
     MessageType.PREPARED_QUERY: prepared_queries.apply,
+    **acl.COMMANDS,
 }

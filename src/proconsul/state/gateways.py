@@ -5,8 +5,6 @@ It follows the config entries of ingress and terminating gateways and, for wildc
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from msgspec.structs import replace
 
 from proconsul.domain.catalog import CONSUL_SERVICE, NodeService, ServiceName
@@ -18,38 +16,45 @@ from proconsul.domain.config_entries.kinds import (
     kind_of,
 )
 from proconsul.domain.gateways import GatewayService, services_behind
-from proconsul.state.tables import GATEWAY_SERVICES, Transaction
+from proconsul.state.tables import GATEWAY_SERVICES
+from proconsul.state.transaction import Transaction
+from proconsul.util.steps import Steps
 
 _KINDS = (INGRESS_GATEWAY, TERMINATING_GATEWAY)
 """The kinds of config entries from which this table is derived."""
+_ROW_EFFORT = 4
 
 
 def entry_written(
     tx: Transaction, existing: ConfigEntry | None, entry: ConfigEntry, index: int
-) -> None:
+) -> Steps[None]:
     """Must be called before a config entry is written. The gateway's services get `index`."""
     if kind_of(entry) not in _KINDS:
         return
     if existing is not None and services_behind(existing) == services_behind(entry):
         return
-    _drop(tx, entry.name)
+    yield from _drop(tx, entry.name)
     for row in services_behind(entry):
         if row.service.name == WILDCARD:
-            for name in _typical_names(tx):
+            for name in sorted((yield from _typical_names(tx))):
                 if (row.gateway.name.lower(), name.lower(), row.port) not in tx.t.gateway_services:
                     _put(tx, _from_wildcard(row, name), index)
+                if tx.is_due(_ROW_EFFORT):
+                    yield
         _put(tx, row, index)
+        if tx.is_due(_ROW_EFFORT):
+            yield
     _changed(tx, index)
 
 
-def entry_deleted(tx: Transaction, kind: str, name: str) -> None:
+def entry_deleted(tx: Transaction, kind: str, name: str) -> Steps[None]:
     """Must be called before a config entry is deleted."""
     if kind in _KINDS:
-        _drop(tx, name)
+        yield from _drop(tx, name)
         _changed(tx, tx.index)
 
 
-def service_written(tx: Transaction, service: NodeService) -> None:
+def service_written(tx: Transaction, service: NodeService) -> Steps[None]:
     """Must be called before an instance is written. Gateways with a wildcard lead to its service as well.
 
     As in Consul, this replaces what the gateway's entry says about the service by name.
@@ -61,6 +66,8 @@ def service_written(tx: Transaction, service: NodeService) -> None:
         row = _from_wildcard(tx.t.gateway_services[key], service.service)
         if _put(tx, row, tx.index):
             _changed(tx, tx.index)
+        if tx.is_due(_ROW_EFFORT):
+            yield
 
 
 def service_vanished(tx: Transaction, name: str) -> None:
@@ -71,8 +78,8 @@ def service_vanished(tx: Transaction, name: str) -> None:
             _changed(tx, tx.index)
 
 
-def _typical_names(tx: Transaction) -> Iterator[str]:
-    """Yields the names of all services that are not proxies, as they are spelt."""
+def _typical_names(tx: Transaction) -> Steps[set[str]]:
+    """Returns the names of all services that are not proxies, as they are spelt."""
     typical, names = tx.t.service_kinds.get("", {}), set[str]()
     for instances in tx.t.service_names.values():
         spellings = set(instances.values())
@@ -80,7 +87,9 @@ def _typical_names(tx: Transaction) -> Iterator[str]:
             names.update(name for key, name in instances.items() if key in typical)
         elif any(key in typical for key in instances):  # usually decided by the first instance
             names |= spellings
-    return (name for name in sorted(names) if name != CONSUL_SERVICE)
+        if tx.is_due(1 + len(instances) // 16):
+            yield
+    return names - {CONSUL_SERVICE}
 
 
 def _from_wildcard(row: GatewayService, name: str) -> GatewayService:
@@ -99,9 +108,12 @@ def _put(tx: Transaction, row: GatewayService, index: int) -> bool:
     return True
 
 
-def _drop(tx: Transaction, gateway: str) -> None:
-    for key in [key for key in tx.t.gateway_services if key[0] == gateway.lower()]:
+def _drop(tx: Transaction, gateway: str) -> Steps[None]:
+    name = gateway.lower()
+    for key in (yield from tx.chosen(tx.t.gateway_services, lambda key: key[0] == name)):
         _remove(tx, key)
+        if tx.is_due():
+            yield
 
 
 def _remove(tx: Transaction, key: tuple[str, str, int]) -> None:

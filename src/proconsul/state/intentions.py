@@ -14,7 +14,8 @@ from proconsul.domain.intention_entries import intention_of, intentions_of, merg
 from proconsul.domain.unknown_fields import Unknown, decode_whole
 from proconsul.state.errors import StateError
 from proconsul.state.table import INTENTIONS
-from proconsul.state.tables import INTENTION_ENTRIES, Tables, Transaction, entry_key
+from proconsul.state.tables import INTENTION_ENTRIES, Tables, entry_key
+from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
 from proconsul.util.steps import Steps, chosen
 

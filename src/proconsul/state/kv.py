@@ -6,30 +6,32 @@ reaped by a command of the leader.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Sequence
 from functools import partial
 from itertools import chain, islice
-from typing import cast
 
 from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import Scope
 from proconsul.domain.kv import DirEntry
 from proconsul.state.errors import StateError
-from proconsul.state.tables import KVS, TOMBSTONES, Tables, Transaction, successor
+from proconsul.state.sorted_rows import SortedRows
+from proconsul.state.tables import KVS, TOMBSTONES, Tables, successor
+from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry, kv_key, kv_prefix_key
-from proconsul.util.steps import ROWS_PER_STEP, Steps, mapped
+from proconsul.util.steps import ROWS_PER_STEP, Steps
 
 SCOPES_WATCHED_MAX = 64
 """How many scopes a query watches one by one. With more of them, it watches the whole prefix."""
 COMMITS_COMPARED_MAX = 256
 """After so many commits, a list is made again: to compare their keys with its prefix would take longer."""
-KEYS_COPIED_MAX = 65_536
-"""A list copies up to this many keys at once. More are read from a view, which is slower but can pause."""
-REAPED_AT_ONCE = 500
-"""Tombstones that one command forgets: that takes a few milliseconds."""
-_REAPING_COMMANDS_MAX = 128
-"""Each command looks through all tombstones."""
+TOUCHED_MAX = 64
+"""Up to this many keys of a deleted tree are reported to the watches one by one, and more as a whole."""
+_ROWS_PER_LIST_STEP = 16 * ROWS_PER_STEP
+"""These rows are only collected."""
+_CUT_EFFORT = 100
+
+_Part = SortedRows[DirEntry] | dict[str, DirEntry]
 
 
 def _same(a: DirEntry, b: DirEntry) -> bool:
@@ -68,17 +70,23 @@ def set_entry(tx: Transaction, entry: DirEntry, *, update_session: bool = False)
 
 def insert(tx: Transaction, row: DirEntry) -> None:
     """Put a finished row; the caller sets the table's index."""
-    existing = tx.t.kvs.get(row.key)
-    if existing is None:
-        tx.add_sorted(tx.t.kv_keys, row.key)
-    elif existing.session and existing.session != row.session:
-        tx.ungroup(tx.t.session_keys, existing.session, row.key)
-    if row.session:
-        tx.put(tx.group(tx.t.session_keys, row.session), row.key, None)
-    tx.t.kv_views.keep(row.key)
-    tx.put(tx.t.kvs, row.key, row)
-    tx.written_sorted(tx.t.kv_keys, row.key, row.modify_index)
+    if row.session or tx.t.locks:
+        note_lock(tx, row.key, row.session)
+    tx.put_sorted(tx.t.kvs, row.key, row)
     tx.touch(kv_key(row.key))
+
+
+def note_lock(tx: Transaction, key: str, session: str) -> None:
+    """Notes which session holds the lock of `key` from now on; "" if none does."""
+    holder = tx.t.locks.get(key) or ""
+    if holder == session:
+        return
+    if holder:
+        tx.ungroup(tx.t.session_keys, holder, key)
+        tx.remove_sorted(tx.t.locks, key)
+    if session:
+        tx.put(tx.group(tx.t.session_keys, session), key, None)
+        tx.put_sorted(tx.t.locks, key, session)
 
 
 def set_cas(tx: Transaction, entry: DirEntry) -> DirEntry | None:
@@ -94,35 +102,11 @@ def delete(tx: Transaction, key: str) -> None:
     if row is None:
         return
     add_tombstone(tx, key, tx.index)
-    _drop(tx, row)
-    tx.bump(KVS)
-
-
-def delete_locked(tx: Transaction, session: str) -> list[str]:
-    """Deletes all keys that a session has locked, and returns them in order."""
-    t = tx.t
-    keys = sorted(t.session_keys.get(session, ()))
-    if not keys:
-        return []
-    tx.remove(t.session_keys, session)
-    if t.kv_views or t.tombstone_views:
-        for key in keys:
-            t.kv_views.keep(key)
-            t.tombstone_views.keep(key)
-    tx.put_all(t.tombstones, t.tombstone_keys, dict.fromkeys(keys, tx.index))
-    tx.bump(TOMBSTONES)
-    tx.remove_all(t.kvs, t.kv_keys, keys)
-    tx.bump(KVS)
-    return keys
-
-
-def _drop(tx: Transaction, row: DirEntry) -> None:
     if row.session:
-        tx.ungroup(tx.t.session_keys, row.session, row.key)
-    tx.t.kv_views.keep(row.key)
-    tx.discard_sorted(tx.t.kv_keys, row.key)
-    tx.remove(tx.t.kvs, row.key)
-    tx.touch(kv_key(row.key))
+        note_lock(tx, key, "")
+    tx.remove_sorted(tx.t.kvs, key)
+    tx.touch(kv_key(key))
+    tx.bump(KVS)
 
 
 def delete_cas(tx: Transaction, key: str, modify_index: int) -> bool:
@@ -136,50 +120,41 @@ def delete_cas(tx: Transaction, key: str, modify_index: int) -> bool:
     return True
 
 
-def delete_tree(tx: Transaction, prefix: str) -> None:
+def delete_tree(tx: Transaction, prefix: str) -> Steps[None]:
     """Delete all keys with `prefix`, leaving one tombstone (none for the whole store)."""
-    if tx.t.kv_views:
-        for key in tx.t.kv_keys.with_prefix(prefix):
-            tx.t.kv_views.keep(key)
-    rows = tx.remove_tree(tx.t.kvs, tx.t.kv_keys, prefix)
-    if not rows:
+    tree = tx.remove_tree(tx.t.kvs, prefix)
+    if not tree:
         return
-    for row in rows.values():
-        if row.session:
-            tx.ungroup(tx.t.session_keys, row.session, row.key)
+    if len(tree) <= TOUCHED_MAX:
+        tx.touch(*map(kv_key, tree))
+    else:
+        tx.trees.append(tree)
     if prefix:
         add_tombstone(tx, prefix, tx.index)
     tx.bump(KVS)
+    if tx.is_due(_CUT_EFFORT):
+        yield
+    for key, session in tx.remove_tree(tx.t.locks, prefix).items():
+        tx.ungroup(tx.t.session_keys, session, key)
+        if tx.is_due():
+            yield
 
 
 def add_tombstone(tx: Transaction, key: str, index: int) -> None:
-    tx.t.tombstone_views.keep(key)
-    if key not in tx.t.tombstones:
-        tx.add_sorted(tx.t.tombstone_keys, key)
-    tx.put(tx.t.tombstones, key, index)
-    tx.written_sorted(tx.t.tombstone_keys, key, index)
+    tx.put_sorted(tx.t.tombstones, key, index)
     if tx.preserve:
         tx.raise_to(TOMBSTONES, index)
     else:
         tx.bump(TOMBSTONES, index)
 
 
-def reap_tombstones(tx: Transaction, index: int) -> None:
+def reap_tombstones(tx: Transaction, index: int) -> Steps[None]:
     """Forget the tombstones up to `index`."""
-    for key in [key for key, at in tx.t.tombstones.items() if at <= index]:
-        tx.t.tombstone_views.keep(key)
-        tx.discard_sorted(tx.t.tombstone_keys, key)
-        tx.remove(tx.t.tombstones, key)
-
-
-def reaping_indexes(tombstones: Mapping[str, int], index: int) -> list[int]:
-    """The indexes for `reap_tombstones`, one command each, to forget the tombstones up to `index`.
-
-    No command forgets many at once, since nothing else is done while it is applied.
-    """
-    portion = max(REAPED_AT_ONCE, len(tombstones) // _REAPING_COMMANDS_MAX)
-    due = sorted(at for at in tombstones.values() if at <= index)
-    return list(dict.fromkeys([*due[portion - 1 :: portion], index]))
+    due = yield from tx.chosen(tx.t.tombstones.items(), lambda item: item[1] <= index)
+    for key, _ in due:
+        tx.remove_sorted(tx.t.tombstones, key)
+        if tx.is_due(1):
+            yield
 
 
 def lock(tx: Transaction, entry: DirEntry) -> DirEntry | None:
@@ -200,27 +175,19 @@ def lock(tx: Transaction, entry: DirEntry) -> DirEntry | None:
     return set_entry(tx, replace(entry, lock_index=lock_index), update_session=True)
 
 
-def release_all(tx: Transaction, session: str) -> list[str]:
-    """Releases all locks of a session that ends. Returns their keys in order.
-
-    There can be tens of thousands, and no request is answered meanwhile, so this is faster than `set_entry`
-    for each.
-    """
-    locked = tx.t.session_keys.get(session)
-    if not locked:
-        return []
-    keys = sorted(locked)
+def end_locks(tx: Transaction, session: str, *, deletes: bool) -> Steps[Collection[str]]:
+    """Releases the locks of a session that ends, or `deletes` the locked keys. Returns the keys."""
+    keys = tx.t.session_keys.get(session)
+    if keys is None:
+        return ()
     tx.remove(tx.t.session_keys, session)
-    if tx.t.kv_views:
-        for key in keys:
-            tx.t.kv_views.keep(key)
-    kvs, at = tx.t.kvs, tx.index
-    rows = {
-        key: DirEntry(row.lock_index, key, row.flags, row.raw_value, "", row.create_index, at)
-        for key, row in zip(keys, map(kvs.__getitem__, keys), strict=True)
-    }
-    tx.put_all(kvs, tx.t.kv_keys, rows)
-    tx.trees.append(keys)
+    for key in keys:
+        if deletes:
+            delete(tx, key)
+        elif (row := tx.t.kvs.get(key)) is not None:
+            insert(tx, replace(row, session="", modify_index=tx.index))
+        if tx.is_due(4):
+            yield
     tx.bump(KVS)
     return keys
 
@@ -262,10 +229,12 @@ class KvQueries:
 
         Other rows do not count for the index, because it would reveal when they change.
         """
-        t = self._tables()
         index, watch = self._seen(prefix, scopes)
-        row_of = cast("Callable[[str], DirEntry]", t.kv_views.moment().get)  # they are all there
-        rows = yield from mapped(_keys(t, prefix, scopes), row_of)
+        left = chain.from_iterable(part.values() for part in self._parts(prefix, scopes))
+        rows: list[DirEntry] = []
+        while batch := list(islice(left, _ROWS_PER_LIST_STEP)):
+            rows += batch
+            yield
         return Answer(index, rows, watch)
 
     def keys(
@@ -279,9 +248,8 @@ class KvQueries:
 
         Keys in none of the `scopes` do not count for the index; others that are not `readable` do.
         """
-        t = self._tables()
         index, watch = self._seen(prefix, scopes)
-        keys, found = _keys(t, prefix, scopes), list[str]()
+        keys, found = chain.from_iterable(self._parts(prefix, scopes)), list[str]()
 
         def cut(key: str) -> str:
             at = key.find(separator, len(prefix))
@@ -305,11 +273,11 @@ class KvQueries:
         for name, is_prefix in scopes:
             if not is_prefix:
                 row = t.kvs.get(name)
-                index = max(index, row.modify_index if row else t.tombstones.get(name, 0))
+                index = max(index, row.modify_index if row else t.tombstones.get(name) or 0)
                 watched.append(kv_key(name))
                 continue
             if name:
-                index = max(index, t.kv_keys.newest(name), t.tombstone_keys.newest(name))
+                index = max(index, t.kvs.newest(name), t.tombstones.newest(name))
             watched.append(kv_prefix_key(name))
         if len(watched) > SCOPES_WATCHED_MAX:  # keys outside of the scopes then wake the query, too
             watched = [kv_prefix_key(prefix)]
@@ -322,15 +290,12 @@ class KvQueries:
         watch = Watch(self._watches, tuple(watched), index_now)
         return index or t.max_index(KVS, TOMBSTONES) or 1, watch
 
-
-def _keys(t: Tables, prefix: str, scopes: Sequence[Scope] | None) -> Iterator[str]:
-    """Returns the keys of this moment in order. They may be read while the table changes."""
-    parts: list[Iterable[str]] = []
-    for name, is_prefix in [Scope(prefix, is_prefix=True)] if scopes is None else scopes:
-        if not is_prefix:
-            parts.append([name] if name in t.kvs else [])
-        elif t.kv_keys.count(name) <= KEYS_COPIED_MAX:
-            parts.append(t.kv_keys.with_prefix(name))
-        else:
-            parts.append(key for key, _ in t.kv_views.open(name))
-    return chain.from_iterable(parts)
+    def _parts(self, prefix: str, scopes: Sequence[Scope] | None) -> list[_Part]:
+        """Returns the rows of this moment in order. They may be read while the table changes."""
+        kvs, parts = self._tables().kvs, list[_Part]()
+        for name, is_prefix in [Scope(prefix, is_prefix=True)] if scopes is None else scopes:
+            if is_prefix:
+                parts.append(kvs.part(name))
+            elif (row := kvs.get(name)) is not None:
+                parts.append({name: row})
+        return parts

@@ -14,7 +14,8 @@ from proconsul.domain.unknown_fields import decode_whole
 from proconsul.domain.validate import is_uuid
 from proconsul.state.errors import StateError
 from proconsul.state.table import QUERIES
-from proconsul.state.tables import Tables, Transaction
+from proconsul.state.tables import Tables
+from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
 from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
 

@@ -36,10 +36,10 @@ from proconsul.state.tables import (
     KVS,
     SESSIONS,
     Tables,
-    Transaction,
 )
+from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
-from proconsul.util.steps import ROWS_PER_STEP
+from proconsul.util.steps import ROWS_PER_STEP, Steps
 
 STEP_RECORDS = 1024
 """Keys that a step takes up: 1 to 3 ms. Other rows cost more each."""
@@ -57,16 +57,17 @@ def load(pieces: Iterable[bytes]) -> Generator[None, None, tuple[Tables, Chunker
     try:
         tx.index = decode(next(groups)[0], Header).last_index
         for records in groups:
-            _keys(tables, [record for record in records if record[0] == MessageType.KVS])
+            _keys(tx, [record for record in records if record[0] == MessageType.KVS])
             others = [record for record in records if record[0] != MessageType.KVS]
             for done, record in enumerate(others, 1):
                 if record[0] == MessageType.CHUNKING_STATE:
                     chunker.load(record[1:])
                 else:
-                    _restore(tx, record[0], record[1:])
-                    tx.forget()
+                    yield from _restore(tx, record[0], record[1:])
                 if done % ROWS_PER_STEP == 0:
                     yield
+            yield from tx.forget()
+            tx.touched.clear()
             yield
     except (WireError, StateError) as error:
         raise FsmError(f"snapshot cannot be restored: {error}") from error
@@ -139,46 +140,39 @@ _TYPE_MAX = 0x7F
 _decode_entry = msgspec.msgpack.Decoder(DirEntry).decode
 
 
-def _keys(tables: Tables, records: list[bytes]) -> None:
-    """Rows of the key-value store, as `kv.insert` would put them into a table of their own."""
-    kvs, index = tables.kvs, tables.index.get(KVS, -1)
-    new: list[str] = []
+def _keys(tx: Transaction, records: list[bytes]) -> None:
+    """Inserts rows of the key-value store. Those without a lock go in together, which is much faster."""
+    rows: dict[str, DirEntry] = {}
     for record in records:
         body = record[1:]
         try:
             row = _decode_entry(body)
         except (msgspec.MsgspecError, UnicodeDecodeError):
             row = decode(body, DirEntry)
-        key = row.key
-        old = kvs.get(key)
-        if old is None:
-            new.append(key)
-        else:
-            tables.kv_keys.unwritten(key)
-            if old.session:
-                tables.session_keys[old.session].pop(key)
-        if row.session:
-            tables.session_keys.setdefault(row.session, {})[key] = None
-        kvs[key] = row
-        index = max(index, row.modify_index)
-    if records:
-        tables.index[KVS] = index
-        tables.kv_keys.extend(new)
+        rows[row.key] = row
+    if rows:
+        tx.raise_to(KVS, max(row.modify_index for row in rows.values()))
+    if tx.t.locks or any(row.session for row in rows.values()):
+        for row in [row for key, row in rows.items() if row.session or key in tx.t.locks]:
+            kv.note_lock(tx, row.key, row.session)
+    tx.t.kvs.extend(rows)
 
 
-def _restore(tx: Transaction, number: int, body: bytes) -> None:
+def _restore(tx: Transaction, number: int, body: bytes) -> Steps[None]:
     try:
         type_ = MessageType(number)
     except ValueError:
         raise FsmError(f"Unrecognized msg type {number}") from None
-    restorer = _RESTORERS.get(type_)
-    if restorer is None:
+    if type_ in _IN_STEPS:
+        yield from _IN_STEPS[type_](tx, body)
+    elif type_ in _RESTORERS:
+        _RESTORERS[type_](tx, body)
+    else:
         raise FsmError(f"snapshot has a record of type {type_.name}, which cannot be restored")
-    restorer(tx, body)
 
 
-def _register(tx: Transaction, body: bytes) -> None:
-    catalog.ensure_registration(tx, decode(body, RegisterRequest))
+def _register(tx: Transaction, body: bytes) -> Steps[None]:
+    return catalog.ensure_registration(tx, decode(body, RegisterRequest))
 
 
 def _tombstone(tx: Transaction, body: bytes) -> None:
@@ -239,8 +233,11 @@ def _index(tx: Transaction, body: bytes) -> None:
     tx.bump(entry.key, entry.value)
 
 
-_RESTORERS: dict[MessageType, Callable[[Transaction, bytes], None]] = {
+_IN_STEPS: dict[MessageType, Callable[[Transaction, bytes], Steps[None]]] = {
     MessageType.REGISTER: _register,
+    MessageType.CONFIG_ENTRY: config_entries.restore,
+}
+_RESTORERS: dict[MessageType, Callable[[Transaction, bytes], None]] = {
     MessageType.TOMBSTONE: _tombstone,
     MessageType.SESSION: _session,
     MessageType.COORDINATE_BATCH_UPDATE: _coordinates,
@@ -250,7 +247,6 @@ _RESTORERS: dict[MessageType, Callable[[Transaction, bytes], None]] = {
     MessageType.CONNECT_CA_CONFIG: _ca_config,
     MessageType.FEDERATION_STATE: _federation,
     MessageType.INDEX: _index,
-    MessageType.CONFIG_ENTRY: config_entries.restore,
     MessageType.ACL: _legacy_token,
     MessageType.ACL_BOOTSTRAP: _legacy_bootstrap,
     **{record: table.restore for record, table in TABLES.items()},

@@ -6,7 +6,7 @@ to `Store.on_lock_delay`, and the leader's KV endpoint asks for it.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
@@ -15,7 +15,8 @@ from proconsul.domain.session import BEHAVIOR_DELETE, BEHAVIOR_RELEASE, Session
 from proconsul.state import kv
 from proconsul.state.errors import MISSING_NODE, MISSING_SESSION_ID, StateError
 from proconsul.state.table import QUERIES
-from proconsul.state.tables import SESSIONS, Tables, Transaction
+from proconsul.state.tables import SESSIONS, Tables
+from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
 from proconsul.util.steps import Steps, ordered
 
@@ -64,23 +65,28 @@ def _remove(tx: Transaction, session: Session) -> None:
     tx.touch(SESSIONS, ("session", session.id), ("node-sessions", node))
 
 
-def destroy(tx: Transaction, *session_ids: str) -> None:
+def destroy(tx: Transaction, session_ids: Iterable[str]) -> Steps[None]:
     """Removes sessions with their prepared queries, and releases or deletes the keys that they locked."""
-    rows = tx.t.sessions
-    ended = {key: rows[key] for key in sorted(session_ids) if key in rows}
-    if not ended:
-        return
-    for session in ended.values():
+    ended = set[str]()
+    for session_id in list(session_ids):
+        session = tx.t.sessions.get(session_id)
+        if session is None:
+            continue
+        ended.add(session_id)
         _remove(tx, session)
-        if session.behavior == BEHAVIOR_DELETE:
-            keys = kv.delete_locked(tx, session.id)
-        else:
-            keys = kv.release_all(tx, session.id)
+        keys = yield from kv.end_locks(tx, session_id, deletes=session.behavior == BEHAVIOR_DELETE)
         if keys and session.lock_delay_ns > 0:
             tx.lock_delays.append((keys, session.lock_delay_ns))
+        if tx.is_due(2):
+            yield
+    if not ended:
+        return
     tx.bump(SESSIONS)
-    for key in [key for key, query in QUERIES.rows(tx.t).items() if query.session in ended]:
-        QUERIES.delete(tx, key)
+    queries = QUERIES.rows(tx.t).values()
+    for query in (yield from tx.chosen(queries, lambda query: query.session in ended)):
+        QUERIES.delete(tx, QUERIES.key(query))
+        if tx.is_due():
+            yield
 
 
 def delete_alone(tx: Transaction, session_id: str) -> None:
@@ -92,14 +98,14 @@ def delete_alone(tx: Transaction, session_id: str) -> None:
     tx.bump(SESSIONS)
 
 
-def delete_of_node(tx: Transaction, node: str) -> None:
+def delete_of_node(tx: Transaction, node: str) -> Steps[None]:
     """Remove the sessions of a node (lower case)."""
-    destroy(tx, *tx.t.node_sessions.get(node, ()))
+    return destroy(tx, tx.t.node_sessions.get(node, ()))
 
 
-def delete_of_check(tx: Transaction, node: str, check_id: str) -> None:
+def delete_of_check(tx: Transaction, node: str, check_id: str) -> Steps[None]:
     """Remove the sessions of a node (lower case) that depend on a check."""
-    destroy(tx, *tx.t.check_sessions.get((node, check_id.lower()), ()))
+    return destroy(tx, tx.t.check_sessions.get((node, check_id.lower()), ()))
 
 
 def _of_node(t: Tables, node: str) -> list[Session]:

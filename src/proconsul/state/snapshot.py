@@ -2,7 +2,8 @@
 
 A header `{LastIndex}` is followed by records: a type byte and a msgpack value. They show the state of one
 moment, but are encoded only when they are needed. There may be many nodes, keys and tombstones, so their old
-rows are kept as they change (`frozen`). Of the other tables, the references to all rows are copied at once.
+rows are kept as they change (`frozen`, `sorted_rows`).
+Of the other tables, the references to all rows are copied at once.
 """
 
 from __future__ import annotations
@@ -17,7 +18,8 @@ from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
 from proconsul.state import config_entries, table
 from proconsul.state.chunking import Chunker
-from proconsul.state.frozen import View
+from proconsul.state.frozen import Moment
+from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import NodeRows, Tables
 
 _CHUNK_BYTES = 64 << 10
@@ -56,22 +58,21 @@ def _pieces(header: bytes, records: list[Iterator[tuple[MessageType, bytes]]]) -
 
 def _records(t: Tables, chunker: Chunker) -> list[Iterator[tuple[MessageType, bytes]]]:
     """One group after the other, in Consul's order. Copies happen here, encoding later."""
-    nodes, kvs, stones = t.node_views.open(), t.kv_views.open(), t.tombstone_views.open()
     states = [
         FederationStateRequest(op=FEDERATION_UPSERT, state=row)
         for _, row in sorted(t.federation_states.items())
     ]
-    index = [IndexEntry(key, value) for key, value in sorted(t.index.items())]
+    index = (IndexEntry(*item) for item in sorted(t.index.items()))
     chunks = chunker.dump()
     return [
-        _registrations(nodes),
+        _registrations(t.node_keys.part(), t.node_views.moment()),
         (
             (MessageType.COORDINATE_BATCH_UPDATE, encode([row]))
             for row in [row for of_node in t.coordinates.values() for row in of_node.values()]
         ),
         _plain(MessageType.SESSION, list(t.sessions.values())),
-        _keys(kvs),
-        _tombstones(stones),
+        _plain(MessageType.KVS, t.kvs.part().values()),
+        _tombstones(t.tombstones.part()),
         _plain(MessageType.AUTOPILOT, list(t.autopilot.values())),
         _plain(MessageType.CONNECT_CA, list(t.ca_roots.values())),
         _plain(MessageType.CONNECT_CA_PROVIDER_STATE, list(t.ca_provider_states.values())),
@@ -88,18 +89,15 @@ def _plain(type_: MessageType, rows: Iterable[object]) -> Iterator[tuple[Message
     return ((type_, encode(row)) for row in rows)
 
 
-def _keys(view: View[DirEntry]) -> Iterator[tuple[MessageType, bytes]]:
-    for _, row in view:
-        yield MessageType.KVS, encode(row)
-
-
-def _tombstones(view: View[int]) -> Iterator[tuple[MessageType, bytes]]:
-    for key, index in view:
+def _tombstones(indexes: SortedRows[int]) -> Iterator[tuple[MessageType, bytes]]:
+    for key, index in indexes.items():
         yield MessageType.TOMBSTONE, encode(DirEntry(key=key, modify_index=index))
 
 
-def _registrations(view: View[NodeRows]) -> Iterator[tuple[MessageType, bytes]]:
-    for _, (node, services, checks, _) in view:
+def _registrations(
+    keys: Iterable[str], moment: Moment[NodeRows]
+) -> Iterator[tuple[MessageType, bytes]]:
+    for node, services, checks, _ in filter(None, map(moment.get, keys)):
         for service, check in (
             (None, None),
             *((row, None) for _, row in sorted(services.items(), key=itemgetter(0))),

@@ -2,12 +2,15 @@
 
 Reads are grouped by subject (`store.catalog`, `store.kv`, ...); each returns an `Answer`: index,
 value and watch. Everything runs on one thread, so an answer is consistent in itself.
+
+A long command is applied in steps, and readers get the tables from before it until it is complete (ADR 16).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from itertools import islice
+from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -25,14 +28,16 @@ from proconsul.state.intentions import IntentionQueries
 from proconsul.state.kv import KvQueries
 from proconsul.state.prepared_queries import PreparedQueries
 from proconsul.state.sessions import SessionQueries
-from proconsul.state.tables import AUTOPILOT, Tables, Transaction
+from proconsul.state.tables import AUTOPILOT, Tables
+from proconsul.state.transaction import CHANGES_PER_STEP, Transaction, Unchanged
 from proconsul.state.watch import Answer, Watch, WatchRegistry
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, finished
 
 T = TypeVar("T")
 
 _ONLY = ""
-_FREED_PER_STEP = 1024
+STEPS_AT_ONCE_MAX = 8
+"""A command with up to this many steps after its first change is not interrupted: 2 to 4 ms."""
 
 
 class Store:
@@ -40,6 +45,7 @@ class Store:
 
     def __init__(self) -> None:
         self._tables = Tables()
+        """What readers see."""
         self._watches = WatchRegistry()
         self.on_lock_delay: Callable[[list[str], int], None] | None = None
         """Told of keys that lost their lock with a session, and for how many ns to wait."""
@@ -82,40 +88,86 @@ class Store:
         return Answer(row.modify_index if row else 1, row, Watch(self._watches, (AUTOPILOT,)))
 
     def write(self, index: int, change: Callable[[Transaction], T]) -> T:
-        """Run one command's `change`: all of it and its wake-ups, or, if it raises, none."""
+        """Runs a short command's `change` and wakes the readers. If it raises, nothing changes."""
         tx = Transaction(self._tables, index)
         try:
             result = change(tx)
         except BaseException:
-            tx.rollback()
+            finished(tx.rollback())
             raise
-        if self.on_lock_delay is not None:
-            for keys, delay_ns in tx.lock_delays:
-                self.on_lock_delay(keys, delay_ns)
-        self._watches.fire(tx.touched, tx.trees)
-        for rows in tx.dropped:
-            self._watches.run(_freed(rows))
+        self._commit(tx)
         return result
+
+    def write_steps(self, index: int, change: Callable[[Transaction], Steps[T]]) -> Steps[T]:
+        """Does the same as `write` for a command that may be long. Run it to its end before the next one.
+
+        Almost all commands are short, so `change` is first tried without an interruption. If it turns out to
+        be long, it is undone and runs again, while readers get the unchanged tables.
+        """
+        tx = Transaction(self._tables, index)
+        steps, left = change(tx), STEPS_AT_ONCE_MAX
+        try:
+            while left:
+                next(steps)
+                if tx.has_written:
+                    left -= 1
+                else:
+                    yield
+        except StopIteration as done:
+            finished(self._delay_locks(tx))
+            self._commit(tx)
+            result: T = done.value
+            return result
+        except BaseException:
+            finished(tx.rollback())
+            raise
+        finished(tx.rollback())
+        yield
+        return (yield from self._write_beside_readers(index, change))
+
+    def _write_beside_readers(
+        self, index: int, change: Callable[[Transaction], Steps[T]]
+    ) -> Steps[T]:
+        written, unchanged = self._tables, Unchanged(self._tables)
+        tx = Transaction(written, index, unchanged=unchanged)
+        self._tables = unchanged.tables
+        try:
+            result = yield from change(tx)
+        except Exception:
+            yield from tx.rollback()
+            self._tables = written
+            self._watches.run(unchanged.release())
+            raise
+        yield from self._delay_locks(tx)
+        self._tables = written
+        tx.dropped += (unchanged.release(), tx.forget())
+        self._commit(tx)
+        return result
+
+    def _delay_locks(self, tx: Transaction) -> Steps[None]:
+        for keys, delay_ns in tx.lock_delays:
+            left = iter(keys)
+            while self.on_lock_delay is not None and (some := list(islice(left, CHANGES_PER_STEP))):
+                self.on_lock_delay(some, delay_ns)
+                yield
+
+    def _commit(self, tx: Transaction) -> None:
+        self._watches.fire(tx.touched, tx.trees)
+        for freeing in tx.dropped:
+            self._watches.run(freeing)
 
     def read_transaction(self, ops: list[TxnOp]) -> txn.Outcome:
         """Run operations on the state as it is; whatever they would write does not stay."""
         tx = Transaction(self._tables, self.last_index())
         try:
-            return txn.apply(tx, ops)
+            return finished(txn.apply(tx, ops))
         finally:
-            tx.rollback()
+            finished(tx.rollback())
 
     def replace_all(self, tables: Tables) -> None:
         """Swap in restored tables. Every watch fires; indexes may go backwards, here only."""
         self._tables = tables
         self._watches.fire_all()
-
-
-def _freed(rows: dict[str, Any]) -> Steps[None]:
-    while rows:
-        for _ in range(min(len(rows), _FREED_PER_STEP)):
-            rows.popitem()
-        yield
 
 
 def set_autopilot(tx: Transaction, request: AutopilotSetConfigRequest) -> bool | None:

@@ -31,7 +31,8 @@ from proconsul.domain.intention import Intention
 from proconsul.domain.messages import MessageType
 from proconsul.domain.prepared_query import PreparedQuery
 from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole
-from proconsul.state.tables import Tables, Transaction
+from proconsul.state.tables import Tables
+from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
 
 Row = TypeVar(
@@ -76,18 +77,17 @@ class Table(Struct, Generic[Row], frozen=True):
         if not key:
             raise WireError(f"record of type {int(self.record)} without an ID")
         self._clear(tx, key)
-        tx.put(tx.t.rows.setdefault(self.record, {}), key, row)
+        tx.put(tx.group(tx.t.rows, self.record), key, row)
         if name:
-            tx.put(tx.t.names.setdefault(self.record, {}), name, key)
+            tx.put(tx.group(tx.t.names, self.record), name, key)
         if unknown:
             tx.put(tx.t.unknown, (self.record, key), unknown)
 
     def delete(self, tx: Transaction, key: str) -> None:
         """Delete a row, if it is there."""
-        rows = self.rows(tx.t)
-        if key in rows:
+        if key in self.rows(tx.t):
             self._clear(tx, key)
-            tx.remove(rows, key)
+            tx.ungroup(tx.t.rows, self.record, key)
             tx.bump(self.index)
             tx.touch(self.index)
 
@@ -95,7 +95,7 @@ class Table(Struct, Generic[Row], frozen=True):
         """Remove what is kept beside a row."""
         row, names = self.rows(tx.t).get(key), tx.t.names.get(self.record, {})
         if row is not None and names.get(name := self.name(row)) == key:
-            tx.remove(names, name)
+            tx.ungroup(tx.t.names, self.record, name)
         if (self.record, key) in tx.t.unknown:
             tx.remove(tx.t.unknown, (self.record, key))
 

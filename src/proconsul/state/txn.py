@@ -25,9 +25,11 @@ from proconsul.domain.txn import (
 )
 from proconsul.state import catalog, intentions, kv, sessions
 from proconsul.state.errors import StateError
-from proconsul.state.frozen import View
-from proconsul.state.tables import Transaction
+from proconsul.state.sorted_rows import SortedRows
+from proconsul.state.transaction import Transaction
 from proconsul.util.steps import Steps, mapped
+
+_OPERATION_EFFORT = 8
 
 
 def missing_node(name: str) -> str:
@@ -52,11 +54,11 @@ class Tree(NamedTuple):
     waits for, and one may ask for the whole store 64 times.
     """
 
-    rows: View[DirEntry]
+    rows: SortedRows[DirEntry]
 
     def results(self) -> Steps[list[TxnResult]]:
-        """One for each key. To be called once."""
-        return mapped(self.rows, lambda item: TxnResult(kv=item[1]))
+        """Returns one result for each key."""
+        return mapped(self.rows.values(), lambda row: TxnResult(kv=row))
 
 
 Results: TypeAlias = list[TxnResult | Tree]
@@ -69,31 +71,33 @@ class Outcome(NamedTuple):
     errors: list[TxnError]
 
 
-def apply(tx: Transaction, ops: list[TxnOp]) -> Outcome:
+def apply(tx: Transaction, ops: list[TxnOp]) -> Steps[Outcome]:
     """Apply to `tx`, which the caller must roll back if there are errors."""
     results: Results = []
     errors: list[TxnError] = []
     tx.service_ids = [op.service.service.id.lower() for op in ops if op.service is not None]
     for at, op in enumerate(ops):
         try:
-            results += _dispatch(tx, op)
+            results += yield from _dispatch(tx, op)
         except StateError as error:
             errors.append(TxnError(at, str(error)))
+        if tx.is_due(_OPERATION_EFFORT):
+            yield
     return Outcome([], errors) if errors else Outcome(results, [])
 
 
-def _dispatch(tx: Transaction, op: TxnOp) -> Results:
+def _dispatch(tx: Transaction, op: TxnOp) -> Steps[Results]:
     if op.kv is not None:
-        return _kv(tx, op.kv)
+        return (yield from _kv(tx, op.kv))
     if bytes(op.intention) != bytes(NIL):
         intentions.apply(tx, bytes(op.intention))
         return []
     if op.node is not None:
-        return _node(tx, op.node)
+        return (yield from _node(tx, op.node))
     if op.service is not None:
-        return _service(tx, op.service)
+        return (yield from _service(tx, op.service))
     if op.check is not None:
-        return _check(tx, op.check)
+        return (yield from _check(tx, op.check))
     if op.session is not None:
         if op.session.verb != "delete":
             raise StateError(f'failed to delete session: unknown Session verb "{op.session.verb}"')
@@ -102,7 +106,7 @@ def _dispatch(tx: Transaction, op: TxnOp) -> Results:
     raise StateError("no operation specified")
 
 
-def _kv(tx: Transaction, op: TxnKVOp) -> Results:
+def _kv(tx: Transaction, op: TxnKVOp) -> Steps[Results]:
     entry, key = op.dir_ent, op.dir_ent.key
     row: DirEntry | None = tx.t.kvs.get(key)
     match op.verb:
@@ -116,7 +120,7 @@ def _kv(tx: Transaction, op: TxnKVOp) -> Results:
                 raise StateError(f'failed to delete key "{key}", index is stale')
             return []
         case domain.KV_DELETE_TREE:
-            kv.delete_tree(tx, key)
+            yield from kv.delete_tree(tx, key)
             return []
         case domain.KV_CAS:
             row = kv.set_cas(tx, entry)
@@ -137,7 +141,7 @@ def _kv(tx: Transaction, op: TxnKVOp) -> Results:
                 raise StateError(f'key "{key}" doesn\'t exist')
             return [TxnResult(kv=row)]
         case domain.KV_GET_TREE:
-            return [Tree(tx.t.kv_views.open(key))]
+            return [Tree(tx.t.kvs.part(key))]
         case domain.KV_CHECK_SESSION:
             row = _expect(row, "session", key)
             if row.session != entry.session:
@@ -173,7 +177,7 @@ def _cas(found: int | None, wanted: int, stale: str) -> None:
         raise StateError(stale)
 
 
-def _node(tx: Transaction, op: TxnNodeOp) -> Results:
+def _node(tx: Transaction, op: TxnNodeOp) -> Steps[Results]:
     wanted = op.node
 
     def current() -> Node | None:
@@ -186,7 +190,7 @@ def _node(tx: Transaction, op: TxnNodeOp) -> Results:
             if current() is None:
                 raise StateError(missing_node(wanted.node))
         case "set":
-            catalog.ensure_node(tx, wanted)
+            yield from catalog.ensure_node(tx, wanted)
         case "cas":
             existing = tx.t.nodes.get(wanted.node.lower())
             _cas(
@@ -194,22 +198,22 @@ def _node(tx: Transaction, op: TxnNodeOp) -> Results:
                 wanted.modify_index,
                 f'failed to set node "{wanted.node}", index is stale',
             )
-            catalog.ensure_node(tx, wanted)
+            yield from catalog.ensure_node(tx, wanted)
         case "delete":
-            catalog.delete_node(tx, wanted.node)
+            yield from catalog.delete_node(tx, wanted.node)
             return []
         case "delete-cas":
             existing = tx.t.nodes.get(wanted.node.lower())
             if existing is None or existing.modify_index != wanted.modify_index:
                 raise StateError(f'failed to delete node "{wanted.node}", index is stale')
-            catalog.delete_node(tx, wanted.node)
+            yield from catalog.delete_node(tx, wanted.node)
             return []
         case _:
             raise StateError(f'unknown Node verb "{op.verb}"')
     return _result(current(), lambda row: TxnResult(node=row))
 
 
-def _service(tx: Transaction, op: TxnServiceOp) -> Results:
+def _service(tx: Transaction, op: TxnServiceOp) -> Steps[Results]:
     wanted, node = op.service, op.node
     existing = catalog.get_service(tx.t, node, wanted.id)
     match op.verb:
@@ -217,23 +221,23 @@ def _service(tx: Transaction, op: TxnServiceOp) -> Results:
             if existing is None:
                 raise StateError(missing_service(node, wanted.id))
         case "set":
-            catalog.ensure_service(tx, node, wanted)
+            yield from catalog.ensure_service(tx, node, wanted)
         case "cas":
             _cas(
                 existing.modify_index if existing else None,
                 wanted.modify_index,
                 f'failed to set service "{wanted.id}" on node "{node}", index is stale',
             )
-            catalog.ensure_service(tx, node, wanted)
+            yield from catalog.ensure_service(tx, node, wanted)
         case "delete":
-            catalog.delete_service(tx, node, wanted.id)
+            yield from catalog.delete_service(tx, node, wanted.id)
             return []
         case "delete-cas":
             if existing is None or existing.modify_index != wanted.modify_index:
                 raise StateError(
                     f'failed to delete service "{wanted.id}" on node "{node}", index is stale'
                 )
-            catalog.delete_service(tx, node, wanted.id)
+            yield from catalog.delete_service(tx, node, wanted.id)
             return []
         case _:
             raise StateError(f'unknown Service verb "{op.verb}"')
@@ -241,7 +245,7 @@ def _service(tx: Transaction, op: TxnServiceOp) -> Results:
     return _result(row, lambda found: TxnResult(service=found))
 
 
-def _check(tx: Transaction, op: TxnCheckOp) -> Results:
+def _check(tx: Transaction, op: TxnCheckOp) -> Steps[Results]:
     wanted: HealthCheck = op.check
     existing = catalog.get_check(tx.t, wanted.node, wanted.check_id)
     name = f'check "{wanted.check_id}" on node "{wanted.node}"'
@@ -250,21 +254,21 @@ def _check(tx: Transaction, op: TxnCheckOp) -> Results:
             if existing is None:
                 raise StateError(missing_check(wanted))
         case "set":
-            catalog.ensure_check(tx, wanted)
+            yield from catalog.ensure_check(tx, wanted)
         case "cas":
             _cas(
                 existing.modify_index if existing else None,
                 wanted.modify_index,
                 f"failed to set {name}, index is stale",
             )
-            catalog.ensure_check(tx, wanted)
+            yield from catalog.ensure_check(tx, wanted)
         case "delete":
-            catalog.delete_check(tx, wanted.node, wanted.check_id)
+            yield from catalog.delete_check(tx, wanted.node, wanted.check_id)
             return []
         case "delete-cas":
             if existing is None or existing.modify_index != wanted.modify_index:
                 raise StateError(f"failed to delete {name}, index is stale")
-            catalog.delete_check(tx, wanted.node, wanted.check_id)
+            yield from catalog.delete_check(tx, wanted.node, wanted.check_id)
             return []
         case _:
             raise StateError(f'unknown Check verb "{op.verb}"')

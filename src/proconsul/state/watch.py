@@ -7,17 +7,17 @@ called once. This happens in steps, because thousands may wait for the same key.
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
-from typing import Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
+from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
 
 T = TypeVar("T")
 Callback = Callable[[], None]
 
-_KEYS_MANY = 256
+_KEYS_PER_STEP = 256
 _CHANGES_KEPT = 8192
 """How many keys are kept with the version of their last change: more than change while an answer is made."""
 _KV = "kv"
@@ -88,30 +88,43 @@ class WatchRegistry:
                 del self._by_key[key]
                 self._count_prefix(key, -1)
 
-    def fire(self, touched: AbstractSet[Hashable], trees: Iterable[Iterable[str]] = ()) -> None:
-        """Call everyone who waits for one of `touched`, or for a key of one of the `trees`, each once.
+    def fire(self, touched: AbstractSet[Hashable], trees: Sequence[SortedRows[Any]] = ()) -> None:
+        """Calls everyone who waits for one of `touched`, or for a key of one of the `trees`, each once.
 
-        Trees are keys of the key-value store that changed together, in order.
+        Trees are parts of the key-value store that were deleted. They are emptied afterwards.
         """
         self.version += 1
         self._keep_changes(touched, is_all=not trees)
-        if not self._by_key:
-            return
+        if trees or (self._by_key and touched):
+            self.run(self._fired(touched, trees))
+
+    def _fired(self, touched: Iterable[Hashable], trees: Sequence[SortedRows[Any]]) -> Steps[None]:
+        """Callers that begin to wait between these steps may be woken, too. They just ask again."""
         woken: dict[_Registration, None] = {}
-        if trees or len(touched) > _KEYS_MANY:
-            touched = self._watched(touched, trees)
-        for key in touched:
-            waiting = self._by_key.get(key)
-            if waiting:
+        for count, key in enumerate(self._concerned(touched, trees), start=1):
+            if waiting := self._by_key.get(key):
                 woken.update(waiting)
-            if self._prefix_lengths and isinstance(key, tuple) and key[0] == _KV:
-                for length in self._prefix_lengths:
-                    if length <= len(key[1]):
-                        waiting = self._by_key.get((_KV_PREFIX, key[1][:length]))
-                        if waiting:
-                            woken.update(waiting)
-        if woken:
-            self.run(self._wake(woken))
+            if count % _KEYS_PER_STEP == 0:
+                yield
+        yield from self._wake(woken)
+        for tree in trees:
+            yield from tree.release()
+
+    def _concerned(
+        self, touched: Iterable[Hashable], trees: Sequence[SortedRows[Any]]
+    ) -> Iterator[Hashable]:
+        """Yields the keys of watches that a commit concerns, and None for each one that it does not."""
+        lengths = list(self._prefix_lengths)
+        for key in touched:
+            yield key
+            if lengths and isinstance(key, tuple) and key[0] == _KV:
+                yield from ((_KV_PREFIX, key[1][:n]) for n in lengths if n <= len(key[1]))
+        for tree in filter(None, trees):
+            for key in list(self._by_key):
+                kind, name = key[:2] if isinstance(key, tuple) else ("", "")
+                is_key, is_prefix = kind == _KV, kind == _KV_PREFIX
+                has_changed = (is_key and name in tree) or (is_prefix and tree.has_prefix(name))
+                yield key if has_changed else None
 
     def _keep_changes(self, touched: AbstractSet[Hashable], *, is_all: bool) -> None:
         """Notes that the present version changed `touched`; without `is_all`, and other keys."""
@@ -138,25 +151,6 @@ class WatchRegistry:
                 if isinstance(key, tuple) and key[0] == _KV and key[1].startswith(prefixes):
                     return True
         return False
-
-    def _watched(
-        self, touched: AbstractSet[Hashable], trees: Iterable[Iterable[str]]
-    ) -> AbstractSet[Hashable]:
-        """Returns those of very many keys that somebody waits for."""
-        found = self._by_key.keys() & touched
-        names = [key[1] for key in touched if isinstance(key, tuple) and key[0] == _KV]
-        for ordered in (sorted(names), *map(list, trees)):
-            found.update(self._waited_for(ordered) if ordered else ())
-        return found
-
-    def _waited_for(self, names: list[str]) -> Iterable[Hashable]:
-        """Yields the watched keys and prefixes that concern one of the sorted `names` of keys."""
-        for watched in self._by_key:
-            if isinstance(watched, tuple) and watched[0] in {_KV, _KV_PREFIX}:
-                place = bisect_left(names, watched[1])
-                name = names[place] if place < len(names) else ""
-                if name == watched[1] or (watched[0] == _KV_PREFIX and name.startswith(watched[1])):
-                    yield watched
 
     def fire_all(self) -> None:
         """Call everyone, for when the whole state was replaced."""

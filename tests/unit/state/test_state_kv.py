@@ -1,7 +1,5 @@
 from __future__ import annotations
 
-from itertools import pairwise
-
 import pytest
 
 from proconsul.domain.catalog import CRITICAL, HealthCheck, RegisterRequest
@@ -12,7 +10,6 @@ from proconsul.domain.txn import TxnKVOp, TxnOp, TxnRequest, TxnResult
 from proconsul.state import kv
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
-from proconsul.state.tables import Transaction
 from proconsul.state.txn import Outcome, Tree
 from proconsul.util.steps import finished
 
@@ -246,35 +243,20 @@ def test_a_commit_while_an_answer_is_made_wakes_whom_it_may_concern(
         ("u", True, False),
     ],
 )
+@pytest.mark.parametrize("touched_max", [0, kv.TOUCHED_MAX])
 def test_a_deleted_tree_wakes_those_who_wait_for_one_of_its_keys(
-    world: World, key: str, is_prefix: bool, wakes: bool
+    world: World,
+    monkeypatch: pytest.MonkeyPatch,
+    touched_max: int,
+    key: str,
+    is_prefix: bool,
+    wakes: bool,
 ) -> None:
+    monkeypatch.setattr(kv, "TOUCHED_MAX", touched_max)
     for name in ("s", "t/1", "t/2", "u"):
         world.kv("set", name)
     queries, woken = world.fsm.store.kv, list[bool]()
     watch = finished(queries.entries(key)).watch if is_prefix else queries.get(key).watch
     watch.add(lambda: woken.append(True))
-    tx = Transaction(world.fsm.store.tables, world.index + 1)
-    kv.delete_tree(tx, "t/")
-    assert not tx.touched  # of 50,000 keys that would take longer than to delete them
-    tx.rollback()
     world.kv("delete-tree", "t/")
     assert woken == [True] * wakes
-
-
-def test_tombstones_are_reaped_a_few_at_a_time(world: World) -> None:
-    """Sixty thousand in one command once stopped every server for most of a second."""
-    for number in range(2 * kv.REAPED_AT_ONCE + 1):
-        world.kv("set", f"k{number}")
-    world.kv("set", "young")
-    for number in range(2 * kv.REAPED_AT_ONCE + 1):
-        world.kv("delete", f"k{number}")
-    until = world.index
-    world.kv("delete", "young")
-    tombstones = world.fsm.store.tables.tombstones
-    left = [len(tombstones)]
-    for index in kv.reaping_indexes(tombstones, until):
-        world.apply(MessageType.TOMBSTONE, TombstoneRequest(reap_index=index))
-        left.append(len(tombstones))
-    assert list(tombstones) == ["young"]
-    assert max(before - after for before, after in pairwise(left)) == kv.REAPED_AT_ONCE

@@ -24,7 +24,7 @@ from proconsul.domain.messages import MessageType, encode_command
 from proconsul.state import config_graph
 from proconsul.state.fsm import Fsm
 from proconsul.testing.durations import assert_brief
-from proconsul.util.steps import finished
+from proconsul.util.steps import Steps, finished
 from proconsul.wire import msgpack
 
 KEYS = 100_000
@@ -175,7 +175,7 @@ def test_config_entries_that_have_nothing_to_do_with_a_change_are_not_looked_at(
 ) -> None:
     fsm, index, looked_at = Fsm(), 0, 0
 
-    def compiled(service: str, entries: ChainEntries) -> tuple[str, str]:
+    def compiled(service: str, entries: ChainEntries) -> Steps[tuple[str, str]]:
         nonlocal looked_at
         looked_at += 1
         return config_graph_compiled(service, entries)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from proconsul.core.raft.membership import check, of_entry
 from proconsul.core.raft.types import Output, RaftError, SnapshotMeta
 from proconsul.drivers.raft.loading import load
+from proconsul.util.steps import finished
 from proconsul.wire.raft import Configuration, LogType
 
 if TYPE_CHECKING:
@@ -62,7 +63,7 @@ def recover(
         entry = raft_log.get(index)
         term = entry.term
         if entry.type is LogType.COMMAND:
-            fsm.apply(index, entry.data, entry.extensions, entry.term)
+            finished(fsm.apply_steps(index, entry.data, entry.extensions, entry.term))
     sink = snapshots.create(SnapshotMeta(index, term, configuration, 1))
     try:
         for chunk in fsm.snapshot():

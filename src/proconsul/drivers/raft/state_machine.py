@@ -1,7 +1,7 @@
 """Runs the replicated state machine on the event loop that reads its state.
 
-Committed entries arrive from Raft's loop in batches (`applier.Applier`) and are applied in order, each with
-one synchronous call. Many entries are applied in slices, and the loop does other work in between.
+Committed entries arrive from Raft's loop in batches (`applier.Applier`) and are applied in order. Many
+entries, and the steps of a long one, are applied in slices, and the loop does other work in between.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, BinaryIO, NamedTuple, Protocol
 from proconsul.core.raft.membership import of_entry
 from proconsul.core.raft.types import SnapshotMeta
 from proconsul.drivers.loops import settle
+from proconsul.util.steps import Steps
 from proconsul.wire.raft import Configuration, LogType
 
 if TYPE_CHECKING:
@@ -37,8 +38,12 @@ time."""
 class Fsm(Protocol):
     """The replicated state machine."""
 
-    def apply(self, index: int, data: bytes, extensions: bytes = b"", term: int = 0) -> object:
-        """Applies one command. Its result is returned to the caller of `RaftNode.apply`.
+    def apply_steps(
+        self, index: int, data: bytes, extensions: bytes = b"", term: int = 0
+    ) -> Steps[object]:
+        """Applies one command in steps. Its result is returned to the caller of `RaftNode.apply`.
+
+        Neither another command nor a snapshot begins between the steps.
 
         `extensions` and `term` are those of the log entry. Leaders of newer Consul versions split large
         commands, and the extensions say which part an entry is.
@@ -83,6 +88,10 @@ class StateMachine:
     def __init__(self, fsm: Fsm, on_failure: Callable[[Exception], None], metrics: Metrics) -> None:
         self._fsm, self._on_failure, self._metrics = fsm, on_failure, metrics
         self._waiting: deque[Committed | Restored] = deque()
+        self._applying: Steps[object] | None = None
+        """The remaining steps of the first waiting entry, once it has begun."""
+        self._freezing: list[asyncio.Future[FrozenState]] = []
+        """Snapshots that wait until that entry is applied."""
         self._scheduled = False
         self._failure: Exception | None = None
         self.on_progress: Callable[[], None] | None = None
@@ -107,6 +116,8 @@ class StateMachine:
             if isinstance(work, Committed) and work.future is not None:
                 settle(work.future, error=error)
         self._waiting.clear()
+        while self._freezing:
+            settle(self._freezing.pop(), error=error)
 
     def _run(self) -> None:
         self._scheduled = False
@@ -118,10 +129,10 @@ class StateMachine:
                 work = waiting[0]  # removed only when it is done, so that its caller gets a failure
                 if isinstance(work, Restored):
                     self._restore(work)
-                else:
-                    self._apply(work)
+                    waiting.popleft()
+                elif self._apply(work):
                     applied += 1
-                waiting.popleft()
+                    waiting.popleft()
                 if waiting and loop.time() > until:
                     self._scheduled = True
                     loop.call_soon(self._run)
@@ -140,16 +151,29 @@ class StateMachine:
             self.on_progress = None
             progress()
 
-    def _apply(self, committed: Committed) -> None:
+    def _apply(self, committed: Committed) -> bool:
+        """Does one step of an entry. Returns True if that was its last."""
         entry, future = committed
         result: object = None
         if entry.type is LogType.COMMAND:
-            result = self._fsm.apply(entry.index, entry.data, entry.extensions, entry.term)
+            if self._applying is None:
+                self._applying = self._fsm.apply_steps(
+                    entry.index, entry.data, entry.extensions, entry.term
+                )
+            try:
+                next(self._applying)
+            except StopIteration as done:
+                result, self._applying = done.value, None
+            else:
+                return False
         elif (configuration := of_entry(entry)) is not None:
             self._configuration, self._configuration_index = configuration, entry.index
         self.index, self.term = entry.index, entry.term
         if future is not None:
             settle(future, result)
+        while self._freezing:
+            self._freeze(self._freezing.pop())
+        return True
 
     def _restore(self, restored: Restored) -> None:
         _draw(restored.replace())
@@ -173,9 +197,19 @@ class StateMachine:
             await asyncio.sleep(0)
 
     async def frozen(self) -> FrozenState:
-        """Returns the present state, to be written as a snapshot."""
+        """Returns the present state, to be written as a snapshot. A long entry is finished first."""
+        state: asyncio.Future[FrozenState] = asyncio.get_running_loop().create_future()
+        if self._applying is None:
+            self._freeze(state)
+        elif self._failure is None:
+            self._freezing.append(state)
+        else:
+            raise self._failure
+        return await state
+
+    def _freeze(self, state: asyncio.Future[FrozenState]) -> None:
         meta = SnapshotMeta(self.index, self.term, self._configuration, self._configuration_index)
-        return FrozenState(meta, self._fsm.snapshot())
+        settle(state, FrozenState(meta, self._fsm.snapshot()))
 
 
 class FrozenState:

@@ -13,7 +13,6 @@ from collections.abc import Callable
 from proconsul.domain.kv import TombstoneRequest
 from proconsul.domain.messages import MessageType
 from proconsul.server.context import ServerContext
-from proconsul.state.kv import reaping_indexes
 from proconsul.util.errors import ProconsulError
 
 LOCK_DELAY_S_MAX = 60.0
@@ -63,17 +62,16 @@ async def reap_forever(context: ServerContext) -> None:
     """Times, with the last index of the state at each of them."""
     while True:
         await asyncio.sleep(GRANULARITY_S)
-        now, tombstones = clock(), context.store.tables.tombstones
-        if tombstones:
+        now = clock()
+        if context.store.tables.tombstones:
             marks.append((now, context.store.last_index()))
         due = [index for at, index in marks if now - at >= TTL_S]
         if not due:
             continue
         marks = [mark for mark in marks if mark[1] > due[-1]]
         try:
-            for index in reaping_indexes(tombstones, due[-1]):
-                request = TombstoneRequest(datacenter=context.datacenter, reap_index=index)
-                await context.apply(MessageType.TOMBSTONE, request)
+            request = TombstoneRequest(datacenter=context.datacenter, reap_index=due[-1])
+            await context.apply(MessageType.TOMBSTONE, request)
         except (ProconsulError, TimeoutError) as error:
             log.error("failed to reap tombstones, will retry: %s", error)
             marks.insert(0, (now - TTL_S, due[-1]))

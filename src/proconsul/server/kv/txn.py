@@ -106,7 +106,7 @@ class Txn:
 
     def _check_trees(self, ops: Iterable[TxnOp]) -> None:
         """Limits the results. Otherwise 64 copies of the whole store could fill the memory."""
-        keys = self._context.store.tables.kv_keys
+        keys = self._context.store.tables.kvs
         trees = [op.kv.dir_ent.key for op in ops if op.kv and op.kv.verb == kv.KV_GET_TREE]
         if len(trees) > 1 and sum(map(keys.count, trees)) > TREES_KEYS_MAX:
             raise RequestError(

@@ -19,6 +19,7 @@ from proconsul.drivers.raft.transport import Transport
 from proconsul.drivers.stream import PushStream
 from proconsul.testing.waiting import until
 from proconsul.util.metrics import Metrics
+from proconsul.util.steps import Steps
 from proconsul.wire.raft import Server, Suffrage
 
 FAST = Config(1.0, 1.0, 1.0, 0.01, trailing_logs=20)
@@ -31,7 +32,10 @@ class Recorder:
     def __init__(self) -> None:
         self.commands: list[bytes] = []
 
-    def apply(self, index: int, data: bytes, extensions: bytes = b"", term: int = 0) -> object:
+    def apply_steps(
+        self, index: int, data: bytes, extensions: bytes = b"", term: int = 0
+    ) -> Steps[object]:
+        yield from ()
         if data == b"boom":
             raise RuntimeError("cannot apply")
         self.commands.append(data)

@@ -11,14 +11,19 @@ import pytest
 
 from proconsul.core.raft.log import Log, MemoryLogStore
 from proconsul.core.raft.types import LeadershipLost, SnapshotMeta
+from proconsul.drivers.raft import state_machine
 from proconsul.drivers.raft.applier import Applier
 from proconsul.drivers.raft.snapshots import Snapshot
 from proconsul.util.metrics import Metrics
+from proconsul.util.steps import Steps
 from proconsul.wire.raft import Configuration, Entry, LogType
 
 
 class _Fsm:
-    def apply(self, index: int, data: bytes, extensions: bytes = b"", term: int = 0) -> object:
+    def apply_steps(
+        self, index: int, data: bytes, extensions: bytes = b"", term: int = 0
+    ) -> Steps[object]:
+        yield from ()
         return data
 
     def snapshot(self) -> Iterator[bytes]:
@@ -66,5 +71,41 @@ def test_a_snapshot_of_the_quorums_history_takes_back_what_was_not() -> None:
         log.append([Entry(6, 3, LogType.COMMAND, b"theirs")])
         applier.committed(6)
         assert (applier.index, applier.term, applier.pending) == (6, 3, 0)
+
+    asyncio.run(scenario())
+
+
+class _Counter(_Fsm):
+    """Needs as many steps for a command as it has bytes. Its state is the number of steps so far."""
+
+    def __init__(self) -> None:
+        self.steps = 0
+
+    def apply_steps(
+        self, index: int, data: bytes, extensions: bytes = b"", term: int = 0
+    ) -> Steps[object]:
+        for _ in data:
+            self.steps += 1
+            yield
+        return self.steps
+
+    def snapshot(self) -> Iterator[bytes]:
+        return iter([str(self.steps).encode()])
+
+
+def test_a_snapshot_waits_for_the_end_of_a_long_entry_and_the_loop_does_not(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(state_machine, "SLICE_S", -1.0)  # one step in each turn of the loop
+
+    async def scenario() -> None:
+        fsm, log = _Counter(), Log(MemoryLogStore())
+        applier = Applier(fsm, lambda _: None, Metrics())
+        applier.start(log)
+        log.append([Entry(index, 2, LogType.COMMAND, b"12345") for index in (1, 2)])
+        applier.committed(2)
+        assert (fsm.steps, applier.index) == (1, 0)
+        state = await applier.frozen()
+        assert (state.meta.index, await applier.read(state)) == (1, b"5")
 
     asyncio.run(scenario())

@@ -14,8 +14,8 @@ from proconsul.core.gossip.serf import Member, MemberStatus
 from proconsul.domain import catalog as c
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.server.catalog import reconcile
-from proconsul.server.fsm import RaftFsm
 from proconsul.server.tags import server_tags
+from proconsul.state.fsm import Fsm
 
 CONFIG = server_config("s1", bootstrap_expect=3)
 
@@ -36,7 +36,7 @@ class _State:
     """Commands applied at once."""
 
     def __init__(self) -> None:
-        self.fsm, self.index = RaftFsm(), 0
+        self.fsm, self.index = Fsm(), 0
         self.store = self.fsm.store
 
     async def apply(self, type_: MessageType, request: Any) -> Any:

@@ -16,7 +16,7 @@ from proconsul.server.sessions import timers as session_timers
 from proconsul.server.sessions.timers import SessionTimers
 from proconsul.state import sessions as sessions_state
 from proconsul.state.store import Store
-from proconsul.state.tables import Transaction
+from proconsul.state.transaction import Transaction
 from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError

@@ -1,0 +1,241 @@
+"""A table in the order of its keys, on which no operation takes long, even with millions of rows.
+
+The rows are kept in chunks, which are found by their largest keys: a B-tree with two levels. One `dict` would
+not do, since copying it, freeing it or letting it grow stops the interpreter for 50 ms at half a million
+rows.
+
+A `part` of the table shares its chunks, and a shared chunk is copied before it changes (copy on write). So
+a reader gets the rows of one moment at once, and may read them in steps while the table changes.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Callable, Iterator
+from itertools import chain
+from typing import Generic, TypeVar
+
+from msgspec import Struct
+
+from proconsul.util.steps import Steps
+
+V = TypeVar("V")
+
+CHUNK_ROWS_MAX = 512
+_UNKNOWN = -1
+_LAST_CHARACTER = "\U0010ffff"
+
+
+class _Chunk(Struct, Generic[V], eq=False):
+    keys: list[str]
+    """The keys of `rows` in order. There is at least one."""
+    rows: dict[str, V]
+    newest: int = _UNKNOWN
+    """The highest index of the rows, or `_UNKNOWN`."""
+    is_shared: bool = False
+    """True if another table may have this chunk, too. Its keys and rows never change again."""
+
+    def between(self, start: int, end: int | None = None) -> _Chunk[V]:
+        """Returns a copy of the rows at these places. It is empty if there are none."""
+        keys, rows = self.keys[start:end], self.rows
+        return _Chunk(keys, {key: rows[key] for key in keys})
+
+
+def _no_index(_row: object) -> int:
+    return 0
+
+
+class SortedRows(Generic[V]):
+    """Rows by key. A row is never None. The order is that of code points, which is the order of UTF-8."""
+
+    __slots__ = ("_chunks", "_index_of", "_last")
+
+    def __init__(self, index_of: Callable[[V], int] = _no_index) -> None:
+        """`index_of` returns the Raft index of a row, for `newest`."""
+        self._index_of = index_of
+        self._chunks: list[_Chunk[V]] = []
+        self._last: list[str] = []
+        """The largest key of each chunk."""
+
+    # -- reading
+
+    def __bool__(self) -> bool:
+        return bool(self._chunks)
+
+    def __len__(self) -> int:
+        return sum(len(chunk.keys) for chunk in self._chunks)
+
+    def __contains__(self, key: str) -> bool:
+        return self.get(key) is not None
+
+    def __iter__(self) -> Iterator[str]:
+        return chain.from_iterable(chunk.keys for chunk in self._chunks)
+
+    def values(self) -> Iterator[V]:
+        """Returns the rows in order. Like a `dict`, the table must not change while it is iterated."""
+        return chain.from_iterable(
+            map(chunk.rows.__getitem__, chunk.keys) for chunk in self._chunks
+        )
+
+    def items(self) -> Iterator[tuple[str, V]]:
+        """Returns the keys in order, each with its row."""
+        return zip(self, self.values(), strict=True)
+
+    def get(self, key: str) -> V | None:
+        """Returns the row of `key`; None if there is none."""
+        place = bisect_left(self._last, key)
+        return self._chunks[place].rows.get(key) if place < len(self._last) else None
+
+    def has_prefix(self, prefix: str) -> bool:
+        """Returns True if a key starts with `prefix`."""
+        return next(self._spans(prefix), None) is not None
+
+    def count(self, prefix: str) -> int:
+        """Returns how many keys start with `prefix`."""
+        return sum(end - start for _, start, end in self._spans(prefix))
+
+    def newest(self, prefix: str) -> int:
+        """Returns the highest index of the rows whose keys start with `prefix`; 0 if there are none."""
+        found = 0
+        for chunk, start, end in self._spans(prefix):
+            if end - start < len(chunk.keys):
+                rows = map(chunk.rows.__getitem__, chunk.keys[start:end])
+                found = max(found, *map(self._index_of, rows))
+                continue
+            if chunk.newest == _UNKNOWN:
+                chunk.newest = max(map(self._index_of, chunk.rows.values()))
+            found = max(found, chunk.newest)
+        return found
+
+    def part(self, prefix: str = "") -> SortedRows[V]:
+        """Returns the rows whose keys start with `prefix`, as a table that later changes do not affect."""
+        part = SortedRows(self._index_of)
+        for chunk, start, end in self._spans(prefix):
+            taken = chunk if end - start == len(chunk.keys) else chunk.between(start, end)
+            taken.is_shared = True
+            part._chunks.append(taken)
+        part._last = [chunk.keys[-1] for chunk in part._chunks]
+        return part
+
+    def _spans(self, prefix: str) -> Iterator[tuple[_Chunk[V], int, int]]:
+        """Yields the chunks that have keys with `prefix`, each with the range of these keys in it."""
+        first, last = bisect_left(self._last, prefix), _behind(self._last, prefix)
+        for place, chunk in enumerate(self._chunks[first : last + 1], first):
+            start = bisect_left(chunk.keys, prefix) if place == first else 0
+            end = _behind(chunk.keys, prefix) if place == last else len(chunk.keys)
+            if start < end:
+                yield chunk, start, end
+
+    # -- writing
+
+    def put(self, key: str, row: V) -> V | None:
+        """Inserts or replaces a row. Returns the row that it replaces."""
+        if not self._chunks:
+            self._replace(0, 0, [_Chunk([key], {key: row})])
+            return None
+        place = min(bisect_left(self._last, key), len(self._last) - 1)
+        chunk = self._own(place)
+        before = chunk.rows.get(key)
+        chunk.rows[key] = row
+        if chunk.newest != _UNKNOWN:
+            if (index := self._index_of(row)) >= chunk.newest:
+                chunk.newest = index
+            elif before is not None:  # a rollback, which may take the newest row back
+                chunk.newest = _UNKNOWN
+        if before is None:
+            insort(chunk.keys, key)
+            self._last[place] = chunk.keys[-1]
+            if len(chunk.keys) > CHUNK_ROWS_MAX:
+                self._split(place)
+        return before
+
+    def pop(self, key: str) -> V:
+        """Removes and returns a row, which must exist."""
+        place = bisect_left(self._last, key)
+        chunk = self._own(place)
+        row = chunk.rows.pop(key)
+        del chunk.keys[bisect_left(chunk.keys, key)]
+        if not chunk.keys:
+            self._replace(place, place + 1, [])
+            return row
+        self._last[place] = chunk.keys[-1]
+        if self._index_of(row) >= chunk.newest:
+            chunk.newest = _UNKNOWN
+        return row
+
+    def extend(self, rows: dict[str, V]) -> None:
+        """Inserts or replaces many rows. That is fast if they are in order and follow all present keys."""
+        keys = list(rows)
+        if not keys or keys != sorted(keys) or (self._last and keys[0] <= self._last[-1]):
+            for key, row in rows.items():
+                self.put(key, row)
+            return
+        whole, size = _Chunk(keys, rows), CHUNK_ROWS_MAX
+        chunks = [whole.between(start, start + size) for start in range(0, len(keys), size)]
+        self._replace(len(self._last), len(self._last), self._with_newest(chunks))
+
+    def cut(self, prefix: str) -> SortedRows[V]:
+        """Removes and returns the rows whose keys start with `prefix`."""
+        part = self.part(prefix)
+        if not part:
+            return part
+        first = bisect_left(self._last, prefix)
+        last = min(_behind(self._last, prefix), len(self._last) - 1)
+        head, tail = self._chunks[first], self._chunks[last]
+        before = head.between(0, bisect_left(head.keys, prefix))
+        after = tail.between(_behind(tail.keys, prefix))
+        self._replace(first, last + 1, _joined(before, after))
+        return part
+
+    def paste(self, part: SortedRows[V]) -> None:
+        """Takes back the result of `cut`. No key may have been added in its range since."""
+        first = part._chunks[0].keys[0]
+        place = bisect_left(self._last, first)
+        around = self._chunks[place] if place < len(self._chunks) else _Chunk[V]([], {})
+        at = bisect_left(around.keys, first)
+        chunks = _joined(around.between(0, at), part._chunks[0]) + part._chunks[1:]
+        chunks[-1:] = _joined(chunks[-1], around.between(at))
+        self._replace(place, place + 1, chunks)
+
+    def release(self) -> Steps[None]:
+        """Empties the table in steps, because freeing many rows at once takes long."""
+        while self._chunks:
+            self._chunks.pop()
+            self._last.pop()
+            yield
+
+    def _own(self, place: int) -> _Chunk[V]:
+        """Returns the chunk at `place`, which may be changed then."""
+        chunk = self._chunks[place]
+        if chunk.is_shared:
+            chunk = self._chunks[place] = _Chunk(chunk.keys.copy(), chunk.rows.copy(), chunk.newest)
+        return chunk
+
+    def _split(self, place: int) -> None:
+        chunk = self._chunks[place]
+        at = len(chunk.keys) // 2
+        halves = [chunk.between(0, at), chunk.between(at)]
+        self._replace(place, place + 1, self._with_newest(halves))
+
+    def _with_newest(self, chunks: list[_Chunk[V]]) -> list[_Chunk[V]]:
+        """Finds the highest indexes now, so that no reader has to do that for the whole table at once."""
+        for chunk in chunks:
+            chunk.newest = max(map(self._index_of, chunk.rows.values()))
+        return chunks
+
+    def _replace(self, start: int, end: int, chunks: list[_Chunk[V]]) -> None:
+        self._chunks[start:end] = chunks
+        self._last[start:end] = [chunk.keys[-1] for chunk in chunks]
+
+
+def _joined(left: _Chunk[V], right: _Chunk[V]) -> list[_Chunk[V]]:
+    """Returns two neighbours as one chunk if they fit, so that chunks stay large. Both may be empty."""
+    if left.keys and right.keys and len(left.keys) + len(right.keys) <= CHUNK_ROWS_MAX:
+        return [_Chunk(left.keys + right.keys, left.rows | right.rows)]
+    return [chunk for chunk in (left, right) if chunk.keys]
+
+
+def _behind(keys: list[str], prefix: str) -> int:
+    """Returns the place in sorted `keys` behind all that start with `prefix`, or would."""
+    kept = prefix.rstrip(_LAST_CHARACTER)
+    return bisect_left(keys, kept[:-1] + chr(ord(kept[-1]) + 1)) if kept else len(keys)
