@@ -1,14 +1,13 @@
 """Parses JSON with the errors and the tolerance of Go's `encoding/json`.
 
-The number of values is limited, because three bytes (`{},`) become an object of a hundred. The text itself is
-parsed in one call, so callers must also limit its size.
+The number of values is limited, because three bytes (`{},`) become an object of a hundred. A single text or
+number is parsed in one call, so callers must also limit the size.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -20,9 +19,12 @@ from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
 VALUES_MAX = 50_000
 """The limit for lists, maps and their items in one text. The largest real config entries have a tenth of
 it."""
+VALUES_AT_ONCE_MAX = 4096
+"""So many values are parsed in one call, which takes about a millisecond."""
 NESTING_MAX = 32
 """The limit for nested lists and maps. Data in the log must be readable on every server, however deep its
 stack is at that moment. Nothing in Consul has half as many levels."""
+_NOT_SPACE = re.compile(r"[^ \t\r\n]")
 _SURROGATE = re.compile("[\ud800-\udfff]")
 
 
@@ -40,45 +42,95 @@ def parse_json(body: bytes) -> Any:
 
 def json_steps(body: bytes) -> Steps[Any]:
     """Does the same as `parse_json`, in steps."""
-    _check_values(body)
-    yield
-    value = yield from _decoded(body)
-    yield
-    if body.count(b"{") + body.count(b"[") > NESTING_MAX and is_deeper(value, NESTING_MAX):
-        raise GoDecodeError("exceeded max depth")
-    return value
-
-
-def _decoded(body: bytes) -> Steps[Any]:
+    containers = body.count(b"{") + body.count(b"[")
+    values = containers + body.count(b",")  # punctuation in texts counts, too
+    if values > VALUES_MAX:
+        raise GoDecodeError(f"more than {VALUES_MAX} values in one request")
     if not body.strip():
         raise GoDecodeError("EOF")
-    try:
-        return msgspec.json.decode(body)
-    except RecursionError:
-        raise GoDecodeError("exceeded max depth") from None
-    except msgspec.MsgspecError as error:
-        reason = str(error)
-    except UnicodeDecodeError:
-        reason = ""  # Go replaces bytes that are not UTF-8, and so does the slower code below
-    if "truncated" in reason:
-        raise GoDecodeError("unexpected EOF")
     yield
-    text = body.decode("utf-8", "replace").lstrip()
-    try:
-        value = json.JSONDecoder().raw_decode(text)[0]
-    except json.JSONDecodeError as error:
-        found = text[error.pos : error.pos + 1]
-        if not found:
-            raise GoDecodeError("unexpected EOF") from None
-        raise GoDecodeError(f"invalid character {found!r} looking for beginning of value") from None
-    except (ValueError, RecursionError):
-        raise GoDecodeError("invalid JSON") from None
-    yield
-    return (
-        yield from _converted(
-            value, _whole, lambda item: _whole(item) if isinstance(item, str) else item
-        )
-    )
+    if values <= VALUES_AT_ONCE_MAX:
+        try:
+            value = msgspec.json.decode(body)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            if "truncated" in str(error):
+                raise GoDecodeError("unexpected EOF") from None
+        else:
+            if containers > NESTING_MAX and is_deeper(value, NESTING_MAX):
+                raise GoDecodeError("exceeded max depth")
+            return value
+        yield
+    return (yield from _Parser(body.decode("utf-8", "replace")).value(NESTING_MAX))
+
+
+class _Parser:
+    """Parses in steps, for texts that are too long for one call of `msgspec`, or that it refuses.
+
+    Like Go, it ignores what follows the first value, and replaces bytes that are not UTF-8.
+    """
+
+    def __init__(self, text: str) -> None:
+        self._text, self._at, self._count = text, 0, 0
+        self._scalars = json.JSONDecoder()
+
+    def value(self, levels: int) -> Steps[Any]:
+        """Returns the next value, in which lists and maps may be nested in so many `levels`."""
+        self._count += 1
+        if not self._count % ROWS_PER_STEP:
+            yield
+        if (opening := self._peek()) not in "[{":
+            return self._scalar()
+        if not levels:
+            raise GoDecodeError("exceeded max depth")
+        self._at += 1
+        closing, found = ("]", list[Any]()) if opening == "[" else ("}", dict[str, Any]())
+        if self._peek() == closing:
+            self._at += 1
+            return found
+        while True:
+            if isinstance(found, list):
+                found.append((yield from self.value(levels - 1)))
+            else:
+                key = self._key()
+                found[key] = yield from self.value(levels - 1)
+            if self._take("," + closing) == closing:
+                return found
+
+    def _key(self) -> str:
+        if self._peek() != '"':
+            raise self._invalid(self._at)
+        key: str = self._scalar()
+        self._take(":")
+        return key
+
+    def _scalar(self) -> Any:
+        try:
+            value, self._at = self._scalars.raw_decode(self._text, self._at)
+        except json.JSONDecodeError as error:
+            is_open = error.msg.startswith("Unterminated")
+            raise self._invalid(len(self._text) if is_open else error.pos) from None
+        except ValueError:
+            raise GoDecodeError("invalid JSON") from None
+        return _whole(value) if isinstance(value, str) else value
+
+    def _peek(self) -> str:
+        """Skips white space, and returns the next character."""
+        found = _NOT_SPACE.search(self._text, self._at)
+        if found is None:
+            raise GoDecodeError("unexpected EOF")
+        self._at = found.start()
+        return found[0]
+
+    def _take(self, allowed: str) -> str:
+        if (found := self._peek()) not in allowed:
+            raise self._invalid(self._at)
+        self._at += 1
+        return found
+
+    def _invalid(self, at: int) -> GoDecodeError:
+        if at >= len(self._text):
+            return GoDecodeError("unexpected EOF")
+        return GoDecodeError(f"invalid character {self._text[at]!r} looking for beginning of value")
 
 
 def is_unset(key: str, value: Any) -> bool:
@@ -89,39 +141,28 @@ def is_unset(key: str, value: Any) -> bool:
     return not value and key[:1].isupper()
 
 
-def _check_values(body: bytes) -> None:
-    """Raises an error if there may be too many values. Punctuation in texts counts, too."""
-    if len(body) > VALUES_MAX and sum(map(body.count, (b",", b"[", b"{"))) > VALUES_MAX:
-        raise GoDecodeError(f"more than {VALUES_MAX} values in one request")
+def _whole(text: str) -> str:
+    r"""Replaces escapes like `\ud800`, which are half a character, as Go does."""
+    return text if text.isascii() else _SURROGATE.sub("\N{REPLACEMENT CHARACTER}", text)
 
 
-def _converted(value: Any, text: Callable[[str], str], scalar: Callable[[Any], Any]) -> Steps[Any]:
-    """Applies `text` to the keys of maps, and `scalar` to all values that are neither lists nor maps."""
+def float_steps(value: Any) -> Steps[Any]:
+    """Converts free-form data like Go, where all numbers are float64, and 1 and 1.0 stay different."""
     if isinstance(value, list):
         items = []
         for at, item in enumerate(value):
             if not at % ROWS_PER_STEP:
                 yield
-            items.append((yield from _converted(item, text, scalar)))
+            items.append((yield from float_steps(item)))
         return items
     if isinstance(value, dict):
         found = {}
         for at, (key, item) in enumerate(value.items()):
             if not at % ROWS_PER_STEP:
                 yield
-            found[text(key)] = yield from _converted(item, text, scalar)
+            found[key] = yield from float_steps(item)
         return found
-    return scalar(value)
-
-
-def _whole(text: str) -> str:
-    r"""Replaces escapes like `\ud800`, which are half a character, as Go does."""
-    return _SURROGATE.sub("\N{REPLACEMENT CHARACTER}", text)
-
-
-def float_steps(value: Any) -> Steps[Any]:
-    """Converts free-form data like Go, where all numbers are float64, and 1 and 1.0 stay different."""
-    return _converted(value, str, _float)
+    return _float(value)
 
 
 def _float(value: Any) -> Any:
