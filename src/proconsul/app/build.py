@@ -22,6 +22,7 @@ from proconsul.core.raft.types import Config as RaftConfig
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
 from proconsul.domain.golang.decode import decode_service_definition, decode_struct
 from proconsul.domain.operator import AutopilotConfig
+from proconsul.drivers.loading import load
 from proconsul.drivers.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.limits import Rates
 from proconsul.server.acl.settings import AclSettings
@@ -219,6 +220,7 @@ async def _grpc_probe(
     target: str, timeout_s: float, use_tls: bool, skip_verify: bool, server_name: str
 ) -> None:
     """Loads gRPC with the first check that needs it, because it is large."""
+    await load("proconsul.interfaces.xds.health_probe")
     from proconsul.interfaces.xds.health_probe import probe
 
     await probe(target, timeout_s, use_tls, skip_verify, server_name)

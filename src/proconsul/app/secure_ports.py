@@ -7,6 +7,7 @@ speaks TLS wherever HTTPS is on. Later versions have `ports.grpc_tls` beside it;
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import ssl
 from pathlib import Path
@@ -74,6 +75,8 @@ class SecurePorts:
     def __init__(self, tls: Tls, automatic: AutoEncrypt | None) -> None:
         """Raises `ConfigError`."""
         self._automatic = automatic
+        self.reloaded = asyncio.Event()
+        """Set whenever the certificate may have changed. The gRPC server clears it."""
         self.reload(tls)
         if automatic is not None:
             automatic.on_change = self._renewed
@@ -100,6 +103,7 @@ class SecurePorts:
         https = https_context(tls, self._automatic.shown if self._automatic else None)
         pair = self._read(tls)
         self._tls, self._https, self._pair = tls, https, pair
+        self.reloaded.set()
 
     def _renewed(self, _auto: AutoTls) -> None:
         try:

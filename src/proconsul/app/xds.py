@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 from typing import TYPE_CHECKING
 
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts, grpc_addresses
 from proconsul.config.model import AgentConfig, ListenAddress
+from proconsul.drivers.loading import load
 from proconsul.drivers.scope import TaskScope
 from proconsul.util.address import host_port
 
 if TYPE_CHECKING:
     from proconsul.agent.proxies.source import ProxySource
-    from proconsul.interfaces.xds.server import XdsConfig
+    from proconsul.interfaces.xds.server import XdsConfig, XdsServer
 
 log = logging.getLogger("proconsul.agent")
 
@@ -27,6 +29,8 @@ async def serve_xds(
     gRPC takes tens of MB, so it is loaded only when the first proxy is registered.
     """
     await _first_proxy(agent)
+    await load("proconsul.interfaces.xds.server")
+    await load("proconsul.agent.proxies.source")
     from proconsul.interfaces.xds.server import XdsServer
 
     settings = _settings(config, secure)
@@ -36,9 +40,20 @@ async def serve_xds(
         addresses = ", ".join([*settings.binds, *settings.tls_binds])
         log.info("Started gRPC server: addresses=%s tls=%s", addresses, bool(settings.tls_binds))
         try:
-            await ended.wait()
+            async with TaskScope("certificate") as renewals:
+                if secure is not None:
+                    _ = renewals.supervise("renewals", partial(_renew, server, secure))
+                await ended.wait()
         finally:
             await server.stop()
+
+
+async def _renew(server: XdsServer, secure: SecurePorts) -> None:
+    """Gives the server each new certificate. If that fails, the supervisor calls this again."""
+    while True:
+        secure.reloaded.clear()
+        await server.renew(secure.certificate())
+        await secure.reloaded.wait()
 
 
 def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
@@ -67,7 +82,7 @@ def _settings(config: AgentConfig, secure: SecurePorts | None) -> XdsConfig:
     return XdsConfig(
         binds=[_bind(address) for address in plain],
         tls_binds=[_bind(address) for address in encrypted],
-        certificate=secure.certificate if secure is not None else None,
+        certificate=secure.certificate() if secure is not None else None,
         keepalive_interval_s=config.grpc_keepalive_interval_s,
         keepalive_timeout_s=config.grpc_keepalive_timeout_s,
     )

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
-from importlib import import_module
-
 from proconsul.drivers.http import Response
+from proconsul.drivers.loading import load
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.long_json import Rows
@@ -18,7 +16,7 @@ async def matrix(api: HttpApi, ask: Ask) -> Response:
     """GET /v1/internal/federation/matrix[?index=][&wait=]"""
     wait_ns, seen_index = wait_options(ask)
     token = await _operator_token(api, ask)
-    await _load("viewers")
+    await load("proconsul.agent.survey.viewers")
     with api.agent.viewers.of(token) as viewer:
         index, found = await viewer.matrix.get(seen_index, wait_ns / 1e9)
     await _operator_token(api, ask)  # it may have lost its rights during the wait
@@ -36,14 +34,14 @@ async def matrix(api: HttpApi, ask: Ask) -> Response:
 async def servers(api: HttpApi, ask: Ask) -> Response:
     """GET /v1/internal/federation/servers[?dc=]"""
     token = await _operator_token(api, ask)
-    await _load("viewers")
+    await load("proconsul.agent.survey.viewers")
     with api.agent.viewers.of(token) as viewer:
         return api.json(ask, await viewer.servers.get(_name(ask, "dc") or api.config.datacenter))
 
 
 async def path(api: HttpApi, ask: Ask) -> Response:
     """GET /v1/internal/federation/test?from=&to="""
-    await _load("paths")
+    await load("proconsul.agent.survey.paths")
     from proconsul.agent.survey.path_ends import End
     from proconsul.agent.survey.paths import PathTest
     from proconsul.agent.survey.questions import Questions
@@ -56,11 +54,6 @@ async def path(api: HttpApi, ask: Ask) -> Response:
     questions = Questions(api.agent.rpc, token, api.config.datacenter)
     test = PathTest(source, to, questions, await facts_of(api, token), api.agent.turns)
     return api.json(ask, await test.run())
-
-
-async def _load(module: str) -> None:
-    """Imports code that most agents never need, without holding the loop."""
-    await asyncio.to_thread(import_module, f"proconsul.agent.survey.{module}")
 
 
 async def _operator_token(api: HttpApi, ask: Ask) -> str:

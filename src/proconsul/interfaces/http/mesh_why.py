@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from proconsul.drivers.http import Response
+from proconsul.drivers.loading import load
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.query import Ask
@@ -19,14 +19,9 @@ NAME_CHARS_MAX = 256
 """The report repeats the names in every path."""
 
 
-def _load() -> None:
-    """Imports code that most agents never need. It takes 10 MB and would hold the loop."""
-    import proconsul.agent.why.collector  # noqa: F401 - only loaded here
-
-
 async def why(api: HttpApi, ask: Ask) -> Response:
     """GET /v1/internal/mesh/why?source=&destination=[&dc=][&upstream-dc=]"""
-    await asyncio.to_thread(_load)
+    await load("proconsul.agent.why.collector")
     from proconsul.agent.why.collector import explain
     from proconsul.agent.why.facts import Call
 

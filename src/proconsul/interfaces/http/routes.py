@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
-from importlib import import_module
-
 from proconsul.agent.agent import Agent
 from proconsul.drivers.http import Response
+from proconsul.drivers.loading import load
 from proconsul.interfaces.http import (
     acl,
     acl_legacy,
@@ -205,7 +203,7 @@ def _of_estate(name: str) -> Handler:
     """Returns a handler of the module `estate`. Importing that takes long, so a thread does it on demand."""
 
     async def handler(api: HttpApi, ask: Ask) -> Response:
-        module = await asyncio.to_thread(import_module, "proconsul.interfaces.http.estate")
+        module = await load("proconsul.interfaces.http.estate")
         response: Response = await getattr(module, name)(api, ask)
         return response
 

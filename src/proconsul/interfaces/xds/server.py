@@ -26,6 +26,7 @@ from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import Turns, budget_s, client
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.resources import ResourceSet
+from proconsul.interfaces.xds.ports import Certificate, Ports
 from proconsul.interfaces.xds.requests import request_steps
 from proconsul.interfaces.xds.subscriptions import Refusal, Request, Response, Subscriptions
 from proconsul.rpc.table import Cost
@@ -50,9 +51,6 @@ less for the removal of the rest. Raises `UnknownProxyError` or `ProxyDeniedErro
 closed when the proxy goes away.
 """
 
-Certificate = Callable[[], tuple[bytes, bytes]]
-"""Returns the present certificate chain and key, in PEM. gRPC calls it on its own threads."""
-
 
 @dataclass(frozen=True, slots=True)
 class XdsConfig:
@@ -60,7 +58,7 @@ class XdsConfig:
 
     binds: Sequence[str] = (f"127.0.0.1:{GRPC_PORT}",)
     tls_binds: Sequence[str] = ()
-    """Addresses for TLS. Every handshake asks for `certificate`."""
+    """Addresses for TLS. They show `certificate` until `XdsServer.renew` gives another one."""
     certificate: Certificate | None = None
     streams_max: int = 1000
     request_bytes_max: int = 4 * 1024 * 1024
@@ -77,11 +75,11 @@ class XdsServer:
         """`turns` shares the event loop's time with the rest of the agent."""
         self._config, self._watch = config, watch
         self.turns = turns or Turns()
-        self._server: grpc.aio.Server | None = None
+        handler, options = self._handler(), self._options()
+        self._plain = Ports(config.binds, handler, options)
+        self._secure = Ports(config.tls_binds, handler, options)
         self.first_requests = asyncio.Semaphore(FIRST_REQUESTS_AT_ONCE)
         self._streams = 0
-        self.ports: tuple[int, ...] = ()
-        """The bound ports after `start`, in the order of `binds` and `tls_binds`."""
         self.pushes = 0
         """How many responses all streams have sent."""
         self.refusals = 0
@@ -92,44 +90,36 @@ class XdsServer:
         """How many proxies are connected."""
         return self._streams
 
+    @property
+    def ports(self) -> tuple[int, ...]:
+        """The bound ports after `start`, in the order of `binds` and `tls_binds`."""
+        return (*self._plain.numbers, *self._secure.numbers)
+
     async def start(self) -> None:
         """Binds the addresses and serves. Raises `ProconsulError` if an address cannot be bound."""
-        server = grpc.aio.server(options=self._options())
+        await self._plain.open(None)
+        try:
+            await self._secure.open(self._config.certificate)
+        except ProconsulError:
+            await self.stop()  # noqa: ASYNC120 - if this is cancelled, nobody needs the reason
+            raise
+
+    async def renew(self, certificate: Certificate) -> None:
+        """Shows another certificate to new connections. Streams go on. Raises like `start`."""
+        await self._secure.open(certificate)
+
+    async def stop(self) -> None:
+        """Closes the listeners and all streams. Envoys keep their configuration."""
+        for ports in (self._plain, self._secure):
+            await ports.close(self._config.stop_grace_s)
+
+    def _handler(self) -> Any:
         handler: Any = grpc.stream_stream_rpc_method_handler(
             self._serve,
             request_deserializer=None,  # by `request_steps`
             response_serializer=discovery_pb2.DeltaDiscoveryResponse.SerializeToString,
         )
-        methods = {"DeltaAggregatedResources": handler}
-        server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(SERVICE, methods),))
-        try:
-            self.ports = self._bind(server)
-        except ProconsulError:
-            await server.stop(None)  # noqa: ASYNC120 - if this is cancelled, nobody needs the reason
-            raise
-        self._server = server
-        await server.start()
-
-    def _bind(self, server: grpc.aio.Server) -> tuple[int, ...]:
-        config, ports = self._config, []
-        binds = [(bind, None) for bind in config.binds]
-        for bind, certificate in binds + [(bind, config.certificate) for bind in config.tls_binds]:
-            try:
-                if certificate is None:
-                    ports.append(server.add_insecure_port(bind))
-                else:
-                    ports.append(server.add_secure_port(bind, _credentials(certificate)))
-            except RuntimeError as error:
-                raise ProconsulError(
-                    f"cannot serve gRPC on {bind}: {error}; see ports.grpc and addresses.grpc"
-                ) from error
-        return tuple(ports)
-
-    async def stop(self) -> None:
-        """Closes the listeners and all streams. Envoys keep their configuration."""
-        if self._server is not None:
-            server, self._server = self._server, None
-            await server.stop(self._config.stop_grace_s)
+        return grpc.method_handlers_generic_handler(SERVICE, {"DeltaAggregatedResources": handler})
 
     def _options(self) -> list[tuple[str, int]]:
         config = self._config
@@ -300,22 +290,6 @@ class _Stream:
             if key == TOKEN_KEY:
                 return value.decode() if isinstance(value, bytes) else str(value)
         return ""
-
-
-def _credentials(certificate: Certificate) -> grpc.ServerCredentials:
-    """Returns the credentials of one port, which take renewed certificates. Clients need none."""
-    shown: tuple[bytes, bytes] | None = None
-
-    def if_renewed() -> Any:  # gRPC documents None as an answer, but its type stubs lack it
-        # gRPC asks before each handshake, and replaces its TLS context unless it gets None. If it does that
-        # while another of its threads begins a handshake, the process can crash.
-        nonlocal shown
-        if (current := certificate()) == shown:
-            return None
-        chain, key = shown = current
-        return grpc.ssl_server_certificate_configuration([(key, chain)])
-
-    return grpc.dynamic_ssl_server_credentials(if_renewed(), if_renewed)
 
 
 def _message(response: Response) -> Any:

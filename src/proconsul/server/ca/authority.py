@@ -19,6 +19,7 @@ from proconsul.domain.base import bytes_of
 from proconsul.domain.federation import raw_time
 from proconsul.domain.messages import MessageType
 from proconsul.domain.spiffe import SigningId
+from proconsul.drivers.loading import load
 from proconsul.server.ca.limits import SigningLimits
 from proconsul.server.ca.provider import PROVIDER, CaError, Provider, root_row
 from proconsul.server.context import ServerContext
@@ -145,7 +146,8 @@ class CertificateAuthority:
     async def _change(
         self, config: ca.CAConfiguration, new: Provider, old: ca.CAConfiguration
     ) -> None:
-        from proconsul.pki.certificates import CertificateError  # loading it takes long
+        await load("proconsul.pki.ca")
+        from proconsul.pki.certificates import CertificateError
 
         is_new = new.state is None
         try:

@@ -22,6 +22,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.federation import raw_time
 from proconsul.domain.messages import MessageType
 from proconsul.domain.spiffe import SigningId, authority_common_name
+from proconsul.drivers.loading import load
 
 if TYPE_CHECKING:
     from proconsul.pki.ca import Subject
@@ -96,6 +97,7 @@ class Provider(Struct, frozen=True):
         if self.root_pem:
             return
         serial = 0 if self.config.root_cert else await self.next_serial()
+        await load("proconsul.pki.ca")
         key_pem, root_pem = await asyncio.to_thread(self._make_root, serial, self.now())
         await self.save(
             ca.CAConsulProviderState(id=self.id, private_key=key_pem, root_cert=root_pem)

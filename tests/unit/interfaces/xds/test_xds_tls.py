@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ssl
 from pathlib import Path
 
-from test_xds_server import Source
+import grpc
+import uvloop
+from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryResponse
+from test_xds_server import Source, request, status_of
 
-from proconsul.interfaces.xds.server import XdsConfig, XdsServer
+from proconsul.drivers.scope import TaskScope
+from proconsul.envoy.resources import LISTENER
+from proconsul.interfaces.xds.server import SERVICE, XdsConfig, XdsServer
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 
 
 def test_every_connection_sees_the_certificate_of_its_time(tmp_path: Path) -> None:
     authority = TestAuthority(tmp_path)
     old, new = authority.issue("old", ["old.example"]), authority.issue("new", ["new.example"])
-    shown = [_pems(old)]
 
     async def main() -> None:
         config = XdsConfig(
-            binds=("127.0.0.1:0",), tls_binds=("127.0.0.1:0",), certificate=lambda: shown[0]
+            binds=("127.0.0.1:0",), tls_binds=("127.0.0.1:0",), certificate=_pems(old)
         )
         server = XdsServer(config, Source().watch)
         await server.start()
@@ -27,12 +32,53 @@ def test_every_connection_sees_the_certificate_of_its_time(tmp_path: Path) -> No
             plain, secure = server.ports
             assert plain != secure
             assert await _names(secure, authority.ca_file) == ["old.example"]
-            shown[0] = _pems(new)
+            await server.renew(_pems(new))
             assert await _names(secure, authority.ca_file) == ["new.example"]
         finally:
             await server.stop()
 
     asyncio.run(main())
+
+
+def test_streams_go_on_while_certificates_are_renewed_during_many_handshakes(
+    tmp_path: Path,
+) -> None:
+    """A certificate that changed during a handshake once crashed the process."""
+    authority = TestAuthority(tmp_path)
+    renewals = [_pems(authority.issue(f"{n}", [f"{n}.example", "localhost"])) for n in range(6)]
+
+    async def shake_hands(port: int) -> None:
+        while True:
+            with contextlib.suppress(OSError):  # the port is closed for a moment
+                await _names(port, authority.ca_file)
+
+    async def main() -> None:
+        config = XdsConfig(binds=(), tls_binds=("127.0.0.1:0",), certificate=renewals[0])
+        server = XdsServer(config, Source().watch)
+        await server.start()
+        (port,) = server.ports
+        trust = grpc.ssl_channel_credentials(
+            await asyncio.to_thread(Path(authority.ca_file).read_bytes)
+        )
+        async with (
+            grpc.aio.secure_channel(f"localhost:{port}", trust) as channel,
+            TaskScope("") as scope,
+        ):
+            call = channel.stream_stream(f"/{SERVICE}/DeltaAggregatedResources")()
+            await call.write(request(proxy_id="gw").SerializeToString())
+            clusters = DeltaDiscoveryResponse.FromString(await call.read())
+            for _ in range(4):
+                _ = scope.spawn("handshakes", shake_hands(port))
+            for number, certificate in enumerate(renewals):
+                await server.renew(certificate)
+                assert f"{number}.example" in await _names(port, authority.ca_file)
+            await call.write(request(response_nonce=clusters.nonce).SerializeToString())
+            await call.write(request(LISTENER).SerializeToString())
+            assert DeltaDiscoveryResponse.FromString(await call.read()).type_url == LISTENER
+            await server.stop()
+            assert (await status_of(call))[0] is grpc.StatusCode.UNAVAILABLE
+
+    uvloop.run(main())
 
 
 def _pems(files: CertificateFiles) -> tuple[bytes, bytes]:
