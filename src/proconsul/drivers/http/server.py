@@ -83,7 +83,8 @@ class HttpServer:
         self._idle.set()
         self._date_second = 0
         self._date = b""
-        self._sweeper = self._loop.call_later(SWEEP_INTERVAL_S, self._sweep)
+        self._sweeper: asyncio.TimerHandle | None = None
+        """Runs only while there are connections, because waking up is most of an idle agent's work."""
 
     @property
     def connections(self) -> int:
@@ -148,7 +149,8 @@ class HttpServer:
     async def aclose(self, grace_s: float = 1.0) -> None:
         """Stops listening, lets requests finish for `grace_s`, and then ends the others with 503."""
         self.closing = True
-        self._sweeper.cancel()
+        if self._sweeper is not None:
+            self._sweeper.cancel()
         for listener in self._listeners:
             listener.close()
         for tls_listener in self._tls_listeners:
@@ -183,6 +185,7 @@ class HttpServer:
         """Counts a connection. Returns a response if it is refused."""
         self._connections.add(connection)
         self._idle.clear()
+        self._plan_sweep()
         self._per_client[connection.client] += 1
         if self.closing or len(self._connections) > self.limits.connections_max:
             return Response(503, b"", close=True)
@@ -283,4 +286,9 @@ class HttpServer:
         now = self._loop.time()
         for connection in [c for c in self._connections if c.deadline < now]:
             connection.expire()
-        self._sweeper = self._loop.call_later(SWEEP_INTERVAL_S, self._sweep)
+        self._sweeper = None
+        self._plan_sweep()
+
+    def _plan_sweep(self) -> None:
+        if self._sweeper is None and self._connections and not self.closing:
+            self._sweeper = self._loop.call_later(SWEEP_INTERVAL_S, self._sweep)
