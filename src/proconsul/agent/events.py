@@ -19,9 +19,15 @@ from proconsul.domain.base import NIL, bytes_of, decode, raw_bytes
 from proconsul.domain.catalog import NodeService
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import USER_EVENT_PREFIX
-from proconsul.domain.regexps.regexps import RegexpError, matching, small_regexp
+from proconsul.domain.regexps.regexps import (
+    SMALL_PROGRAM_MAX,
+    RegexpError,
+    matching,
+    regexp_in_steps,
+)
 from proconsul.domain.watches import event_index
 from proconsul.util.errors import WireError
+from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.agent")
 
@@ -79,7 +85,7 @@ def decode_event(data: bytes) -> UserEvent:
 _HEX = frozenset("0123456789abcdef")
 
 
-def check_event(event: UserEvent) -> None:
+def check_event(event: UserEvent) -> Steps[None]:
     """Raises `DomainError` with Consul's text for an event that must not be fired."""
     if not event.name:
         raise DomainError("User event missing name")
@@ -88,7 +94,7 @@ def check_event(event: UserEvent) -> None:
     filters = ("node", event.node_filter), ("service", event.service_filter)
     for what, expression in (*filters, ("tag", event.tag_filter)):
         try:
-            small_regexp(expression)
+            yield from regexp_in_steps(expression, SMALL_PROGRAM_MAX)
         except RegexpError as error:
             raise DomainError(f"Invalid {what} filter: {error}") from None
 

@@ -6,8 +6,11 @@ underscores are ignored here.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, NamedTuple
+from collections.abc import Container, Iterable, Mapping
+from typing import Any, NamedTuple, TypeAlias
+
+from proconsul.domain.golang.decode import has_too_many_fields
+from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
 
 WITHOUT_EFFECT = {
     "locality": "instances nearby are not preferred by region and zone",
@@ -50,37 +53,57 @@ class Known(NamedTuple):
     """Paths of fields that cannot be ignored, with the remedy."""
 
 
-def without_later_fields(service: Mapping[str, Any]) -> Known:
+_Paths: TypeAlias = "dict[str, _Paths | str]"
+"""A tree of names in lower case and without underscores. Its leaves are the dotted paths."""
+
+
+def _tree(paths: Iterable[str]) -> _Paths:
+    tree: _Paths = {}
+    for path in paths:
+        *parents, last = path.replace("_", "").split(".")
+        branch: Any = tree
+        for name in parents:
+            branch = branch.setdefault(name, {})
+        branch[last] = path
+    return tree
+
+
+_REMEDIES = {prefix + path: text for prefix in SERVICES for path, text in UNSUPPORTED.items()}
+_CONSEQUENCES = {
+    prefix + path: text for prefix in SERVICES for path, text in WITHOUT_EFFECT.items()
+}
+_LATER = _tree((*_REMEDIES, *_CONSEQUENCES))
+
+
+def without_later_fields(service: Mapping[str, Any]) -> Steps[Known]:
     """Removes fields that can be ignored, and fields that request nothing."""
-    idle: list[str] = []
-    unsupported: dict[str, str] = {}
-    for prefix in SERVICES:
-        for path in (*UNSUPPORTED, *WITHOUT_EFFECT):
-            rest, is_wanted = without_field(service, prefix + path)
-            if is_wanted and path in UNSUPPORTED:
-                unsupported[prefix + path] = UNSUPPORTED[path]
-                continue
-            service = rest
-            if is_wanted:
-                idle.append(f"{prefix}{path} ({WITHOUT_EFFECT[path]})")
-    return Known(_with_one_port(service), idle, unsupported)
+    wanted: set[str] = set()
+    rest = yield from _cut(service, _LATER, wanted, _REMEDIES)
+    idle = [f"{path} ({text})" for path, text in _CONSEQUENCES.items() if path in wanted]
+    unsupported = {path: text for path, text in _REMEDIES.items() if path in wanted}
+    return Known((yield from _with_one_port(rest)), idle, unsupported)
 
 
 def without_field(service: Mapping[str, Any], path: str) -> tuple[Mapping[str, Any], bool]:
     """Returns the definition without a field, and whether the field requested something."""
-    values: list[Any] = []
-    rest = _cut(service, path.replace("_", "").split("."), values)
-    return rest, any(_asks(value) for value in values)
+    wanted: set[str] = set()
+    return finished(_cut(service, _tree([path]), wanted, ())), bool(wanted)
 
 
-def _with_one_port(service: Mapping[str, Any]) -> Mapping[str, Any]:
+def _with_one_port(service: Mapping[str, Any]) -> Steps[Mapping[str, Any]]:
     """Replaces a list of `ports` by `port`: the given one, or else the default one in the list."""
     key = next((key for key in service if key.lower() == "ports"), "")
     ports = service.get(key)
-    if not isinstance(ports, list) or not all(isinstance(port, dict) for port in ports):
+    if not isinstance(ports, list):
         return service
-    named = [{name.lower(): value for name, value in port.items()} for port in ports]
-    default = next((port for port in named if port.get("default")), named[0] if named else {})
+    default: dict[str, Any] = {}
+    for at, port in enumerate(ports):
+        if not isinstance(port, dict) or has_too_many_fields(port):
+            return service
+        named = {name.lower(): value for name, value in port.items()}
+        if not at or (named.get("default") and not default.get("default")):
+            default = named
+        yield
     found = {name: value for name, value in service.items() if name != key}
     if default.get("port") and not any(found.get(name) for name in ("port", "Port")):
         found = {name: value for name, value in found.items() if name != "Port"}
@@ -94,19 +117,28 @@ def _asks(value: Any) -> bool:
     return bool(value) and not (isinstance(value, str) and value in _ORDINARY)
 
 
-def _cut(tree: Mapping[str, Any], path: list[str], values: list[Any]) -> Mapping[str, Any]:
-    """Returns `tree` without the field. Adds its values to `values`. Searches the items of lists, too."""
-    key = next((key for key in tree if key.lower().replace("_", "") == path[0]), None)
-    if key is None:
-        return tree
-    value = tree[key]
-    if len(path) == 1:
-        values.append(value)
-        return {name: item for name, item in tree.items() if name != key}
+def _cut(value: Any, paths: _Paths, wanted: set[str], kept: Container[str]) -> Steps[Any]:
+    """Returns `value` without the fields of `paths`. Searches the items of lists, too.
+
+    The paths of fields that request something are added to `wanted`. These stay if they are in `kept`.
+    """
     if isinstance(value, list):
-        below: Any = [
-            _cut(item, path[1:], values) if isinstance(item, Mapping) else item for item in value
-        ]
-    else:
-        below = _cut(value, path[1:], values) if isinstance(value, Mapping) else value
-    return {**tree, key: below}
+        items = []
+        for item in value:
+            items.append((yield from _cut(item, paths, wanted, kept)))
+            yield
+        return items
+    if not isinstance(value, Mapping):
+        return value
+    rest = {}
+    for at, (key, item) in enumerate(value.items(), 1):
+        if not at % ROWS_PER_STEP:
+            yield
+        below = paths.get(key.lower().replace("_", ""))
+        if not isinstance(below, str):
+            rest[key] = item if below is None else (yield from _cut(item, below, wanted, kept))
+        elif _asks(item):
+            wanted.add(below)
+            if below in kept:
+                rest[key] = item
+    return rest

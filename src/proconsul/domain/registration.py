@@ -17,20 +17,22 @@ from proconsul.domain.definitions import (
     multierror,
     validate_status,
 )
-from proconsul.domain.golang.decode import decode_service_definition
+from proconsul.domain.golang.decode import definition_steps
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.validate import check_service, check_service_meta, check_weights
+from proconsul.util.steps import Steps, mapped
 
 
-def service_problem(definition: ServiceDefinition) -> str | None:
+def service_problem(definition: ServiceDefinition) -> Steps[str | None]:
     """Returns the first error with which the catalog would refuse it, with Consul's text, or None."""
     service = definition.service
     if not service.service:
         return "Missing service name"
     if is_any_address(service.address):
         return "Invalid service address"
-    if wrong := excess(Checks=definition.checks) or excess_in_service(service):
+    if wrong := _excess(definition):
         return wrong
+    yield
     if wrong := check_weights(service.weights):
         return f"Invalid Weights: {wrong}"
     if wrong := check_service_meta(service.kind, service.meta):
@@ -38,7 +40,7 @@ def service_problem(definition: ServiceDefinition) -> str | None:
     if problems := check_service(service):
         return multierror(problems)
     try:
-        if wrong := _check_problem(definition.checks):
+        if wrong := (yield from _check_problem(definition.checks)):
             return wrong
     except DefinitionError as error:
         return f"Invalid check: {error}"
@@ -46,15 +48,21 @@ def service_problem(definition: ServiceDefinition) -> str | None:
     if sidecar is None:
         return None
     try:
-        return _check_problem(decode_service_definition(sidecar).checks)
+        given = yield from definition_steps(sidecar)
+        return _excess(given) or (yield from _check_problem(given.checks))
     except (DefinitionError, GoDecodeError) as error:
         return f"Bad request: Invalid check in sidecar_service: {error}"
 
 
-def _check_problem(checks: Sequence[CheckType]) -> str | None:
+def _excess(definition: ServiceDefinition) -> str | None:
+    service = definition.service
+    too_many = excess(Checks=definition.checks, Upstreams=service.proxy.upstreams)
+    return too_many or excess_in_service(service)
+
+
+def _check_problem(checks: Sequence[CheckType]) -> Steps[str | None]:
     """Returns an error text or None. Raises `DefinitionError` for a check that cannot run."""
-    for check in checks:
-        check.validate()
+    yield from mapped(checks, CheckType.validate)
     if any(check.status and not validate_status(check.status) for check in checks):
         return "Status for checks must 'passing', 'warning', 'critical'"
     return None

@@ -19,6 +19,7 @@ from proconsul.core.gossip.serf import UserEvent as GossipEvent
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.errors import DomainError
 from proconsul.util.errors import WireError
+from proconsul.util.steps import finished
 
 ID = "b54fe110-7af5-cafc-d1fb-afc8ba432b1c"
 # Go's layout: fields by name, without empty ones; long text as str8, the payload as binary.
@@ -112,5 +113,5 @@ def test_an_event_without_a_proper_id_is_malformed(wrong: str) -> None:
 )
 def test_what_must_not_be_fired(wrong: UserEvent, text: str) -> None:
     with pytest.raises(DomainError) as caught:
-        check_event(wrong)
+        finished(check_event(wrong))
     assert str(caught.value).startswith(text)

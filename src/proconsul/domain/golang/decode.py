@@ -38,7 +38,7 @@ from proconsul.domain.golang.parse import (
     json_steps,
 )
 from proconsul.util.goduration import parse_duration_ns
-from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
+from proconsul.util.steps import ROWS_PER_STEP, Steps, finished, mapped
 
 T = TypeVar("T")
 
@@ -62,6 +62,8 @@ _OWN_DECODER = frozenset(
      DeregisterRequest, ExposePath, HealthCheckDefinition, ServiceConnect, Upstream}
 )  # fmt: skip
 """Types that Consul decodes through an anonymous struct. Go's error texts then do not name the struct."""
+FIELDS_MAX = 256
+"""The limit for the fields of an object that handlers look through. The largest struct has about 40."""
 _INT_BITS = 63
 _UNCHANGED = (str, bool)
 """Values of these types need no conversion and no check. Most fields have such a type."""
@@ -106,6 +108,19 @@ def struct_steps(value: Any, type_: type[T], where: str = "") -> Steps[T]:
 def body_steps(body: bytes, type_: type[T]) -> Steps[T]:
     """Converts a request's body to a struct, in steps. Raises `GoDecodeError`."""
     return (yield from struct_steps((yield from json_steps(body)), type_))
+
+
+def object_steps(body: bytes) -> Steps[Any]:
+    """Parses a body like `json_steps`. If it is an object, it has at most `FIELDS_MAX` fields."""
+    value = yield from json_steps(body)
+    if has_too_many_fields(value):
+        raise GoDecodeError(f"more than {FIELDS_MAX} fields in one object")
+    return value
+
+
+def has_too_many_fields(value: Any) -> bool:
+    """Returns True for an object that cannot be meant as a struct."""
+    return isinstance(value, dict) and len(value) > FIELDS_MAX
 
 
 @cache
@@ -275,7 +290,9 @@ def definition_steps(value: Any) -> Steps[ServiceDefinition]:
     kwargs: dict[str, Any] = {}
     checks: list[CheckType] = []
     token = ""
-    for key, item in value.items():
+    for at, (key, item) in enumerate(value.items(), 1):
+        if not at % ROWS_PER_STEP:
+            yield
         found = _SERVICE_FIELDS.get(key.lower())
         if found is None:
             if is_unset(key, item):
@@ -298,10 +315,12 @@ def definition_steps(value: Any) -> Steps[ServiceDefinition]:
     if not service.id:
         service = msgspec.structs.replace(service, id=service.service)
     if service.proxy.upstreams:
-        upstreams = [
-            msgspec.structs.replace(up, destination_type=up.destination_type or "service")
-            for up in service.proxy.upstreams
-        ]
+        upstreams = yield from mapped(
+            service.proxy.upstreams,
+            lambda up: msgspec.structs.replace(
+                up, destination_type=up.destination_type or "service"
+            ),
+        )
         proxy = msgspec.structs.replace(service.proxy, upstreams=upstreams)
         service = msgspec.structs.replace(service, proxy=proxy)
     return ServiceDefinition(service=service, checks=tuple(checks), token=token)

@@ -23,6 +23,9 @@ from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
 
 T = TypeVar("T", bound=GoStruct)
 
+REPORTED_MAX = 32
+"""How many errors, and how many unused keys, are reported. Each repeats its whole path."""
+_SHOWN_CHARS_MAX = 128
 _NESTING_MAX = 64
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 _UINT32_MAX = (1 << 32) - 1
@@ -37,16 +40,23 @@ class WeakDecodeError(ProconsulError):
 
 
 class Decoded(Struct):
-    """The errors and the unused keys of one decoded value."""
+    """The first errors and the first unused keys of one decoded value."""
 
     errors: list[str] = field(default_factory=list)
+    error_count: int = 0
     unused: list[str] = field(default_factory=list)
+
+    def fail(self, error: str) -> None:
+        """Counts an error, and keeps its text if there is room."""
+        self.error_count += 1
+        if len(self.errors) < REPORTED_MAX:
+            self.errors.append(error)
 
 
 def weak_decode(value: Any, type_: type[T]) -> tuple[T, list[str]]:
-    """Converts a map of JSON values to a struct. Also returns the paths of unknown keys.
+    """Converts a map of JSON values to a struct. Also returns the paths of the first unknown keys.
 
-    Raises `WeakDecodeError` with all errors.
+    Raises `WeakDecodeError` with the first errors.
     """
     return finished(weak_steps(value, type_))
 
@@ -57,7 +67,7 @@ def weak_steps(value: Any, type_: type[T]) -> Steps[tuple[T, list[str]]]:
     result = yield from _struct("", value, type_, out, 0)
     if out.errors:
         points = "\n".join(sorted(f"* {error}" for error in out.errors))
-        raise WeakDecodeError(f"{len(out.errors)} error(s) decoding:\n\n{points}")
+        raise WeakDecodeError(f"{out.error_count} error(s) decoding:\n\n{points}")
     return cast(T, result), sorted(out.unused)
 
 
@@ -80,20 +90,17 @@ def _struct(path: str, value: Any, type_: type, out: Decoded, depth: int) -> Ste
     if depth > _NESTING_MAX:
         raise WeakDecodeError("input is nested too deeply")
     if not isinstance(value, dict):
-        out.errors.append(f"'{path}' expected a map, got '{kind_name(value)}'")
+        out.fail(f"'{path}' expected a map, got '{kind_name(value)}'")
         return type_()
     fields = _fields(type_)
     kwargs: dict[str, Any] = {}
-    before = len(out.errors)
-    unused = []
     for at, (key, item) in enumerate(value.items(), 1):
         if not at % ROWS_PER_STEP:
             yield
         found = fields.get(key.lower())
-        where = f"{path}.{key}" if path else key
         if found is None:
-            if not is_unset(key, item):
-                unused.append(where)
+            if not is_unset(key, item) and len(out.unused) < REPORTED_MAX:
+                out.unused.append(f"{path}.{_shown(key)}" if path else _shown(key))
             continue
         name, annotation, shown = found
         if item is None or (name in kwargs and key != shown):
@@ -103,9 +110,12 @@ def _struct(path: str, value: Any, type_: type, out: Decoded, depth: int) -> Ste
             below, item, annotation, out, depth + 1, duration=name.endswith("_ns")
         )
     yield
-    if len(out.errors) == before:
-        out.unused += unused
     return type_(**kwargs)
+
+
+def _shown(text: str) -> str:
+    """Shortens a key or a value for an error text."""
+    return text if len(text) <= _SHOWN_CHARS_MAX else f"{text[:_SHOWN_CHARS_MAX]}..."
 
 
 def _value(
@@ -134,14 +144,14 @@ def _value(
         try:
             return parse_duration_ns(value)
         except ValueError as error:
-            out.errors.append(f"error decoding '{path}': {error}")
+            out.fail(f"error decoding '{path}': {error}")
             return 0
     if unsigned:
         return _scalar(path, value, int, out, "uint32") & _UINT32_MAX
     found = _scalar(path, value, annotation, out, "time.Duration" if duration else "")
     if annotation is int and not _INT64_MIN <= found <= _INT64_MAX:
         # Values that cannot be read again must not be stored, since they would make lists unreadable.
-        out.errors.append(f"cannot parse '{path}' as int: value out of range")
+        out.fail(f"cannot parse '{path}' as int: value out of range")
         return 0
     return found
 
@@ -165,12 +175,12 @@ def _map(path: str, value: Any, item_type: Any, out: Decoded, depth: int) -> Ste
             found |= yield from _map(f"{path}[{at}]", item, item_type, out, depth)
         return found
     if not isinstance(value, dict):
-        out.errors.append(f"'{path}' expected a map, got '{kind_name(value)}'")
+        out.fail(f"'{path}' expected a map, got '{kind_name(value)}'")
         return found
     for at, (key, item) in enumerate(value.items()):
         if not at % ROWS_PER_STEP:
             yield
-        found[key] = yield from _value(f"{path}[{key}]", item, item_type, out, depth)
+        found[key] = yield from _value(f"{path}[{_shown(key)}]", item, item_type, out, depth)
     return found
 
 
@@ -199,9 +209,7 @@ def _unsliced(value: Any, depth: int) -> Steps[Any]:
 def _scalar(path: str, value: Any, annotation: Any, out: Decoded, go_type: str) -> Any:
     go_type = go_type or {str: "string", bool: "bool", int: "int", float: "float32"}[annotation]
     if isinstance(value, (dict, list)):
-        out.errors.append(
-            f"'{path}' expected type '{go_type}', got unconvertible type '{_go_type(value)}'"
-        )
+        out.fail(f"'{path}' expected type '{go_type}', got unconvertible type '{_go_type(value)}'")
         return annotation()
     if annotation is str:
         return _text(value)
@@ -214,9 +222,9 @@ def _scalar(path: str, value: Any, annotation: Any, out: Decoded, go_type: str) 
         kind = {bool: "bool", int: "int", float: "float"}[annotation]
         if go_type == "uint32":
             function, kind = "ParseUint", "uint"
-        out.errors.append(
+        out.fail(
             f"cannot parse '{path}' as {kind}: strconv.{function}: "
-            f'parsing "{value}": invalid syntax'
+            f'parsing "{_shown(value)}": invalid syntax'
         )
         return annotation()
 

@@ -13,8 +13,8 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.errors import ACL_DISABLED, PERMISSION_DENIED, PermissionDeniedError
-from proconsul.domain.golang.decode import body_steps
-from proconsul.domain.golang.parse import GoDecodeError, json_steps, kind_of
+from proconsul.domain.golang.decode import body_steps, object_steps
+from proconsul.domain.golang.parse import GoDecodeError, kind_of
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.drivers.http import Response
 from proconsul.interfaces.http import acl_views as views
@@ -115,7 +115,7 @@ async def agent_token(api: HttpApi, ask: Ask) -> Response:
     if not (await api.agent.access.authorizer(api.token(ask))).agent_write(api.config.node_name):
         raise PermissionDeniedError
     try:
-        value = await api.decoded(json_steps(ask.request.body))
+        value = await api.decoded(object_steps(ask.request.body))
     except GoDecodeError as error:
         raise bad_request(f"Request decode failed: {error}") from None
     if not isinstance(value, dict | None):

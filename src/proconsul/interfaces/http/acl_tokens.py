@@ -15,7 +15,7 @@ from proconsul.domain.acl.enforce import (
     answers,
 )
 from proconsul.domain.errors import DomainError
-from proconsul.domain.golang.decode import decode_struct
+from proconsul.domain.golang.decode import struct_steps
 from proconsul.domain.golang.parse import GoDecodeError, json_steps
 from proconsul.drivers.http import Response
 from proconsul.interfaces.http import acl_views as views
@@ -24,7 +24,7 @@ from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.long_json import Rows, each
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import Ask
-from proconsul.util.steps import chosen, mapped
+from proconsul.util.steps import Steps, chosen
 
 
 async def tokens(api: HttpApi, ask: Ask) -> Response:
@@ -138,9 +138,10 @@ REQUESTS_MAX = 64
 
 async def authorize(api: HttpApi, ask: Ask) -> Response:
     """Answers for this datacenter itself and asks the servers of other datacenters for theirs."""
-    requests = await _requests(api, ask)
-    if len(requests) > REQUESTS_MAX:
-        raise refused(f"Refusing to process more than {REQUESTS_MAX} authorizations at once")
+    try:
+        requests = await api.decoded(_requests(ask.request.body))
+    except GoDecodeError as error:
+        raise refused(f"Failed to decode request body: {error}") from None
     datacenter = ask.first("dc") or api.config.datacenter
     found: list[ACLAuthorizationResponse] = []
     if requests and datacenter != api.config.datacenter:
@@ -157,20 +158,20 @@ async def authorize(api: HttpApi, ask: Ask) -> Response:
     return api.json(ask, [_view(answer) for answer in found or ()])
 
 
-async def _requests(api: HttpApi, ask: Ask) -> list[ACLAuthorizationRequest]:
-    try:
-        raw = await api.decoded(json_steps(ask.request.body))
-        if not isinstance(raw, list | None):
-            kind = "object" if isinstance(raw, dict) else type(raw).__name__
-            raise GoDecodeError(
-                f"json: cannot unmarshal {kind} into Go value of type "
-                "[]structs.ACLAuthorizationRequest"
-            )
-        return await api.decoded(
-            mapped(raw or (), lambda item: decode_struct(item, ACLAuthorizationRequest))
+def _requests(body: bytes) -> Steps[list[ACLAuthorizationRequest]]:
+    raw = yield from json_steps(body)
+    if not isinstance(raw, list | None):
+        kind = "object" if isinstance(raw, dict) else type(raw).__name__
+        raise GoDecodeError(
+            f"json: cannot unmarshal {kind} into Go value of type []structs.ACLAuthorizationRequest"
         )
-    except GoDecodeError as error:
-        raise refused(f"Failed to decode request body: {error}") from None
+    if len(raw or ()) > REQUESTS_MAX:
+        raise refused(f"Refusing to process more than {REQUESTS_MAX} authorizations at once")
+    requests = []
+    for item in raw or ():
+        request = yield from struct_steps(item, ACLAuthorizationRequest)
+        requests.append(request)
+    return requests
 
 
 def _view(answer: ACLAuthorizationResponse) -> dict[str, Any]:

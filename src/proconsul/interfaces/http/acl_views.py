@@ -12,8 +12,8 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.acl.requests import ACLBootstrapRequest, ACLReplicationStatus
 from proconsul.domain.base import NIL, bytes_of, is_nil, raw_bytes
-from proconsul.domain.golang.decode import struct_steps
-from proconsul.domain.golang.parse import GoDecodeError, json_steps, kind_of
+from proconsul.domain.golang.decode import object_steps, struct_steps
+from proconsul.domain.golang.parse import GoDecodeError, kind_of
 from proconsul.interfaces.http.views import plain
 from proconsul.util.errors import WireError
 from proconsul.util.goduration import format_duration_ns
@@ -197,7 +197,7 @@ def read_policy(body: bytes) -> Steps[t.ACLPolicy]:
 
 def read_bootstrap(body: bytes) -> Steps[ACLBootstrapRequest]:
     """Decodes the body of a bootstrap request, which may be empty."""
-    value = (yield from json_steps(body)) if body else None
+    value = (yield from object_steps(body)) if body else None
     return (yield from struct_steps(value, ACLBootstrapRequest))
 
 
@@ -208,7 +208,7 @@ def read_role(body: bytes) -> Steps[t.ACLRole]:
 
 
 def _object(body: bytes, type_: str) -> Steps[dict[str, Any]]:
-    value = yield from json_steps(body)
+    value = yield from object_steps(body)
     if value is None:
         return {}
     if not isinstance(value, dict):

@@ -23,7 +23,7 @@ from proconsul.interfaces.http.answers import text_answer
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.long_json import Rows, each
-from proconsul.interfaces.http.query import Ask, parse_bool
+from proconsul.interfaces.http.query import LIST_CHARS_MAX, Ask, parse_bool
 from proconsul.util.goquote import go_quote
 from proconsul.util.metrics import PROMETHEUS_CONTENT_TYPE
 from proconsul.util.steps import Steps
@@ -101,7 +101,7 @@ async def metrics(api: HttpApi, ask: Ask) -> Response:
 def _wants_prometheus(ask: Ask) -> bool:
     if ask.first("format") == "prometheus":
         return True
-    for part in ask.request.header(b"accept").split(","):
+    for part in ask.request.header(b"accept")[:LIST_CHARS_MAX].split(","):
         mime, *parameters = (piece.strip() for piece in part.split(";"))
         if mime.lower() == "application/openmetrics-text":
             return True

@@ -18,9 +18,9 @@ from proconsul.domain.definitions import (
     validate_status,
 )
 from proconsul.domain.filters.filter import filter_in_steps
-from proconsul.domain.golang.decode import definition_steps
+from proconsul.domain.golang.decode import definition_steps, object_steps
 from proconsul.domain.golang.json import to_json
-from proconsul.domain.golang.parse import GoDecodeError, json_steps
+from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.later_fields import without_later_fields
 from proconsul.domain.registration import service_problem
 from proconsul.drivers.http import Response
@@ -95,8 +95,6 @@ async def register_service(api: HttpApi, ask: Ask) -> Response:
         definition, idle = await api.decoded(_definition(ask.request.body))
     except GoDecodeError as error:
         raise bad_request(f"Request decode failed: {undecodable(error)}") from None
-    if problem := service_problem(definition):
-        raise bad_request(problem)
     if idle:
         log.warning(
             "fields of a registration have no effect: service=%s: %s",
@@ -114,12 +112,14 @@ async def register_service(api: HttpApi, ask: Ask) -> Response:
 
 
 def _definition(body: bytes) -> Steps[tuple[ServiceDefinition, list[str]]]:
-    """Returns the definition, and the names of fields without effect. Others are refused as unknown."""
-    value, idle = (yield from json_steps(body)), list[str]()
+    """Returns the valid definition, and the names of fields without effect. Raises `HttpError`, too."""
+    value, idle = (yield from object_steps(body)), list[str]()
     if isinstance(value, dict):
-        value, idle, _ = without_later_fields(value)
-        yield
-    return (yield from definition_steps(value)), idle
+        value, idle, _ = yield from without_later_fields(value)
+    definition = yield from definition_steps(value)
+    if problem := (yield from service_problem(definition)):
+        raise bad_request(problem)
+    return definition, idle
 
 
 async def deregister_service(api: HttpApi, ask: Ask) -> Response:

@@ -8,14 +8,12 @@ import msgspec
 
 from proconsul.domain.options import QueryMeta
 from proconsul.drivers.http import Request, Response
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import LIST_CHARS_MAX, Ask
 
 JSON_HEAD = b"Content-Type: application/json\r\n"
 TEXT_HEAD = b"Content-Type: text/plain; charset=utf-8\r\n"
 VARY_HEAD = b"Vary: Accept-Encoding\r\n"
 
-_CODINGS_CHARS_MAX = 1024
-"""The longest Accept-Encoding header that is read. Real clients send far shorter ones."""
 _SAME_QUESTION = frozenset({"index", "wait", "token", "pretty"})
 
 
@@ -76,7 +74,7 @@ def text_answer(status: int, text: str, head: bytes = b"") -> Response:
 
 def accepts_gzip(value: str) -> bool:
     """Returns True if an Accept-Encoding header allows gzip (a weight of 0 forbids it)."""
-    for part in value[:_CODINGS_CHARS_MAX].split(","):
+    for part in value[:LIST_CHARS_MAX].split(","):
         coding, _, weight = part.partition(";")
         if coding.strip().lower() == "gzip":
             q = weight.strip().lower().removeprefix("q=").strip()

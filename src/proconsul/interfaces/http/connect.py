@@ -13,8 +13,8 @@ from msgspec import Raw
 from proconsul.agent.mesh.connect import AuthorizeRequestError
 from proconsul.domain import connect as ca
 from proconsul.domain.base import GoStruct, bytes_of
-from proconsul.domain.golang.decode import struct_steps
-from proconsul.domain.golang.parse import GoDecodeError, json_steps
+from proconsul.domain.golang.decode import object_steps, struct_steps
+from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.drivers.http import Response
 from proconsul.interfaces.http.api import HttpApi
@@ -111,7 +111,7 @@ async def configuration(api: HttpApi, ask: Ask) -> Response:
 
 async def _decoded(api: HttpApi, ask: Ask, type_: Any) -> Any:
     try:
-        value = await api.decoded(json_steps(ask.request.body))
+        value = await api.decoded(object_steps(ask.request.body))
         if isinstance(value, dict) and "force_without_cross_signing" in value:
             value = dict(value)
             value["ForceWithoutCrossSigning"] = value.pop("force_without_cross_signing")

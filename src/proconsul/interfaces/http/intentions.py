@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests as m
 from proconsul.domain.config_entries import forms
-from proconsul.domain.golang.decode import struct_steps
-from proconsul.domain.golang.parse import GoDecodeError, json_steps
+from proconsul.domain.golang.decode import object_steps, struct_steps
+from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.drivers.http import Response
 from proconsul.interfaces.http.api import Answer, HttpApi
@@ -65,7 +65,7 @@ async def _create(api: HttpApi, ask: Ask) -> Response:
 
 
 async def _decoded(api: HttpApi, body: bytes) -> ixn.Intention:
-    value = await api.decoded(json_steps(body))
+    value = await api.decoded(object_steps(body))
     if isinstance(value, dict):
         if any(item and key.lower() in _UNSUPPORTED for key, item in value.items()):
             raise bad_request("Bad request: intentions with cluster peers or JWT are not supported")

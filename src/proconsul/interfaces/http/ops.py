@@ -12,7 +12,8 @@ from proconsul.agent.events import VERSION_MAX, HeardEvent, UserEvent, check_eve
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.definitions import multierror
 from proconsul.domain.errors import ACL_NOT_FOUND, DomainError
-from proconsul.domain.golang.parse import GoDecodeError, json_steps, kind_of
+from proconsul.domain.golang.decode import object_steps
+from proconsul.domain.golang.parse import GoDecodeError, kind_of
 from proconsul.domain.operator import (
     EventFireRequest,
     KeyringRequest,
@@ -75,7 +76,7 @@ async def keyring(api: HttpApi, ask: Ask) -> Response:
 async def _arguments(api: HttpApi, body: bytes) -> tuple[str, str, int, bool]:
     """Returns the key, the token, the relay factor and whether the request is local only."""
     try:
-        value = await api.decoded(json_steps(body))
+        value = await api.decoded(object_steps(body))
     except GoDecodeError as error:
         raise bad_request(f"Bad request: Request decode failed: {error}") from None
     if value is None:
@@ -158,7 +159,7 @@ async def event_fire(api: HttpApi, ask: Ask) -> Response:
         raw_payload=raw_bytes(ask.request.body or None),
         version=VERSION_MAX,
     )
-    check_event(event)
+    await api.agent.turns.run(check_event(event))
     request = EventFireRequest(
         datacenter=ask.first("dc") or api.config.datacenter,
         name=event.name,

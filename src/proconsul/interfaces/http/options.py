@@ -7,11 +7,12 @@ from typing import Any
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.options import QuerySource
 from proconsul.interfaces.http.errors import NO_NAMESPACES, HttpError, bad_request
-from proconsul.interfaces.http.query import Ask, parse_uint64
+from proconsul.interfaces.http.query import LIST_CHARS_MAX, Ask, parse_uint64
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.util.goquote import go_quote
 
 SECOND_NS = 1_000_000_000
+_SHOWN_CHARS_MAX = 128
 TOKEN_CHARS_MAX = 1024
 """Far more than a UUID has. The limit exists because agents also cache tokens that do not exist."""
 
@@ -81,7 +82,8 @@ def _consistency(ask: Ask, config: HttpApiConfig, options: dict[str, Any]) -> No
     if ask.has("cached"):
         options["use_cache"] = explicit = True
     if raw := ask.first("max_stale"):
-        max_stale_ns = ask.duration_ns("max_stale", f"Invalid max_stale value {go_quote(raw)}")
+        complaint = f"Invalid max_stale value {go_quote(raw[:_SHOWN_CHARS_MAX])}"
+        max_stale_ns = ask.duration_ns("max_stale", complaint)
         options["max_stale_duration_ns"] = max_stale_ns
         if max_stale_ns > 0:
             options["allow_stale"] = explicit = True
@@ -102,7 +104,7 @@ def _default_consistency(ask: Ask, config: HttpApiConfig, options: dict[str, Any
 
 
 def _cache_control(header: str, options: dict[str, Any]) -> None:
-    for raw in header.lower().split(","):
+    for raw in header[:LIST_CHARS_MAX].lower().split(","):
         directive = raw.strip()
         if directive == "must-revalidate":
             options["must_revalidate"] = True

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from proconsul.agent.cache_types import PREPARED_QUERY
 from proconsul.domain import prepared_query as q
 from proconsul.domain.errors import QUERY_NOT_FOUND
-from proconsul.domain.golang.decode import struct_steps
-from proconsul.domain.golang.parse import GoDecodeError, json_steps
+from proconsul.domain.golang.decode import has_too_many_fields, object_steps, struct_steps
+from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest, QuerySource
 from proconsul.drivers.http import Response
 from proconsul.interfaces.http import views
@@ -24,6 +24,7 @@ from proconsul.interfaces.http.query import Ask, parse_bool
 from proconsul.interfaces.http.views import plain
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
+from proconsul.util.steps import Steps
 
 _INTEGER = re.compile(r"[+-]?\d{1,18}")
 EXECUTE, EXPLAIN = "/execute", "/explain"
@@ -79,7 +80,7 @@ async def _apply(api: HttpApi, ask: Ask, op: str, query: q.PreparedQuery) -> str
     return str(await api.agent.rpc("PreparedQuery.Apply", request))
 
 
-def with_datacenters(query: Any) -> Any:
+def _with_datacenters(query: Any) -> Steps[Any]:
     """Returns the query with `Datacenters` in place of the failover `Targets` of later clients.
 
     Clients since Consul 1.14 may write datacenters as targets. Targets that name a peer or a
@@ -87,21 +88,23 @@ def with_datacenters(query: Any) -> Any:
     """
     try:
         service, failover = query["Service"], query["Service"]["Failover"]
-        set_fields = [
-            {name for name, value in target.items() if value} for target in failover["Targets"]
-        ]
+        if has_too_many_fields(failover) or failover.get("Datacenters"):
+            return query
+        datacenters = []
+        for target in failover["Targets"]:
+            if not target["Datacenter"] or sum(map(bool, target.values())) > 1:
+                return query
+            datacenters.append(target["Datacenter"])
+            yield
     except (KeyError, TypeError, AttributeError):  # it has none, or is refused when it is decoded
         return query
-    if failover.get("Datacenters") or any(names != {"Datacenter"} for names in set_fields):
-        return query
     rest = {name: value for name, value in failover.items() if name != "Targets"}
-    failover = rest | {"Datacenters": [target["Datacenter"] for target in failover["Targets"]]}
-    return {**query, "Service": {**service, "Failover": failover}}
+    return {**query, "Service": {**service, "Failover": rest | {"Datacenters": datacenters}}}
 
 
 async def _decoded(api: HttpApi, body: bytes) -> q.PreparedQuery:
     try:
-        value = with_datacenters(await api.decoded(json_steps(body)))
+        value = await api.decoded(_with_datacenters(await api.decoded(object_steps(body))))
         return await api.decoded(struct_steps(value, q.PreparedQuery))
     except GoDecodeError as error:
         raise bad_request(f"Request decode failed: {error}") from None

@@ -5,7 +5,6 @@ from __future__ import annotations
 import ipaddress
 import posixpath
 import re
-from urllib.parse import unquote_to_bytes
 
 from proconsul.drivers.http import Request
 from proconsul.interfaces.http.errors import HttpError
@@ -14,6 +13,8 @@ from proconsul.util.goquote import go_quote
 
 PARAMETERS_MAX = 2048
 """The most parameters of one request. Go has had a limit of 10,000 since 2025."""
+LIST_CHARS_MAX = 1024
+"""How much is read of a header that is a list, such as Accept. Real clients send far shorter ones."""
 _BAD_ESCAPE = re.compile(rb"%(?![0-9a-fA-F]{2})")
 _NO_PARAMS: dict[str, list[str]] = {}
 _UINT64_MAX = (1 << 64) - 1
@@ -134,7 +135,13 @@ def unescape(raw: bytes) -> str:
     """Decodes percent escapes. Raises `HttpError` 400 for malformed ones."""
     if _BAD_ESCAPE.search(raw) is not None:
         raise HttpError(400, "400 Bad Request")
-    return unquote_to_bytes(raw).decode("utf-8", "surrogateescape")
+    return _unquoted(raw).decode("utf-8", "surrogateescape")
+
+
+def _unquoted(raw: bytes) -> bytes:
+    """Decodes valid percent escapes. `urllib` would take milliseconds for the thousands in a long URL."""
+    escaped = raw.replace(b"\\", b"\\\\").replace(b"%", b"\\x")
+    return escaped.decode("unicode_escape").encode("latin-1")
 
 
 def parse_params(query: bytes) -> dict[str, list[str]]:
@@ -157,7 +164,7 @@ def parse_params(query: bytes) -> dict[str, list[str]]:
             part = part.replace(b"+", b" ")  # noqa: PLW2901 - the same part, decoded one step
         key, _, value = part.partition(b"=")
         if b"%" in part:
-            key, value = unquote_to_bytes(key), unquote_to_bytes(value)
+            key, value = _unquoted(key), _unquoted(value)
         name = key.decode("utf-8", "surrogateescape")
         params.setdefault(name, []).append(value.decode("utf-8", "surrogateescape"))
     return params

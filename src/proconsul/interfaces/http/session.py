@@ -12,8 +12,8 @@ from proconsul.domain.catalog import (
     SERF_CHECK_ID,
     IndexedCheckServiceNodes,
 )
-from proconsul.domain.golang.decode import struct_steps
-from proconsul.domain.golang.parse import GoDecodeError, json_steps
+from proconsul.domain.golang.decode import object_steps, struct_steps
+from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import NodeSpecificRequest, ServiceSpecificRequest
 from proconsul.domain.session import (
     BEHAVIOR_RELEASE,
@@ -36,7 +36,8 @@ LOCK_DELAY_NS = 15_000_000_000
 _LOW_DELAY = 1000
 """Lower lock delays are taken as seconds."""
 _SECOND_NS = 1_000_000_000
-_NAMES = {field.encode_name.lower() for field in fields(Session)}
+_FIELDS = fields(Session)
+_NAMES = {field.encode_name.lower() for field in _FIELDS}
 
 
 async def create(api: HttpApi, ask: Ask) -> Response:
@@ -66,8 +67,8 @@ async def _held_by_ttl(api: HttpApi, session: Session, where: dict[str, str]) ->
 
     Every session needs a node of its datacenter. Here only the TTL tells if the owner is alive.
     """
-    checks = {*session.check_ids()} - {SERF_CHECK_ID}
-    if checks or not session.ttl:
+    checks = {*(session.checks or ()), *(session.node_checks or ())} - {SERF_CHECK_ID}
+    if checks or session.service_checks or not session.ttl:
         raise bad_request(
             f'A session in datacenter {where["datacenter"]!r} needs a "Node" that is registered '
             'there, or a "TTL" and no checks'
@@ -92,7 +93,7 @@ async def _held_by_ttl(api: HttpApi, session: Session, where: dict[str, str]) ->
 async def _merged(api: HttpApi, session: Session, body: bytes) -> Session:
     """Returns the session with the fields of the body. Unknown fields are ignored, as in Consul."""
     try:
-        value = await api.decoded(json_steps(body))
+        value = await api.decoded(object_steps(body))
         if isinstance(value, dict):
             value = {k: v for k, v in value.items() if k.lower() in _NAMES}
         given = await api.decoded(struct_steps(value, Session))
@@ -101,7 +102,7 @@ async def _merged(api: HttpApi, session: Session, body: bytes) -> Session:
     names = {k.lower() for k, v in (value or {}).items() if v is not None}
     changes = {
         field.name: getattr(given, field.name)
-        for field in fields(Session)
+        for field in _FIELDS
         if field.encode_name.lower() in names
     }
     # Null empties the lists of checks. All other fields keep their defaults.

@@ -128,14 +128,14 @@ def _decoded(api: HttpApi, body: bytes) -> Steps[list[TxnOp]]:
         raise GoDecodeError(
             f"json: cannot unmarshal {kind_of(given)} into Go value of type api.TxnOps"
         )
+    if given and len(given) > TXN_OPS_MAX:
+        raise HttpError(
+            413, f"Transaction contains too many operations ({len(given)} > {TXN_OPS_MAX})"
+        )
     decoded = []
     for item in given or ():
         decoded.append(  # noqa: PERF401 - a comprehension cannot yield
             (yield from struct_steps(item, ApiTxnOp))
-        )
-    if len(decoded) > TXN_OPS_MAX:
-        raise HttpError(
-            413, f"Transaction contains too many operations ({len(decoded)} > {TXN_OPS_MAX})"
         )
     ops = yield from mapped(decoded, lambda item: _operation(api, item))
     return [op for op in ops if op is not None]

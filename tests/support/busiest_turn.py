@@ -1,0 +1,60 @@
+"""Measures how much work runs in one turn of the event loop, in lines of Python instead of time."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Awaitable
+from types import FrameType
+from typing import Any
+
+from proconsul.drivers.turns import Turns
+from proconsul.util.steps import Steps
+
+LINE_S = 2e-6
+"""A slice of `Turns` has a thousand lines, and its budgets are not reached."""
+
+
+class Lines:
+    """Counts the lines that this thread runs. `turns` takes that number for the time."""
+
+    def __init__(self, *ignored: str) -> None:
+        """Lines do not count in files whose paths end with one of `ignored`."""
+        self.count, self._ignored = 0, ignored
+        self.turns = Turns(clock=self.clock)
+
+    def clock(self) -> float:
+        return self.count * LINE_S
+
+    def _trace(self, frame: FrameType, _event: str, _argument: Any) -> Any:
+        if frame.f_code.co_filename.endswith(self._ignored):
+            return None
+        self.count += 1
+        return self._trace
+
+    async def busiest_turn(self, work: Awaitable[Any]) -> int:
+        """Returns the most lines that ran in one turn of the loop until `work` was done."""
+        most, tracer = 0, sys.gettrace()
+        sys.settrace(self._trace)
+        try:
+            task = asyncio.ensure_future(work)
+            while not task.done():
+                before = self.count
+                await asyncio.sleep(0)
+                most = max(most, self.count - before)
+        finally:
+            sys.settrace(tracer)
+        task.result()
+        return most
+
+    def busiest_step(self, steps: Steps[Any]) -> int:
+        """Returns the most lines that one of the steps ran."""
+        most, tracer = 0, sys.gettrace()
+        sys.settrace(self._trace)
+        try:
+            before = self.count
+            for _ in steps:
+                most, before = max(most, self.count - before), self.count
+        finally:
+            sys.settrace(tracer)
+        return max(most, self.count - before)

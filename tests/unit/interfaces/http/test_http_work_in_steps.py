@@ -1,0 +1,131 @@
+"""Every endpoint works on long lists and maps in steps, wherever a request has them."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import urllib.parse
+from collections import defaultdict
+from typing import Any
+
+import pytest
+from busiest_turn import Lines
+from http_asking import ask, make, put
+from http_fake_agent import FakeAgent
+from hypothesis import given
+from hypothesis import strategies as st
+
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.interfaces.http.query import unescape
+from proconsul.interfaces.http.routes import routes
+
+ITEMS = 12_000
+LINES_MAX = ITEMS
+"""A loop over all items exceeds this, however little it does."""
+MAP = {f"A{number:x}": None for number in range(ITEMS)}
+OBJECTS: list[Any] = [{}] * ITEMS
+SERVICE = "/v1/agent/service/register"
+
+
+def lines_of(method: str, target: str, body: Any = None, **headers: str) -> int:
+    """Returns the lines of the busiest turn. The request is sent before, so that imports do not count."""
+    lines, agent = Lines("util/nesting.py"), FakeAgent()  # that is a part of parsing
+    agent.turns = lines.turns
+    agent.answers = defaultdict(PermissionDeniedError)
+    api, _ = make(agent, acls_enabled=True)
+    text = "" if body is None else json.dumps(body)
+
+    async def run() -> int:
+        await ask(api, method, target, text, **headers)
+        return await lines.busiest_turn(ask(api, method, target, text, **headers))
+
+    return asyncio.run(run())
+
+
+WRITES = [
+    (method, route.pattern + "x" * route.pattern.endswith("/"))
+    for route in routes().values()
+    for method in route.methods
+    if method in {"PUT", "POST"}
+    and route.pattern not in {"/v1/snapshot", "/v1/acl/rules/translate"}
+]
+
+
+@pytest.mark.parametrize(("method", "path"), WRITES)
+def test_no_endpoint_walks_a_long_body_at_once(method: str, path: str) -> None:
+    target = f"{path}?source=a&destination=b"
+    for body in (MAP, [MAP], OBJECTS, {"Kind": "proxy-defaults", **MAP}):
+        assert lines_of(method, target, body) < LINES_MAX
+
+
+def _sidecar(**fields: Any) -> dict[str, Any]:
+    return {"Name": "web", "Connect": {"SidecarService": fields}}
+
+
+NESTED = {
+    "upstreams": ("PUT", SERVICE, {"Name": "web", "Proxy": {"Upstreams": OBJECTS}}),
+    "an upstream": ("PUT", SERVICE, {"Name": "web", "Proxy": {"Upstreams": [MAP]}}),
+    "a proxy": ("PUT", SERVICE, {"Name": "web", "Proxy": MAP}),
+    "a list for a proxy": ("PUT", SERVICE, {"Name": "web", "Proxy": [0] * ITEMS}),
+    "ports": ("PUT", SERVICE, {"Name": "web", "Ports": OBJECTS}),
+    "a port": ("PUT", SERVICE, {"Name": "web", "Ports": [MAP]}),
+    "a sidecar": ("PUT", SERVICE, _sidecar(**MAP)),
+    "checks of a sidecar": ("PUT", SERVICE, _sidecar(Checks=OBJECTS[:1000])),
+    "upstreams of a sidecar": ("PUT", SERVICE, _sidecar(Proxy={"Upstreams": OBJECTS})),
+    "headers": ("PUT", "/v1/agent/check/register", {"Header": MAP}),
+    "targets": ("POST", "/v1/query", {"Service": {"Failover": {"Targets": OBJECTS}}}),
+    "a target": ("POST", "/v1/query", {"Service": {"Failover": {"Targets": [MAP]}}}),
+    "a failover": ("POST", "/v1/query", {"Service": {"Failover": {"Targets": [], **MAP}}}),
+    "checks of a session": ("PUT", "/v1/session/create", {"ServiceChecks": OBJECTS}),
+    "checks of a remote session": ("PUT", "/v1/session/create?dc=b", {"ServiceChecks": OBJECTS}),
+    "routes": ("PUT", "/v1/config", {"Kind": "service-router", "Routes": [0] * ITEMS}),
+    "unknown keys": ("PUT", "/v1/config", {"Kind": "service-router", "Routes": [{"a": 1}] * ITEMS}),
+    "overrides": ("POST", "/v1/discovery-chain/web", {"OverrideMeshGateway": MAP}),
+    "policies": ("PUT", "/v1/acl/token", {"Policies": OBJECTS}),
+    "permissions": ("POST", "/v1/connect/intentions", {"Permissions": OBJECTS}),
+    "settings of the CA": ("PUT", "/v1/connect/ca/configuration", {"Config": MAP}),
+    "checks of a node": ("PUT", "/v1/catalog/register", {"Checks": OBJECTS}),
+    "an operation": ("PUT", "/v1/txn", [{"Node": {"Node": {"Meta": MAP}}}]),
+}
+
+
+@pytest.mark.parametrize("name", NESTED)
+def test_long_lists_and_maps_within_a_body_are_walked_in_steps(name: str) -> None:
+    assert lines_of(*NESTED[name]) < LINES_MAX
+
+
+def test_the_filters_of_an_event_are_compiled_in_steps() -> None:
+    slow = "(?i:[a-z]){0}" * 300
+    assert lines_of("PUT", f"/v1/event/fire/x?node={slow}&service={slow}&tag={slow}") < LINES_MAX
+
+
+@pytest.mark.parametrize(
+    ("target", "headers"),
+    [
+        ("/v1/kv/a?max_stale=" + "%E2%82%AC" * 6000, {}),
+        ("/v1/kv/" + "%41" * 20_000, {}),
+        ("/v1/kv/a", {"cache_control": "," * 60_000}),
+        ("/v1/agent/metrics", {"accept": "," * 60_000}),
+    ],
+    ids=["escapes in a parameter", "escapes in the path", "cache-control", "accept"],
+)
+def test_long_parameters_and_headers_are_not_walked(target: str, headers: dict[str, str]) -> None:
+    assert lines_of("GET", target, **headers) < LINES_MAX
+
+
+@pytest.mark.parametrize("item", [{"Datacenters": [[]] * 3000}, {f"k{n}": 1 for n in range(3000)}])
+def test_an_error_about_a_config_entry_is_shorter_than_the_entry(item: dict[str, Any]) -> None:
+    entry = {"Kind": "service-resolver", "Name": "x", "Failover": {"A" * 16_000: item}}
+    answer = put(make()[0], "/v1/config", entry)
+    assert answer.status == 400
+    assert len(answer.body) < 8000
+
+
+@given(
+    st.lists(
+        st.sampled_from([b"%5c", b"%25", b"%fF", b"%C3%a9", b"\\", b"n", b"x41", b"\xff", b"\n"])
+    )
+)
+def test_escapes_are_decoded_as_urllib_does(pieces: list[bytes]) -> None:
+    raw = b"".join(pieces)
+    assert unescape(raw) == urllib.parse.unquote_to_bytes(raw).decode("utf-8", "surrogateescape")
