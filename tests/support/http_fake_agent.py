@@ -163,6 +163,9 @@ class FakeAgent:
     async def reload(self, token: str) -> None:
         self.calls.append(("reload", token))
 
+    def has_been_valid(self, token: str) -> bool:
+        return token != "bad"
+
     def known(self, token: str) -> Authorizer | None:
         return NOBODY if token == "nobody" else None
 

@@ -11,6 +11,8 @@ from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.sync.catalog_writer import NodeIdentity
 from proconsul.agent.tokens import AgentTokens, Kind
 from proconsul.domain import catalog as c
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.authorizers import EVERYTHING
 from proconsul.domain.definitions import CheckType
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.rpc.methods import Empty
@@ -24,6 +26,11 @@ def tokens(*, agent: str = "", default: str = "") -> AgentTokens:
     found = AgentTokens()
     found.load({Kind.AGENT: agent, Kind.DEFAULT: default}, {})
     return found
+
+
+async def all_rights(_token: str) -> Authorizer:
+    """The rights of every token if ACLs are disabled."""
+    return EVERYTHING
 
 
 def check_spec(check_id: str, *, token: str = "", output_max: int = 4096, **how: Any) -> CheckSpec:

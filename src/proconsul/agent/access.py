@@ -20,8 +20,12 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.definitions import CheckType
 from proconsul.domain.errors import DomainError, PermissionDeniedError
-from proconsul.server.acl.resolver import ROOTS, RootDeniedError, TokenResolver
+from proconsul.server.acl.resolver import ENTRIES_MAX, ROOTS, RootDeniedError, TokenResolver
+from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
+
+TOKEN_CHARS_MAX = 1024
+"""Far more than a UUID has. The limit exists because agents also cache tokens that do not exist."""
 
 
 class Access:
@@ -32,6 +36,7 @@ class Access:
     ) -> None:
         self._node, self._resolver, self._tokens, self._local = node, resolver, tokens, local
         self._master = agent_master(node)
+        self._valid: set[str] = set()
 
     async def authorizer(self, token: str) -> Authorizer:
         """The rights of a token. Raises `AclNotFoundError`, `RootDeniedError` and others."""
@@ -46,6 +51,23 @@ class Access:
         if self._tokens.is_agent_master(token):
             return self._master
         return self._resolver.known(token)
+
+    def has_been_valid(self, token: str) -> bool:
+        """Returns True if the token has existed, so that it identifies a client. This grants no rights.
+
+        It does not wait. If servers have to be asked about the token, later calls get their answer.
+        """
+        if token in self._valid:
+            return True
+        try:
+            if len(token) > TOKEN_CHARS_MAX or self.known(token) is None:
+                return False
+        except ProconsulError:
+            return False
+        if len(self._valid) >= ENTRIES_MAX:
+            self._valid.clear()
+        self._valid.add(token)
+        return True
 
     async def rights(self, token: str) -> Authorizer | None:
         """Returns the present rights of a token, or None if it cannot be resolved."""

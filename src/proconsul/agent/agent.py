@@ -9,6 +9,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
@@ -40,9 +41,11 @@ from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
 from proconsul.drivers.clock import SystemClock
 from proconsul.drivers.gossip.pool import PoolEvent
 from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.slices import in_slices
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.util.errors import ProconsulError
 from proconsul.util.metrics import Metrics
+from proconsul.util.steps import finished
 
 if TYPE_CHECKING:
     from proconsul.agent.estate.service_list import ServiceLists
@@ -52,6 +55,8 @@ log = logging.getLogger("proconsul.agent")
 
 FIRST_PROBES_S = 0.5
 """A restarted agent looks at its services before it tells the catalog anything about them."""
+FLUSH_S_MAX = 5.0
+"""How long an agent that ends waits for the files of its registrations."""
 NEW_LEADER_S_MAX = 3.0
 """Agents compare what they have with a new leader within this time, not all at once."""
 
@@ -113,7 +118,14 @@ class Agent:
             lambda: len(core.lan.members()),
         )
         self.registrations = Registrations(
-            settings, self.local, core, tokens, self._scope, self._rng, self._clock
+            settings,
+            self.local,
+            core,
+            tokens,
+            self._scope,
+            self._rng,
+            self._clock,
+            self.access.rights,
         )
         self.configured = ConfiguredDefinitions(self.registrations, self.local)
         self.guarded = GuardedRegistrations(
@@ -155,6 +167,14 @@ class Agent:
         self.cache.reconfigure(settings.cache)
         self.anti_entropy.reconfigure(settings.node_meta)
 
+    async def redefine(
+        self, services: Sequence[ServiceDefinition], checks: Sequence[CheckDefinition]
+    ) -> None:
+        """Applies the services and checks of a reloaded configuration. Raises `ProconsulError`."""
+        await self.registrations.in_order(
+            lambda: in_slices(self.configured.apply(services, checks))
+        )
+
     # -- life ------------------------------------------------------------------------------
 
     async def start(
@@ -165,7 +185,7 @@ class Agent:
         `services` and `checks` are those of the configuration.
         """
         await self.core.start()
-        self.configured.apply(services, checks)
+        finished(self.configured.apply(services, checks))
         self.registrations.restore()
         supervise = self._scope.supervise
         self._synchronising = supervise("anti-entropy", self._synchronise)
@@ -205,6 +225,8 @@ class Agent:
         """Stop everything."""
         self.cache.close()
         await self._scope.aclose()
+        with suppress(OSError):  # a timeout, or an error that has been logged
+            await asyncio.wait_for(self.registrations.flushed(), FLUSH_S_MAX)
         await self.core.aclose()
 
     async def _synchronise(self) -> None:
@@ -218,7 +240,9 @@ class Agent:
     async def _remove_critical(self) -> None:
         while True:
             await asyncio.sleep(self.settings.check_reap_s)
-            self.registrations.remove_critical()
+            await self.registrations.in_order(
+                lambda: in_slices(self.registrations.remove_critical())
+            )
 
     def _lan_event(self, event: PoolEvent) -> None:
         if isinstance(event, UserEvent) and event.name == NEW_LEADER_EVENT:

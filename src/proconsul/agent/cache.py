@@ -23,7 +23,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from proconsul.agent.cache_entries import Entries, Entry
+from proconsul.agent.cache_entries import Entries, Entry, question_bytes
 from proconsul.agent.cache_types import CacheType
 from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl.authorizer import Authorizer
@@ -198,6 +198,7 @@ class Cache:
         entry = self._entries.get(key)
         if entry is None:
             entry = Entry(key, kind, client.get(), self._limiter(), rights)
+            entry.question_size = question_bytes(request)
             entry.expires_at = asyncio.get_running_loop().time() + kind.ttl_s
             if not self._entries.add(entry):
                 return None

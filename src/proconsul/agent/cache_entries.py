@@ -16,12 +16,13 @@ from msgspec import Struct, field
 from proconsul.agent.cache_types import CacheType
 from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import encode
 
 ENTRIES_MAX = 10_000
 """Each entry may have an open query at a server."""
 ENTRIES_PER_CLIENT_MAX = 128
 BYTES_MAX = 128 << 20
-"""The estimated size of all answers when they are encoded."""
+"""The estimated size of all questions and answers when they are encoded."""
 _SAMPLE = 16
 
 
@@ -45,6 +46,8 @@ class Entry(Struct, eq=False):
     fetching: bool = False
     task: asyncio.Task[None] | None = None
     changed: asyncio.Event = field(default_factory=asyncio.Event)
+    question_size: int = 0
+    """Estimated bytes of `key`, and of the request that refreshes the entry."""
     size: int = 0
     """Estimated bytes of `value`."""
     waiting: int = 0
@@ -83,6 +86,10 @@ class Entries:
             return False
         if len(self._all) >= ENTRIES_MAX and not self._make_room(self._all):
             return False
+        while self._bytes + entry.question_size > BYTES_MAX:
+            if not self._make_room(self._all):
+                return False
+        self._bytes += entry.question_size
         self._all[entry.key] = entry
         self._of_client.setdefault(entry.client, {})[entry.key] = entry
         return True
@@ -115,7 +122,7 @@ class Entries:
         del own[entry.key]
         if not own:
             del self._of_client[entry.client]
-        self._bytes -= entry.size
+        self._bytes -= entry.question_size + entry.size
 
     def _make_room(self, entries: dict[Hashable, Entry]) -> bool:
         """Remove the entry that nobody has asked for the longest time, if any may be removed."""
@@ -130,6 +137,11 @@ class Entries:
         self._all.clear()
         self._of_client.clear()
         self._bytes = 0
+
+
+def question_bytes(request: Any) -> int:
+    """Estimates the memory for a request, its key and its encoding on the way to a server."""
+    return 3 * len(encode(request))
 
 
 def _estimated_bytes(value: Any) -> int:

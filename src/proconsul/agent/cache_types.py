@@ -61,7 +61,7 @@ _OF_SERVICE = (
 )  # fmt: skip
 
 CA_ROOTS = CacheType(
-    "connect-ca-root", "ConnectCA.Roots", _IN_DATACENTER, allow_stale=False, depends_on_rights=False
+    "connect-ca-root", "ConnectCA.Roots", (), allow_stale=False, depends_on_rights=False
 )
 DATACENTERS = CacheType(
     "catalog-datacenters",

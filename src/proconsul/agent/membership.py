@@ -9,6 +9,7 @@ from proconsul.agent.core import AgentCore
 from proconsul.core.gossip.serf import Member, SerfError
 from proconsul.domain.definitions import DefinitionError
 from proconsul.drivers.gossip.pool import GossipPool
+from proconsul.util.steps import chosen
 
 log = logging.getLogger("proconsul.agent")
 
@@ -24,7 +25,8 @@ class Membership:
         authorizer = await self._access.authorizer(token)
         pool = self._core.wan if wan else self._core.lan
         members = pool.members() if pool is not None else ()
-        return [member for member in members if authorizer.node_read(member.name)]
+        visible = chosen(members, lambda member: authorizer.node_read(member.name))
+        return await self._core.turns.run(visible)
 
     async def join(self, address: str, wan: bool, token: str) -> None:
         """Join the pool of the agent at `address`. Raises `SerfError`."""

@@ -293,7 +293,7 @@ class _Process:
             await self._dns.reload(new)
         agent = self._agent
         agent.reconfigure(build.agent_settings(new))
-        agent.configured.apply(services, checks)
+        await agent.redefine(services, checks)
         if self._http is not None:
             self._http.watch(plans)
         agent.anti_entropy.trigger_full()

@@ -195,7 +195,9 @@ def test_only_what_may_be_read_is_shown() -> None:
 def test_only_members_that_may_be_read_are_shown() -> None:
     async def scene() -> None:
         members = [Member(name, ("10.0.0.1", 1), {}, MemberStatus.ALIVE) for name in ("me", "you")]
-        core = SimpleNamespace(lan=SimpleNamespace(members=lambda: members), wan=None)
+        core = SimpleNamespace(
+            lan=SimpleNamespace(members=lambda: members), wan=None, turns=Turns()
+        )
         membership = Membership("dc1", core, world())
         assert await membership.members(False, "reader") == members
         assert await membership.members(False, "node") == members[:1]
@@ -226,3 +228,16 @@ def test_what_is_not_registered_cannot_be_changed_with_acls() -> None:
         await judged(without, "", without.judge_service_update, "nope")
 
     asyncio.run(scene())
+
+
+def test_only_tokens_that_exist_identify_a_client() -> None:
+    access = world()
+    tokens = ("web", "master", "invented", "manage", "x" * 2000, "web")
+    assert [access.has_been_valid(token) for token in tokens] == [
+        True,
+        True,
+        False,
+        False,
+        False,
+        True,
+    ]

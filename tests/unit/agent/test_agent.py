@@ -174,13 +174,32 @@ def test_the_checks_of_thousands_of_instances_are_sorted_out_once() -> None:
 
     def sorting_out() -> float:
         began = time.thread_time()
-        checks_of = local.checks_by_service()
+        checks_of = local.checks_for
         found = [[check.check_id for check in checks_of(f"w{number}")] for number in range(2000)]
         took_s = time.thread_time() - began
-        assert found == [[f"c{number}", "node"] for number in range(2000)]
+        assert found == [["node", f"c{number}"] for number in range(2000)]
         return took_s
 
     assert_brief(sorting_out, 0.2)
+
+
+def test_sidecars_that_are_registered_at_once_get_different_ports(tmp_path: Path) -> None:
+    async def test() -> None:
+        agent = _agent("s1", tmp_path)
+        async with _running(agent):
+            connect = c.ServiceConnect(sidecar_service={})
+            services = [c.NodeService(id=name, service=name, connect=connect) for name in "ab"]
+            await asyncio.gather(
+                *(
+                    agent.guarded.add_service(
+                        ServiceDefinition(each), replace_existing_checks=False, token=""
+                    )
+                    for each in services
+                )
+            )
+            assert len({each.port for each in agent.local.services().values() if each.kind}) == 2
+
+    _run(test)
 
 
 def test_a_service_that_is_critical_too_long_goes(tmp_path: Path) -> None:

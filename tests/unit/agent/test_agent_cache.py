@@ -352,3 +352,16 @@ def test_only_servers_judge_a_token_that_is_unknown_here() -> None:
             assert not meta.hit
 
     run(test)
+
+
+def test_long_questions_count_against_the_memory_of_the_cache(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(cache_entries, "BYTES_MAX", 1 << 20)
+
+    async def test(cache: Cache, _servers: Servers) -> None:
+        for number in range(50):
+            await cache.get(HEALTH_SERVICES, replace(REQUEST, filter=f"{number:60000}"))
+        assert 0 < len(cache) <= 8
+
+    run(test)

@@ -10,12 +10,14 @@ from collections.abc import Iterable
 
 import msgspec
 
+from proconsul.agent.cache import Rights
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.checks.runner import Update
 from proconsul.agent.services.local import LocalState
 from proconsul.agent.tokens import AgentTokens
-from proconsul.domain.catalog import CRITICAL, PASSING, WARNING, HealthCheck
+from proconsul.domain.catalog import CONNECT_PROXY, CRITICAL, PASSING, WARNING, HealthCheck
 from proconsul.domain.options import NodeSpecificRequest
+from proconsul.drivers.turns import Crowd
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
@@ -28,6 +30,14 @@ FAILURES_MIN = 3
 """After so many failures in a row, the next attempt waits."""
 BACKOFF_S_MAX = 60.0
 EXISTENCE_ATTEMPTS = 4
+PAUSE_S = 0.05
+"""The least time between two looks at the local state. Changes that come meanwhile count as one."""
+DENIED_S = 5.0
+"""A token that may not read the followed service is tried again after this time."""
+HOPS_MAX = 8
+"""A failure is passed on through at most so many aliases. Aliases that follow each other would otherwise
+keep each other critical, and quote each other's output without end."""
+_QUOTING = "Aliased check "
 
 
 class AliasChecks:
@@ -40,9 +50,11 @@ class AliasChecks:
         caller: RpcCaller,
         tokens: AgentTokens,
         update: Update,
+        rights: Rights,
     ) -> None:
         self._datacenter, self._state, self._caller = datacenter, state, caller
-        self._tokens, self._update = tokens, update
+        self._tokens, self._update, self._rights = tokens, update, rights
+        self._crowd = Crowd()
 
     async def follow(self, spec: CheckSpec) -> None:
         """Report to the check until cancelled."""
@@ -52,23 +64,48 @@ class AliasChecks:
             await self._follow_local(spec)
 
     async def _follow_local(self, spec: CheckSpec) -> None:
-        changed = asyncio.Event()
-        unsubscribe = self._state.subscribe(changed.set)
+        changed, readable = _Signal(self._crowd), ""
+        ends = [self._state.subscribe(changed.set, each) for each in ("", spec.how.alias_service)]
         try:
             while True:
+                await self._crowd.turn()
                 changed.clear()
-                others = [c for c in self._state.checks().values() if c.check_id != spec.check_id]
-                status, output, found = judged(spec, others)
-                if not found and self._state.service(spec.how.alias_service) is None:
-                    status, output = _missing(spec)
-                self._update(spec.check_id, status, output)
-                try:
-                    async with asyncio.timeout(REFRESH_S):
-                        await changed.wait()
-                except TimeoutError:
-                    continue
+                followed = self._state.service(spec.how.alias_service)
+                name = followed.service if followed else readable
+                if name != readable and await self._may_read(spec, name):
+                    readable = name
+                    continue  # the ID may belong to another service by now
+                is_visible = followed is not None and name == readable
+                self._update(
+                    spec.check_id, *(self._local_result(spec) if is_visible else _missing(spec))
+                )
+                await asyncio.sleep(PAUSE_S)
+                await changed.wait(REFRESH_S if name == readable else DENIED_S)
         finally:
-            unsubscribe()
+            for unsubscribe in ends:
+                unsubscribe()
+
+    async def _may_read(self, spec: CheckSpec, name: str) -> bool:
+        """True if the check may show the health of this service, which may have come after the check.
+
+        The registration of a proxy has already needed the right to write its destination.
+        """
+        check = self._state.check(spec.check_id)
+        own = self._state.service(check.service_id) if check else None
+        if (
+            own is not None
+            and own.kind == CONNECT_PROXY
+            and own.proxy.destination_service_name == name
+        ):
+            return True
+        if spec.is_configured or (own is not None and own.service == name):
+            return True
+        authorizer = await self._rights(spec.token or self._tokens.default)
+        return authorizer is not None and authorizer.service_read(name)
+
+    def _local_result(self, spec: CheckSpec) -> tuple[str, str]:
+        counting = self._state.checks_for(spec.how.alias_service)
+        return judged(spec, (check for check in counting if check.check_id != spec.check_id))[:2]
 
     async def _follow_catalog(self, spec: CheckSpec) -> None:
         request = NodeSpecificRequest(
@@ -113,24 +150,52 @@ class AliasChecks:
         return True
 
 
+class _Signal:
+    """An event for one task. One change may concern a thousand aliases, so they wake a few at a time."""
+
+    def __init__(self, crowd: Crowd) -> None:
+        self._crowd, self._event, self._is_set = crowd, asyncio.Event(), False
+
+    def set(self) -> None:
+        if not self._is_set:
+            self._is_set = True
+            self._crowd.later(self._event.set)
+
+    def clear(self) -> None:
+        self._is_set = False
+        self._event.clear()
+
+    async def wait(self, timeout_s: float) -> None:
+        timer = asyncio.get_running_loop().call_later(timeout_s, self.set)
+        try:
+            await self._event.wait()
+        finally:
+            timer.cancel()
+
+
 def judged(spec: CheckSpec, checks: Iterable[HealthCheck]) -> tuple[str, str, bool]:
-    """Returns the status, the output, and whether the aliased service has a check of its own."""
-    status, output, found = PASSING, "No checks found.", False
+    """Returns the status, the output, and whether the aliased service has a check of its own.
+
+    Of the worst checks, it quotes the one whose failure has passed through the fewest aliases.
+    """
+    output, found = "No checks found.", False
+    failing: tuple[tuple[bool, int], HealthCheck] | None = None
     for check in checks:
         if spec.how.alias_node and check.node != spec.how.alias_node:
             continue
         own = check.service_id == spec.how.alias_service
         if check.service_id and not own:
             continue
-        found = found or own
+        found, output = found or own, "All checks passing."
         if check.status in (CRITICAL, WARNING):
-            status = check.status
-            output = f"Aliased check {go_quote(check.name)} failing: {check.output}"
-            if status == CRITICAL:
-                break
-        elif status == PASSING:
-            output = "All checks passing."
-    return status, output, found
+            hops = check.output.count(_QUOTING) if check.type == "alias" else 0
+            rank = (check.status != CRITICAL, hops)
+            if hops < HOPS_MAX and (failing is None or rank < failing[0]):
+                failing = rank, check
+    if failing is None:
+        return PASSING, output, found
+    check = failing[1]
+    return check.status, f"{_QUOTING}{go_quote(check.name)} failing: {check.output}", found
 
 
 def _missing(spec: CheckSpec) -> tuple[str, str]:

@@ -50,6 +50,8 @@ class CheckSpec:
     output_max: int = defaults.CHECK_OUTPUT_MAX
     deregister_after_s: float = 0.0
     """Deregister the service once it was critical for this long; 0: never."""
+    is_configured: bool = False
+    """True if it comes from the configuration, so that an alias needs no right to read its service."""
 
     @property
     def ttl_s(self) -> float:

@@ -18,6 +18,7 @@ from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.services.local import LocalStateError
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
 from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.turns import Crowd
 from proconsul.util.clock import Rng
 
 log = logging.getLogger("proconsul.checks")
@@ -44,6 +45,8 @@ class CheckRunner:
         """`follow_alias` runs a check that shows the health of something else, until it is cancelled."""
         self._update, self._scope, self._rng = update, scope, rng
         self._probes, self._follow_alias = probes or Probes(), follow_alias
+        self._crowd = Crowd()
+        """Checks that were registered together are due together, and take turns."""
         self._specs: dict[str, CheckSpec] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._ttl: dict[str, asyncio.TimerHandle] = {}
@@ -60,7 +63,7 @@ class CheckRunner:
         if spec.ttl_s > 0:
             self._arm(spec)
         else:
-            run = _Probing(spec, self._probes, self._update, self._rng).run
+            run = partial(_Probing(spec, self._probes, self._update, self._rng).run, self._crowd)
             if spec.how.is_alias and self._follow_alias is not None:
                 run = partial(self._follow_alias, spec)
             self._tasks[spec.check_id] = self._scope.supervise(f"check/{spec.check_id}", run)
@@ -99,7 +102,12 @@ class CheckRunner:
         if timer is not None:
             timer.cancel()
         loop = asyncio.get_running_loop()
-        self._ttl[spec.check_id] = loop.call_later(spec.ttl_s, self._expired, spec)
+
+        def expire() -> None:
+            if self._ttl.get(spec.check_id) is armed:  # no report has come meanwhile
+                self._expired(spec)
+
+        armed = self._ttl[spec.check_id] = loop.call_later(spec.ttl_s, self._crowd.later, expire)
 
     def _expired(self, spec: CheckSpec) -> None:
         log.warning("Check missed TTL, is now critical: check=%s", spec.check_id)
@@ -120,13 +128,14 @@ class _Probing:
         self._failures = spec.how.failures_before_critical
         self._reported = ""
 
-    async def run(self) -> None:
+    async def run(self, crowd: Crowd) -> None:
         spec = self._spec
         interval = max(spec.interval_s, INTERVAL_S_MIN)
         clock = asyncio.get_running_loop().time
         failing_since: float | None = None
         retry = FIRST_RETRY_S
         while True:
+            await crowd.turn()
             status, output = await self._probes.probe(spec)
             self._report(status, output)
             if status != CRITICAL:

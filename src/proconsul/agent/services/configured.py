@@ -8,6 +8,7 @@ from proconsul.agent.services.definitions import service_id_of
 from proconsul.agent.services.local import LocalState
 from proconsul.agent.services.registrations import Registrations
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
+from proconsul.util.steps import Steps
 
 
 class ConfiguredDefinitions:
@@ -22,29 +23,32 @@ class ConfiguredDefinitions:
 
     def apply(
         self, services: Sequence[ServiceDefinition], checks: Sequence[CheckDefinition]
-    ) -> None:
+    ) -> Steps[None]:
         """Register these, and remove what only the last call registered. Raises `ProconsulError`."""
-        services = self._with_sidecars(services)
+        services = yield from self._with_sidecars(services)
         service_ids = {service_id_of(service) for service in services}
         check_ids = {check.check_id or check.name for check in checks}
         for service_id in self._services - service_ids:
             if self._state.service(service_id) is not None:
-                self._registrations.remove_service(service_id)
+                yield from self._registrations.remove_service(service_id)
         for check_id in self._checks - check_ids:
             if self._state.check(check_id) is not None:
                 self._registrations.remove_check(check_id)
         self._services, self._checks = service_ids, check_ids
         for service in services:
-            self._registrations.add_service(service, persist=False, local=True)
+            yield from self._registrations.add_service(service, local=True)
         for check in checks:
-            self._registrations.add_check(check, persist=False, local=True)
+            self._registrations.add_check(check, local=True)
+            yield
 
-    def _with_sidecars(self, services: Sequence[ServiceDefinition]) -> list[ServiceDefinition]:
+    def _with_sidecars(
+        self, services: Sequence[ServiceDefinition]
+    ) -> Steps[list[ServiceDefinition]]:
         """The services and their sidecars, each on a port of its own."""
         found: list[ServiceDefinition] = []
         known = dict(self._state.services())
         for service in services:
-            expanded = self._registrations.with_sidecar(service, known)
+            expanded = yield from self._registrations.with_sidecar(service, lambda: known)
             known.update((service_id_of(each), each.service) for each in expanded)
             found += expanded
         return found

@@ -8,9 +8,13 @@ import msgspec
 
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.config import AgentSettings
+from proconsul.domain.bounds import ITEMS_MAX, holds_more
 from proconsul.domain.catalog import CRITICAL, HealthCheck, NodeService, ServiceAddress, Weights
 from proconsul.domain.definitions import CheckType, DefinitionError, ServiceDefinition
+from proconsul.domain.row_bytes import repeated_bytes
 
+CHECKS_BYTES_MAX = 4 << 20
+"""The limit for all checks of one service, each of which repeats the service's ID, name and tags."""
 _SECOND_NS = 1_000_000_000
 
 
@@ -73,6 +77,10 @@ def require_runnable(check: CheckType, settings: AgentSettings, *, local: bool) 
         check.validate()
     except DefinitionError as error:
         raise DefinitionError(f"Check is not valid: {error}") from None
+    if check.header and holds_more(check.header, ITEMS_MAX):  # every probe writes all of them
+        raise DefinitionError(
+            f"Check is not valid: Header has more than {ITEMS_MAX} names and values"
+        )
     if not check.script_args:
         return
     if local and not settings.local_scripts:
@@ -87,7 +95,19 @@ def require_runnable(check: CheckType, settings: AgentSettings, *, local: bool) 
         )
 
 
-def check_spec(check_id: str, how: CheckType, token: str, settings: AgentSettings) -> CheckSpec:
+def require_room(service: NodeService, checks: int, token: str) -> None:
+    """Raises `DefinitionError` if so many checks of this service would be too large together."""
+    each = repeated_bytes(service) + len(token)
+    if checks * each > CHECKS_BYTES_MAX:
+        raise DefinitionError(
+            f"each check repeats the ID, the name and the tags of its service: {checks} checks of {each}"
+            f" bytes exceed {CHECKS_BYTES_MAX} bytes; use fewer checks or shorter tags"
+        )
+
+
+def check_spec(
+    check_id: str, how: CheckType, token: str, settings: AgentSettings, *, local: bool
+) -> CheckSpec:
     """The check within the limits that the settings have for its output and its deregistration."""
     output_max = settings.check_output_max
     if how.output_max_size > 0:
@@ -95,4 +115,4 @@ def check_spec(check_id: str, how: CheckType, token: str, settings: AgentSetting
     deregister_after_s = how.deregister_critical_service_after_ns / _SECOND_NS
     if deregister_after_s:
         deregister_after_s = max(deregister_after_s, settings.deregister_after_min_s)
-    return CheckSpec(check_id, how, token, output_max, deregister_after_s)
+    return CheckSpec(check_id, how, token, output_max, deregister_after_s, local)

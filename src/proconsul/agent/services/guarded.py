@@ -12,13 +12,14 @@ from proconsul.agent.services.definitions import check_ids
 from proconsul.agent.services.local import LocalState
 from proconsul.agent.services.registrations import Registrations
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
+from proconsul.drivers.slices import in_slices
 
 
 class GuardedRegistrations:
     """Changes registrations for HTTP clients. All changes outlive a restart.
 
-    The rights are judged as late as possible, because others may register something under the same ID while a
-    request waits for its authorizer or for the disk.
+    A token is resolved before its request has its turn, so that others do not wait for that. The rights are
+    judged in that turn, because others may register something under the same ID until then.
     """
 
     def __init__(
@@ -39,30 +40,46 @@ class GuardedRegistrations:
         """Register a service with its checks and its sidecar. Raises `ProconsulError`."""
         access, registrations = self._access, self._registrations
         definition = replace(definition, token=token or definition.token)
-        definitions = registrations.with_sidecar(definition, self._state.services())
+        # This comes first, so that callers without the right cause no further work.
+        await access.vet_service(definition.token, definition.service)
+
+        async def expanded() -> list[ServiceDefinition]:
+            return await in_slices(registrations.with_sidecar(definition, self._state.services))
+
+        definitions = await expanded()
         for each in definitions:
             await access.vet_service(each.token, each.service, check_ids(each))
             await access.vet_aliases(each.token, each.checks)
         for each in definitions:
             await registrations.central.fetch(each.service, each.token)
         authorizers = [await access.authorizer(each.token) for each in definitions]
-        async with registrations.services_written(definitions):
-            for each, authorizer in zip(definitions, authorizers, strict=True):
+
+        async def change() -> None:
+            present = await expanded()  # another sidecar may have taken the port meanwhile
+            for each, authorizer in zip(present, authorizers, strict=True):
                 access.judge_service(authorizer, each.service, check_ids(each))
-            for each in definitions:
-                registrations.add_service(
-                    each, persist=True, replace_existing_checks=replace_existing_checks
-                )
+            await registrations.register_services(
+                present, replace_existing_checks=replace_existing_checks
+            )
+            if replace_existing_checks:
+                await registrations.flushed()
+
+        await self._apply(change)
+
+    async def _apply(self, change: Callable[[], Awaitable[None]]) -> None:
+        await self._registrations.in_order(change)
         await self._settled()
 
     async def remove_service(self, service_id: str, token: str) -> None:
         """Raises `UnknownIdError`."""
-        # The token is resolved before this request has its turn, so that others do not wait for it.
         authorizer = await self._access.authorizer(token)
-        async with self._registrations.removals():
+
+        async def change() -> None:
             self._access.judge_service_update(authorizer, service_id)
-            self._registrations.remove_service(service_id)
-        await self._settled()
+            await in_slices(self._registrations.remove_service(service_id))
+            await self._registrations.flushed()
+
+        await self._apply(change)
 
     async def add_check(self, definition: CheckDefinition, token: str) -> None:
         """Register a check. Raises `ProconsulError`."""
@@ -70,19 +87,25 @@ class GuardedRegistrations:
         await self._access.vet_aliases(token, (definition,))
         authorizer = await self._access.authorizer(token)
         self._access.judge_check(authorizer, check)
-        definition = replace(definition, token=token or definition.token)
-        async with self._registrations.check_written(definition):
+
+        async def change() -> None:
             self._access.judge_check(authorizer, check)
-            self._registrations.add_check(definition, persist=True)
-        await self._settled()
+            await self._registrations.register_check(
+                replace(definition, token=token or definition.token)
+            )
+
+        await self._apply(change)
 
     async def remove_check(self, check_id: str, token: str) -> None:
         """Raises `UnknownIdError`."""
         authorizer = await self._access.authorizer(token)
-        async with self._registrations.removals():
+
+        async def change() -> None:
             self._access.judge_check_update(authorizer, check_id)
             self._registrations.remove_check(check_id)
-        await self._settled()
+            await self._registrations.flushed()
+
+        await self._apply(change)
 
     async def update_ttl(self, check_id: str, status: str, output: str, token: str) -> None:
         """A TTL check reports. Raises `LocalStateError` if it is not one."""
@@ -94,16 +117,20 @@ class GuardedRegistrations:
         """`service_id` is None for the whole node. Raises `UnknownIdError`."""
         authorizer = await self._access.authorizer(token)
         self._access.judge_maintenance(authorizer, service_id)
-        maintenance = self._registrations.maintenance
-        async with maintenance.written(service_id, reason):
+
+        async def change() -> None:
             self._access.judge_maintenance(authorizer, service_id)
-            maintenance.begin(service_id, reason)
-        await self._settled()
+            await self._registrations.maintenance.begin(service_id, reason)
+
+        await self._apply(change)
 
     async def end_maintenance(self, service_id: str | None, token: str) -> None:
         """`service_id` is None for the whole node. Raises `UnknownIdError`."""
         authorizer = await self._access.authorizer(token)
-        async with self._registrations.removals():
+
+        async def change() -> None:
             self._access.judge_maintenance(authorizer, service_id)
             self._registrations.maintenance.end(service_id)
-        await self._settled()
+            await self._registrations.flushed()
+
+        await self._apply(change)

@@ -8,7 +8,7 @@ here. Subscribers are told of every change, synchronously.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 import msgspec
 from msgspec import Struct
@@ -54,7 +54,10 @@ class LocalState:
         self.discard_output = discard_output
         self._services: dict[str, ServiceEntry] = {}
         self._checks: dict[str, CheckEntry] = {}
-        self._subscribers: list[Callable[[], None]] = []
+        self._of_service: dict[str, dict[str, CheckEntry]] = {}
+        """The same checks by service ID and check ID. Those of the node are under the empty ID."""
+        self._subscribers: dict[str | None, dict[Callable[[], None], None]] = {}
+        """Ordered sets of callbacks, by the service ID that they follow."""
         self.node_in_sync = False
         self.version = 0
         """Grows with every change."""
@@ -85,20 +88,12 @@ class LocalState:
         return None if entry is None or entry.deleted else entry.check
 
     def checks_of(self, service_id: str) -> list[HealthCheck]:
-        """The checks of one service."""
-        return [c for c in self.checks().values() if c.service_id == service_id]
+        """The checks of one service, or those of the node for the empty ID."""
+        return [entry.check for entry in self.check_entries_of(service_id) if not entry.deleted]
 
-    def checks_by_service(self) -> Callable[[str], list[HealthCheck]]:
-        """A function that returns the checks which count for a service ID: its own and the node's, by ID."""
-        found: dict[str, list[HealthCheck]] = {"": []}
-        for check in self.checks().values():
-            found.setdefault(check.service_id, []).append(check)
-
-        def checks_for(service_id: str) -> list[HealthCheck]:
-            own = found.get(service_id, []) if service_id else []
-            return sorted([*found[""], *own], key=lambda check: check.check_id)
-
-        return checks_for
+    def checks_for(self, service_id: str) -> list[HealthCheck]:
+        """The checks that count for a service: the node's, and its own."""
+        return self.checks_of("") + (self.checks_of(service_id) if service_id else [])
 
     def critical_for(self, now: float) -> Iterator[tuple[HealthCheck, float]]:
         """Checks that are critical, and for how many seconds."""
@@ -110,10 +105,22 @@ class LocalState:
         """For `consul info`."""
         return {"services": str(len(self.services())), "checks": str(len(self.checks()))}
 
-    def subscribe(self, callback: Callable[[], None]) -> Callable[[], None]:
-        """Call `callback()` after every change, until the returned function is called."""
-        self._subscribers.append(callback)
-        return lambda: self._subscribers.remove(callback)
+    def subscribe(
+        self, callback: Callable[[], None], service_id: str | None = None
+    ) -> Callable[[], None]:
+        """Call `callback()` after every change, until the returned function is called.
+
+        With `service_id`, only changes of that service and its checks count. The empty ID means the node.
+        """
+        callbacks = self._subscribers.setdefault(service_id, {})
+        callbacks[callback] = None
+
+        def unsubscribe() -> None:
+            del callbacks[callback]
+            if not callbacks:
+                del self._subscribers[service_id]
+
+        return unsubscribe
 
     # -- changing --------------------------------------------------------------------------
 
@@ -126,7 +133,7 @@ class LocalState:
             if self.service(service_id) != before:
                 changed.set()
 
-        unsubscribe = self.subscribe(look)
+        unsubscribe = self.subscribe(look, service_id)
         try:
             async with asyncio.timeout(timeout_s):
                 await changed.wait()
@@ -147,7 +154,7 @@ class LocalState:
         if unchanged:
             return
         self._services[service.id] = ServiceEntry(service, token)
-        self._changed()
+        self._changed(service.id)
 
     def remove_service(self, service_id: str) -> None:
         """Deregister a service and its checks. Raises `LocalStateError` if there is none."""
@@ -158,26 +165,48 @@ class LocalState:
                 "not the service name."
             )
         entry.deleted, entry.in_sync = True, False
-        for check in self._checks.values():
-            if check.check.service_id == service_id:
-                check.deleted, check.in_sync = True, False
-        self._changed()
+        for check in self.check_entries_of(service_id):
+            check.deleted, check.in_sync = True, False
+        self._changed(service_id)
 
     def add_check(self, check: HealthCheck, token: str = "", *, now: float) -> None:
         """Register or replace. Raises `LocalStateError` if its service does not exist."""
-        service = self.owner(check)
-        if service is not None:
+        self.add_checks((check,), token, now=now)
+
+    def add_checks(self, checks: Iterable[HealthCheck], token: str, *, now: float) -> None:
+        """Does the same for several checks, and reports them as one change."""
+        changed: set[str] = set()
+        for given in checks:
+            service = self.owner(given)
             check = msgspec.structs.replace(
-                check, service_name=service.service, service_tags=service.tags
+                given,
+                node=self._node,
+                output="" if self.discard_output else given.output,
+                service_name=service.service if service else given.service_name,
+                service_tags=service.tags if service else given.service_tags,
             )
-        check = msgspec.structs.replace(
-            check, node=self._node, output="" if self.discard_output else check.output
-        )
-        entry = CheckEntry(check, token)
-        if check.status == CRITICAL:
-            entry.critical_since = now
+            if (old := self._checks.get(check.check_id)) is not None:
+                changed.add(old.check.service_id)
+            changed.add(check.service_id)
+            self._put(
+                CheckEntry(check, token, critical_since=now if check.status == CRITICAL else None)
+            )
+        if changed:
+            self._changed(*changed)
+
+    def _put(self, entry: CheckEntry) -> None:
+        check = entry.check
+        old = self._checks.get(check.check_id)
+        if old is not None and old.check.service_id != check.service_id:
+            self._unlist(old.check)
         self._checks[check.check_id] = entry
-        self._changed()
+        self._of_service.setdefault(check.service_id, {})[check.check_id] = entry
+
+    def _unlist(self, check: HealthCheck) -> None:
+        entries = self._of_service[check.service_id]
+        del entries[check.check_id]
+        if not entries:
+            del self._of_service[check.service_id]
 
     def owner(self, check: HealthCheck) -> NodeService | None:
         """The service of a check, None for the node's. Raises `LocalStateError` if it is missing."""
@@ -194,7 +223,7 @@ class LocalState:
         if entry is None or entry.deleted:
             raise LocalStateError(f'Unknown check "{check_id}"')
         entry.deleted, entry.in_sync = True, False
-        self._changed()
+        self._changed(entry.check.service_id)
 
     def update_check(self, check_id: str, status: str, output: str, now: float) -> None:
         """Record a check's result. Unknown checks are ignored: they raced with a removal."""
@@ -217,29 +246,30 @@ class LocalState:
             return
         entry.in_sync = False
         entry.deferred_until = None
-        self._changed()
+        self._changed(entry.check.service_id)
 
     def flush_deferred(self, now: float) -> float | None:
         """Let anti-entropy send outputs that have waited long enough. Returns when the next is due."""
         earliest: float | None = None
-        changed = False
+        changed: set[str] = set()
         for entry in self._checks.values():
             due = entry.deferred_until
             if due is None:
                 continue
             if due <= now:
                 entry.deferred_until, entry.in_sync = None, False
-                changed = True
+                changed.add(entry.check.service_id)
             elif earliest is None or due < earliest:
                 earliest = due
         if changed:
-            self._changed()
+            self._changed(*changed)
         return earliest
 
-    def _changed(self) -> None:
+    def _changed(self, *service_ids: str) -> None:
         self.version += 1
-        for callback in list(self._subscribers):
-            callback()
+        for followed in (None, *service_ids):
+            for callback in list(self._subscribers.get(followed, ())):
+                callback()
 
     # -- what anti-entropy works on --------------------------------------------------------
 
@@ -251,6 +281,10 @@ class LocalState:
         """All of them, deleted ones too. For anti-entropy alone."""
         return self._checks
 
+    def check_entries_of(self, service_id: str) -> list[CheckEntry]:
+        """Those of one service, deleted ones too."""
+        return list(self._of_service.get(service_id, {}).values())
+
     def forget_service(self, entry: ServiceEntry) -> None:
         """The catalog has dropped a deleted service, unless it was registered anew meanwhile."""
         if self._services.get(entry.service.id) is entry:
@@ -259,7 +293,7 @@ class LocalState:
     def forget_check(self, entry: CheckEntry) -> None:
         """The catalog has dropped a deleted check, unless it was registered anew meanwhile."""
         if self._checks.get(entry.check.check_id) is entry:
-            del self._checks[entry.check.check_id]
+            self._unlist(self._checks.pop(entry.check.check_id).check)
 
     def mark_foreign_service(self, service: NodeService) -> None:
         """The catalog has a service of this node that we do not: deregister it there."""
@@ -267,7 +301,7 @@ class LocalState:
 
     def mark_foreign_check(self, check: HealthCheck) -> None:
         """The catalog has a check of this node that we do not: deregister it there."""
-        self._checks[check.check_id] = CheckEntry(check, deleted=True)
+        self._put(CheckEntry(check, deleted=True))
 
     def adopt_tags(self, service_id: str, tags: list[str] | None) -> None:
         """`EnableTagOverride`: the catalog's tags win over ours."""

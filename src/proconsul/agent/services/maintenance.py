@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 
 from proconsul.agent.services.local import LocalState
-from proconsul.agent.services.persisted import Persisted, Registration
+from proconsul.agent.services.persisted import Persisted
 from proconsul.agent.services.stored import LOCAL
 from proconsul.domain.catalog import (
     CRITICAL,
@@ -36,12 +35,11 @@ class Maintenance:
         self._state, self._files, self._clock = state, files, clock
         self._remove_check = remove_check
 
-    def begin(self, service_id: str | None, reason: str) -> None:
+    async def begin(self, service_id: str | None, reason: str) -> None:
         """Does nothing if maintenance has begun already. Raises `UnknownIdError`, `NotKeptError`."""
         check, token = self._check(service_id, reason)
         if self._state.check(check.check_id) is None:
-            with self._files.registering() as files:
-                files.check(check, None, token, LOCAL)
+            await self._files.keep(lambda files: files.check(check, None, token, LOCAL))
             self._state.add_check(check, token, now=self._clock.monotonic())
 
     def end(self, service_id: str | None) -> None:
@@ -49,21 +47,6 @@ class Maintenance:
         check, _ = self._check(service_id)
         if self._state.check(check.check_id) is not None:
             self._remove_check(check.check_id)
-
-    @asynccontextmanager
-    async def written(self, service_id: str | None, reason: str) -> AsyncIterator[None]:
-        """Write the file beforehand, so that `begin` need not wait for the disk.
-
-        Raises `UnknownIdError`, `NotKeptError`.
-        """
-        check, token = self._check(service_id, reason)
-
-        def fill(files: Registration) -> None:
-            if self._state.check(check.check_id) is None:
-                files.check(check, None, token, LOCAL)
-
-        async with self._files.written_ahead(fill):
-            yield
 
     def _check(self, service_id: str | None, reason: str = "") -> tuple[HealthCheck, str]:
         """The check, and the token with which it is registered: that of its service."""

@@ -10,15 +10,15 @@ from __future__ import annotations
 import hashlib
 import logging
 import os
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
 
-from proconsul.agent.services.disk import DiskTurns
 from proconsul.agent.services.stored import (
     REMOTE,
     StoredCheck,
@@ -52,13 +52,10 @@ class NotKeptError(ProconsulError):
 class Registration:
     """The files of one registration: either all of them take effect, or none does."""
 
-    def __init__(
-        self, services: Path | None, checks: Path | None, ahead: dict[Path, bytes]
-    ) -> None:
-        self._services, self._checks, self._ahead = services, checks, ahead
-        self.files: dict[Path, bytes] = {}
-        """Contents by path."""
-        self._discarded = False
+    def __init__(self, services: Path | None, checks: Path | None) -> None:
+        self._services, self._checks = services, checks
+        self._paths: dict[Path, None] = {}
+        """An ordered set of the files that were begun."""
 
     def service(self, service: NodeService, token: str) -> None:
         """Add a service that was registered over HTTP."""
@@ -72,96 +69,79 @@ class Registration:
 
     def _write(self, directory: Path | None, key: str, value: Any) -> None:
         if directory is not None:
-            self.files[_path(directory, key)] = msgspec.json.encode(value)
+            path = _path(directory, key)
+            self._paths[path] = None
+            _write_beside(path, msgspec.json.encode(value), sync=True)
 
-    def write(self) -> None:
-        """Write the files that were not written ahead. They take effect by `commit`."""
-        for path, data in self.files.items():
-            if self._ahead.pop(path, None) != data:
-                _write_beside(path, data, sync=True)
-        if self._discarded:  # on the event loop meanwhile, since the client has hung up
-            self.discard()
-
-    def commit(self) -> None:
-        for path in self.files:
-            _beside(path).replace(path)
-
-    def discard(self) -> None:
-        self._discarded = True
-        for path in self.files:
-            _beside(path).unlink(missing_ok=True)
+    def keep(self, fill: Callable[[Registration], None]) -> None:
+        """Writes what `fill` adds, and then lets it take effect. This blocks. Raises `NotKeptError`."""
+        try:
+            fill(self)
+            for path in self._paths:
+                _beside(path).replace(path)
+        except OSError as error:
+            for path in self._paths:
+                with suppress(OSError):
+                    _beside(path).unlink()
+            raise NotKeptError(error) from error
 
 
 class Persisted:
-    """The files of one agent; without a data directory nothing is kept. Raises `OSError`.
+    """The files of one agent; without a data directory nothing is kept.
 
-    Within `written_ahead` and `removing` the event loop does not wait for the disk. These take turns:
-    only one of them is under way at a time.
+    A thread encodes, writes and removes them, in the order of the calls. The event loop reads only the
+    files of an earlier process.
     """
 
     def __init__(self, data_dir: Path | None) -> None:
         self._services = data_dir / "services" if data_dir else None
         self._checks = data_dir / "checks" if data_dir else None
         self._reports = self._checks / "state" if self._checks else None
-        self._ahead: dict[Path, bytes] = {}
-        """Contents that `written_ahead` has already written, beside the files that count."""
-        self._gone: list[Path] | None = None
-        """Files that are to be removed at the end of `removing`; None outside of it."""
+        self._earlier_reports = _names_in(self._reports)
+        """The files of an earlier process. Knowing them saves looking for a file for each new check."""
         self._disk = Worker("registrations")
-        self._turns = DiskTurns()
+        self._unwritten: dict[str, StoredReport] = {}
+        """The newest report of each check that waits for the thread."""
+        self._unwritten_lock = threading.Lock()
+        self._not_removed: OSError | None = None
+        """Why a file could not be removed since the last call of `flushed`."""
 
-    @asynccontextmanager
-    async def written_ahead(self, fill: Callable[[Registration], None]) -> AsyncIterator[None]:
-        """Write the files that `fill` adds on another thread, before `registering` needs them.
+    async def keep(self, fill: Callable[[Registration], None]) -> None:
+        """Writes the files that `fill` adds. It runs on the thread, so it must not read the local state.
 
-        Raises `NotKeptError`.
+        The caller registers only if this succeeds. Raises `NotKeptError`, and leaves what was kept before.
         """
-        async with self._turns.next():
-            registration = Registration(self._services, self._checks, {})
-            fill(registration)
-            try:
-                if registration.files:
-                    try:
-                        await self._disk.run(registration.write)
-                    except OSError as error:
-                        raise NotKeptError(error) from error
-                self._ahead.update(registration.files)
-                yield
-            finally:
-                registration.discard()
-                self._ahead.clear()
+        if self._services is not None:
+            await self._disk.run(partial(Registration(self._services, self._checks).keep, fill))
 
-    @contextmanager
-    def registering(self) -> Iterator[Registration]:
-        """Write the files of a registration. The caller registers only if this succeeds.
-
-        Raises `NotKeptError`, and leaves what was kept before.
-        """
-        registration = Registration(self._services, self._checks, self._ahead)
-        try:
-            yield registration
-            registration.write()
-            registration.commit()
-        except OSError as error:
-            registration.discard()
-            raise NotKeptError(error) from error
-
-    @asynccontextmanager
-    async def removing(self) -> AsyncIterator[None]:
-        """Collect the files that are forgotten within this, and remove them at the end on another thread."""
-        async with self._turns.next():
-            gone: list[Path] = []
-            self._gone = gone
-            try:
-                yield
-            finally:
-                self._gone = None
-                if gone:  # the thread removes them even if this is cancelled
-                    await self._disk.run(partial(_unlink_all, gone))  # noqa: ASYNC102
+    async def flushed(self) -> None:
+        """Waits until all reports are written and all forgotten files are removed. Raises `OSError`."""
+        await self._disk.drain()
+        error, self._not_removed = self._not_removed, None
+        if error is not None:
+            raise error
 
     def save_report(self, report: StoredReport) -> None:
         """Keep the last report of a TTL check. It is not synced, since the next one soon replaces it."""
-        _write(self._reports, report.check_id, report, sync=False)
+        if self._reports is None:
+            return
+        with self._unwritten_lock:
+            is_waiting = report.check_id in self._unwritten
+            self._unwritten[report.check_id] = report
+        if not is_waiting:
+            self._disk.post(partial(self._write_report, self._reports, report.check_id))
+
+    def _write_report(self, directory: Path, check_id: str) -> None:
+        with self._unwritten_lock:
+            report = self._unwritten.pop(check_id, None)
+        if report is None:
+            return
+        path = _path(directory, check_id)
+        try:
+            _write_beside(path, msgspec.json.encode(report), sync=False)
+            _beside(path).replace(path)
+        except (OSError, UnicodeError) as error:
+            log.error("cannot keep the state of a check: check=%s error=%s", check_id, error)
 
     def forget_service(self, service_id: str) -> None:
         """Remove the file of a service. Its checks have files of their own."""
@@ -173,15 +153,20 @@ class Persisted:
 
     def forget_report(self, check_id: str) -> None:
         """Remove the last report of a check."""
+        self._unwritten.pop(check_id, None)
+        self._earlier_reports.discard(_name(check_id))
         self._remove(self._reports, check_id)
 
     def _remove(self, directory: Path | None, key: str) -> None:
-        if directory is None:
-            return
-        if self._gone is None:
-            _path(directory, key).unlink(missing_ok=True)
-        else:
-            self._gone.append(_path(directory, key))
+        def unlink(parent: Path) -> None:
+            try:
+                _path(parent, key).unlink(missing_ok=True)
+            except OSError as error:
+                log.error("cannot remove the file of a registration: %s", error)
+                self._not_removed = error
+
+        if directory is not None:
+            self._disk.post(partial(unlink, directory))
 
     def services(self) -> Iterator[StoredService]:
         """All of them; files that cannot be read are logged and left."""
@@ -192,8 +177,8 @@ class Persisted:
         return _read_all(self._checks, StoredCheck, "check")
 
     def report(self, check_id: str) -> StoredReport | None:
-        """The last report of a TTL check; None if there is none or it cannot be read."""
-        if self._reports is None:
+        """The last report before a restart; None if there is none or it cannot be read."""
+        if self._reports is None or _name(check_id) not in self._earlier_reports:
             return None
         try:
             return _read(_path(self._reports, check_id), StoredReport)
@@ -204,16 +189,12 @@ class Persisted:
             return None
 
 
+def _name(key: str) -> str:
+    return hashlib.md5(key.encode("utf-8", "surrogateescape"), usedforsecurity=False).hexdigest()
+
+
 def _path(directory: Path, key: str) -> Path:
-    name = hashlib.md5(key.encode("utf-8", "surrogateescape"), usedforsecurity=False)
-    return directory / name.hexdigest()
-
-
-def _write(directory: Path | None, key: str, value: Any, *, sync: bool = True) -> None:
-    if directory is not None:
-        path = _path(directory, key)
-        _write_beside(path, msgspec.json.encode(value), sync=sync)
-        _beside(path).replace(path)
+    return directory / _name(key)
 
 
 def _beside(path: Path) -> Path:
@@ -236,9 +217,11 @@ def _write_beside(path: Path, data: bytes, *, sync: bool) -> None:
         raise
 
 
-def _unlink_all(paths: Iterable[Path]) -> None:
-    for path in paths:
-        path.unlink(missing_ok=True)
+def _names_in(directory: Path | None) -> set[str]:
+    try:
+        return {path.name for path in directory.iterdir()} if directory else set()
+    except OSError:
+        return set()
 
 
 def _read(path: Path, type_: type[T]) -> T:

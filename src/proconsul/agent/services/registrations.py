@@ -7,12 +7,12 @@ directory (agent/agent.go, `AddService`, `AddCheck`, `persistService`).
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import TypeAlias
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 import msgspec
 
+from proconsul.agent.cache import Rights
 from proconsul.agent.checks.aliases import AliasChecks
 from proconsul.agent.checks.exposed import ExposedChecks
 from proconsul.agent.checks.probes import CheckSpec, Probes
@@ -23,9 +23,11 @@ from proconsul.agent.services.definitions import (
     check_ids,
     check_spec,
     completed,
+    require_room,
     require_runnable,
     service_check,
 )
+from proconsul.agent.services.in_order import InOrder
 from proconsul.agent.services.local import LocalState, LocalStateError
 from proconsul.agent.services.maintenance import Maintenance
 from proconsul.agent.services.persisted import Persisted, Registration
@@ -40,18 +42,26 @@ from proconsul.domain.definitions import (
     UnknownIdError,
 )
 from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.slices import in_slices
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.clock import Clock, Rng
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import Steps, finished
 
 log = logging.getLogger("proconsul.agent")
 
-Checks: TypeAlias = dict[str, tuple[HealthCheck, CheckType]]
-"""The checks of a service by ID, each with the way it is run."""
+
+class _Defined(NamedTuple):
+    """A service as its definition makes it."""
+
+    service: NodeService
+    checks: dict[str, tuple[HealthCheck, CheckType]]
+    """Its checks by ID, each with the way it is run."""
+    token: str
 
 
 class Registrations:
-    """Everything that is registered here."""
+    """Everything that is registered here. Once the agent runs, changes are made within `in_order`."""
 
     def __init__(
         self,
@@ -62,14 +72,16 @@ class Registrations:
         scope: TaskScope,
         rng: Rng,
         clock: Clock,
+        rights: Rights,
     ) -> None:
-        """Checks run in `scope`."""
+        """Checks run in `scope`. `rights` decides which services alias checks may follow."""
         self._settings, self._state, self._clock = settings, state, clock
         self._files = Persisted(settings.data_dir)
+        self.in_order, self.flushed = InOrder(scope).run, self._files.flushed
         self.exposed = ExposedChecks(state, self._spec, settings.expose_ports)
         self._probes = Probes(settings.check_tls, settings.grpc_probe, self.exposed.routed)
         datacenter = settings.identity.datacenter
-        aliases = AliasChecks(datacenter, state, caller, tokens, self._result)
+        aliases = AliasChecks(datacenter, state, caller, tokens, self._result, rights)
         self.runner = CheckRunner(self._result, scope, rng, self._probes, aliases.follow)
         self.central = CentralConfig(
             datacenter,
@@ -94,90 +106,81 @@ class Registrations:
 
     # -- services --------------------------------------------------------------------------
 
-    def add_service(
-        self,
-        definition: ServiceDefinition,
-        *,
-        persist: bool,
-        replace_existing_checks: bool = False,
-        local: bool = False,
+    async def register_services(
+        self, definitions: Sequence[ServiceDefinition], *, replace_existing_checks: bool = False
     ) -> None:
-        """Register or replace a service with its checks. Raises `ProconsulError`.
+        """Register or replace services that came over HTTP, and keep them. Raises `ProconsulError`."""
+        made = [await in_slices(self._defined(each, local=False)) for each in definitions]
+        for each in made:
+            before = () if replace_existing_checks else self._state.checks_of(each.service.id)
+            count = len(each.checks.keys() | {check.check_id for check in before})
+            require_room(each.service, count, each.token)
+        await self._files.keep(lambda files: _keep(files, made))
+        for each in made:
+            await in_slices(self._add(each, local=False))
+            if replace_existing_checks:
+                await in_slices(self._remove_other_checks(each))
+
+    def add_service(self, definition: ServiceDefinition, *, local: bool = False) -> Steps[None]:
+        """Register or replace a service with its checks, without a file. Raises `ProconsulError`.
 
         `local`: it comes from the configuration, whose scripts may be trusted more.
         """
-        for how in definition.checks:
-            require_runnable(how, self._settings, local=local)
-        service, checks = self._defined(definition)
-        before = {check.check_id for check in self._state.checks_of(service.id)}
-        if persist:
-            with self._files.registering() as files:
-                _keep(files, service, checks, definition.token)
-        self._state.add_service(
-            self.central.registered(service, definition.token), definition.token
-        )
-        for check, how in checks.values():
-            self._run(check, how, definition.token)
-        if replace_existing_checks:
-            for check_id in before - checks.keys():
-                self.remove_check(check_id)
+        yield from self._add((yield from self._defined(definition, local=local)), local=local)
 
-    def _defined(self, definition: ServiceDefinition) -> tuple[NodeService, Checks]:
-        """The service and its checks as a definition makes them. Checks that exist keep their status."""
+    def _defined(self, definition: ServiceDefinition, *, local: bool) -> Steps[_Defined]:
         service, node = completed(definition.service), self._settings.identity.node_name
-        before = {check.check_id: check for check in self._state.checks_of(service.id)}
-        checks: Checks = {}
+        checks = {}
         for check_id, how in zip(check_ids(definition), definition.checks, strict=True):
-            check = service_check(node, service, check_id, how)
-            checks[check_id] = self._with_status(check, how, before.get(check_id)), how
-        return service, checks
+            require_runnable(how, self._settings, local=local)
+            checks[check_id] = self._reported(service_check(node, service, check_id, how), how), how
+            yield
+        return _Defined(service, checks, definition.token)
 
-    @asynccontextmanager
-    async def services_written(
-        self, definitions: Iterable[ServiceDefinition]
-    ) -> AsyncIterator[None]:
-        """Write the files of these services beforehand, so that `add_service` need not wait for the disk.
-
-        Raises `NotKeptError`.
-        """
-
-        def fill(files: Registration) -> None:
-            for definition in definitions:
-                _keep(files, *self._defined(definition), definition.token)
-
-        async with self._files.written_ahead(fill):
+    def _add(self, defined: _Defined, *, local: bool) -> Steps[None]:
+        """The service and its checks appear in one step, or it might seem healthy for a moment."""
+        service, checks, token = defined
+        before = {check.check_id: check for check in self._state.checks_of(service.id)}
+        self._state.add_service(self.central.registered(service, token), token)
+        continued = [_continued(check, before.get(check.check_id)) for check, _ in checks.values()]
+        self._state.add_checks(continued, token, now=self._clock.monotonic())
+        for check_id, (_, how) in checks.items():
+            self.runner.start(check_spec(check_id, how, token, self._settings, local=local))
             yield
 
-    def removals(self) -> AbstractAsyncContextManager[None]:
-        """Let removals within this leave their files to the end, so that they need not wait for the disk."""
-        return self._files.removing()
+    def _remove_other_checks(self, defined: _Defined) -> Steps[None]:
+        for check in self._state.checks_of(defined.service.id):
+            if check.check_id not in defined.checks:
+                self.remove_check(check.check_id)
+                yield
 
     def with_sidecar(
-        self, definition: ServiceDefinition, known: Mapping[str, NodeService]
-    ) -> list[ServiceDefinition]:
+        self, definition: ServiceDefinition, known: Callable[[], Mapping[str, NodeService]]
+    ) -> Steps[list[ServiceDefinition]]:
         """The service, and the sidecar that its definition asks for, on a port that no `known` service has.
 
         Raises `ProconsulError`.
         """
         return expanded(definition, known, self._settings.sidecar_ports)
 
-    def remove_service(self, service_id: str) -> None:
+    def remove_service(self, service_id: str) -> Steps[None]:
         """Raises `UnknownIdError`."""
-        checks = [check.check_id for check in self._state.checks_of(service_id)]
+        checks = self._state.checks_of(service_id)
         try:
             self._state.remove_service(service_id)
         except LocalStateError as error:
             raise UnknownIdError(str(error)) from error
-        for check_id in checks:
-            self._forget_check(check_id)
         self._files.forget_service(service_id)
         self.central.removed(service_id)
+        for check in checks:
+            self._forget_check(check.check_id)
+            yield
         log.info("removed service: service=%s", service_id)
         sidecar = self._state.service(sidecar_id(service_id))
         if sidecar is not None and sidecar.locally_registered_as_sidecar:
-            self.remove_service(sidecar.id)
+            yield from self.remove_service(sidecar.id)
 
-    def remove_critical(self) -> None:
+    def remove_critical(self) -> Steps[None]:
         """Deregister services that were critical for longer than their checks allow."""
         due = {
             check.service_id
@@ -187,41 +190,34 @@ class Registrations:
             and 0 < spec.deregister_after_s <= critical_s
         }
         for service_id in due:
-            log.info("deregistering service: it has been critical too long: service=%s", service_id)
-            try:
-                self.remove_service(service_id)
-            except (ProconsulError, OSError) as error:
-                log.error("cannot deregister service: service=%s error=%s", service_id, error)
+            if self._state.service(service_id) is not None:  # a sidecar goes with its service
+                log.info(
+                    "deregistering service: it has been critical too long: service=%s", service_id
+                )
+                yield from self.remove_service(service_id)
 
     # -- checks ----------------------------------------------------------------------------
 
-    def add_check(self, definition: CheckDefinition, *, persist: bool, local: bool = False) -> None:
-        """Register or replace a check. Raises `ProconsulError`."""
-        require_runnable(definition, self._settings, local=local)
-        check = self._defined_check(definition)
-        self._state.owner(check)
-        if persist:
-            with self._files.registering() as files:
-                files.check(check, definition.how(), definition.token)
-        self._run(check, definition, definition.token)
-
-    def _defined_check(self, definition: CheckDefinition) -> HealthCheck:
+    async def register_check(self, definition: CheckDefinition) -> None:
+        """Register or replace a check that came over HTTP, and keep it. Raises `ProconsulError`."""
+        require_runnable(definition, self._settings, local=False)
         check = definition.health_check(self._settings.identity.node_name)
-        return self._with_status(check, definition, self._state.check(check.check_id))
+        if (service := self._state.owner(check)) is not None:
+            others = {other.check_id for other in self._state.checks_of(service.id)}
+            require_room(service, len(others | {check.check_id}), definition.token)
+        await self._files.keep(lambda files: files.check(check, definition.how(), definition.token))
+        self._run(check, definition, definition.token, local=False)
 
-    def _run(self, check: HealthCheck, how: CheckType, token: str) -> None:
+    def add_check(self, definition: CheckDefinition, *, local: bool = False) -> None:
+        """Register or replace a check, without a file. Raises `ProconsulError`."""
+        require_runnable(definition, self._settings, local=local)
+        check = definition.health_check(self._settings.identity.node_name)
+        self._run(check, definition, definition.token, local=local)
+
+    def _run(self, check: HealthCheck, how: CheckType, token: str, *, local: bool) -> None:
+        check = _continued(self._reported(check, how), self._state.check(check.check_id))
         self._state.add_check(check, token, now=self._clock.monotonic())
-        self.runner.start(check_spec(check.check_id, how, token, self._settings))
-
-    @asynccontextmanager
-    async def check_written(self, definition: CheckDefinition) -> AsyncIterator[None]:
-        """Writes the file of a check beforehand, for `add_check`. Raises `NotKeptError`."""
-
-        def fill(files: Registration) -> None:
-            files.check(self._defined_check(definition), definition.how(), definition.token)
-
-        async with self._files.written_ahead(fill):
-            yield
+        self.runner.start(check_spec(check.check_id, how, token, self._settings, local=local))
 
     def remove_check(self, check_id: str) -> None:
         """Raises `UnknownIdError`."""
@@ -246,22 +242,12 @@ class Registrations:
         if check is None or spec is None:
             return
         expires = int(self._clock.wall() + spec.ttl_s)
-        try:
-            self._files.save_report(StoredReport(check_id, check.output, status, expires))
-        except OSError as error:
-            log.error("cannot keep the state of a check: check=%s error=%s", check_id, error)
+        self._files.save_report(StoredReport(check_id, check.output, status, expires))
 
-    def _with_status(
-        self, check: HealthCheck, how: CheckType, old: HealthCheck | None
-    ) -> HealthCheck:
-        """The check with the status that it had before it was registered again, or before a restart."""
-        if old is not None:
-            return msgspec.structs.replace(check, status=old.status, output=old.output)
+    def _reported(self, check: HealthCheck, how: CheckType) -> HealthCheck:
+        """The check with the status that it had before a restart."""
         report = self._files.report(check.check_id) if how.ttl_ns > 0 else None
-        if report is None:
-            return check
-        if report.expires <= self._clock.wall():
-            self._files.forget_report(check.check_id)
+        if report is None or report.expires <= self._clock.wall():
             return check
         return msgspec.structs.replace(check, status=report.status, output=report.output)
 
@@ -290,7 +276,7 @@ class Registrations:
             log.debug("service exists, not restoring from file: service=%s", service.id)
             self._files.forget_service(service.id)
             return
-        self.add_service(ServiceDefinition(service, token=stored.token), persist=False)
+        finished(self.add_service(ServiceDefinition(service, token=stored.token)))
 
     def _restore_check(self, stored: StoredCheck) -> None:
         """The check starts as critical, unless it is a TTL check whose last report is still valid."""
@@ -312,14 +298,22 @@ class Registrations:
                 self._state.add_check(check, stored.token, now=self._clock.monotonic())
                 return
             require_runnable(how, self._settings, local=stored.source == LOCAL)
-            self._run(self._with_status(check, how, None), how, stored.token)
+            self._run(check, how, stored.token, local=stored.source == LOCAL)
         except ProconsulError as error:
             log.warning("Failed to restore check: check=%s error=%s", check_id, error)
             self._files.forget_check(check_id)
 
 
-def _keep(files: Registration, service: NodeService, checks: Checks, token: str) -> None:
-    """Write a service and its checks."""
-    files.service(service, token)
-    for check, how in checks.values():
-        files.check(check, how, token)
+def _continued(check: HealthCheck, old: HealthCheck | None) -> HealthCheck:
+    """The check with the status that it had before it was registered again."""
+    if old is None:
+        return check
+    return msgspec.structs.replace(check, status=old.status, output=old.output)
+
+
+def _keep(files: Registration, services: Iterable[_Defined]) -> None:
+    """Write services and their checks."""
+    for service, checks, token in services:
+        files.service(service, token)
+        for check, how in checks.values():
+            files.check(check, how, token)

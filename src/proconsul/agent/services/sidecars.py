@@ -6,15 +6,16 @@ its own, which is removed together with the service that it belongs to.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
 from proconsul.domain.catalog import CONNECT_PROXY, NodeService
 from proconsul.domain.definitions import CheckType, DefinitionError, ServiceDefinition, multierror
-from proconsul.domain.golang.decode import decode_service_definition
+from proconsul.domain.golang.decode import definition_steps
 from proconsul.domain.validate import check_service, check_service_meta
 from proconsul.util.address import host_port
+from proconsul.util.steps import Steps
 
 LISTENING_INTERVAL_NS = 10_000_000_000
 _LOCALHOST = "127.0.0.1"
@@ -26,23 +27,25 @@ def sidecar_id(service_id: str) -> str:
 
 
 def expanded(
-    definition: ServiceDefinition, known: Mapping[str, NodeService], ports: tuple[int, int]
-) -> list[ServiceDefinition]:
+    definition: ServiceDefinition,
+    known: Callable[[], Mapping[str, NodeService]],
+    ports: tuple[int, int],
+) -> Steps[list[ServiceDefinition]]:
     """The service, and its sidecar if it defines one, on the first of `ports` that is free.
 
-    `known` are the services registered here, by id. Raises `DefinitionError`, `GoDecodeError`.
+    `known()` returns the services registered here, by id. Raises `DefinitionError`, `GoDecodeError`.
     """
     service = definition.service
     nested = service.connect.sidecar_service
     if nested is None:
         return [definition]
     own = replace(service, connect=replace(service.connect, sidecar_service=None))
-    given = decode_service_definition(nested)
+    given = yield from definition_steps(nested)
     if given.service.meta and (wrong := check_service_meta(given.service.kind, given.service.meta)):
         raise DefinitionError(wrong)
     sidecar = _sidecar(service, given.service)
     sidecar = replace(
-        sidecar, port=sidecar.port if sidecar.port > 0 else _port(sidecar.id, known, ports)
+        sidecar, port=sidecar.port if sidecar.port > 0 else _port(sidecar.id, known(), ports)
     )
     if problems := check_service(sidecar):
         raise DefinitionError(multierror(problems))

@@ -24,6 +24,7 @@ from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
 from proconsul.domain.catalog import Node
 from proconsul.domain.options import NodeSpecificRequest
+from proconsul.drivers.slices import in_slices
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
@@ -203,8 +204,9 @@ class AntiEntropy:
         self._state.node_in_sync = remote.node is not None and _is_same(
             remote.node, self._writer.node
         )
-        compare_services(self._state, {s.id: s for s in remote.services or ()})
-        compare_checks(self._state, {c.check_id: c for c in checks.health_checks or ()})
+        await in_slices(compare_services(self._state, {s.id: s for s in remote.services or ()}))
+        by_id = {check.check_id: check for check in checks.health_checks or ()}
+        await in_slices(compare_checks(self._state, by_id))
 
 
 def _is_same(row: Node, mine: NodeIdentity) -> bool:

@@ -15,11 +15,17 @@ from proconsul.agent.services.local import CheckEntry, LocalState, ServiceEntry
 from proconsul.agent.sync.refusals import is_blocked, missing_right
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
-from proconsul.domain.catalog import DeregisterRequest, RegisterRequest
+from proconsul.domain.catalog import PASSING, WARNING, DeregisterRequest, RegisterRequest
+from proconsul.domain.row_bytes import check_bytes
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.anti_entropy")
+
+CHECKS_BYTES_MAX = 256 * 1024
+"""The weight of the checks in one request, which is encoded and applied in one step. That is fewer checks
+than servers accept."""
+_WORST_FIRST = {WARNING: 1, PASSING: 2}
 
 
 class NodeIdentity(Struct, frozen=True):
@@ -140,14 +146,25 @@ class CatalogWriter:
             check.in_sync = check.check is result
 
     def _unsent_checks(self, entry: ServiceEntry) -> list[CheckEntry]:
-        return [
+        """Returns those that fit into one request. The others are sent afterwards.
+
+        The worst come first, so that the service is never healthier in the catalog than it is here.
+        """
+        unsent = [
             check
-            for check in self._state.check_entries().values()
-            if check.check.service_id == entry.service.id
-            and not check.in_sync
-            and not check.deleted
-            and check.token == entry.token
+            for check in self._state.check_entries_of(entry.service.id)
+            if not check.in_sync and not check.deleted and check.token == entry.token
         ]
+        if len(unsent) <= 1:
+            return unsent
+        unsent.sort(key=lambda check: _WORST_FIRST.get(check.check.status, 0))
+        fitting, size = list[CheckEntry](), 0
+        for check in unsent:
+            size += check_bytes(check.check)
+            if fitting and size > CHECKS_BYTES_MAX:
+                break
+            fitting.append(check)
+        return fitting
 
     async def send_check(self, entry: CheckEntry) -> None:
         """Write one check, and its service with it."""
@@ -176,8 +193,8 @@ class CatalogWriter:
         if not await self._deregister(entry, service_id=entry.service.id):
             return
         self._state.forget_service(entry)
-        for check in list(self._state.check_entries().values()):
-            if check.deleted and check.check.service_id == entry.service.id:
+        for check in self._state.check_entries_of(entry.service.id):
+            if check.deleted:
                 self._state.forget_check(check)
         log.info("Deregistered service: service=%s", entry.service.id)
 

@@ -9,12 +9,14 @@ import msgspec
 
 from proconsul.agent.services.local import LocalState
 from proconsul.domain.catalog import CONSUL_SERVICE, SERF_CHECK_ID, HealthCheck, NodeService
+from proconsul.util.steps import Steps
 
 
-def compare_services(state: LocalState, remote: dict[str, NodeService]) -> None:
+def compare_services(state: LocalState, remote: dict[str, NodeService]) -> Steps[None]:
     """`remote`: the catalog's services of this node, by ID."""
     entries = state.service_entries()
     for service_id, service in remote.items():
+        yield
         entry = entries.get(service_id)
         if entry is None:
             if service_id != CONSUL_SERVICE:  # the leader registers it
@@ -27,6 +29,7 @@ def compare_services(state: LocalState, remote: dict[str, NodeService]) -> None:
             state.adopt_tags(service_id, service.tags)
         entry.in_sync = entry.service.is_same(_without_defaults(service, entry.service))
     for service_id, entry in list(entries.items()):
+        yield
         if service_id not in remote:
             if entry.deleted:
                 state.forget_service(entry)
@@ -34,10 +37,11 @@ def compare_services(state: LocalState, remote: dict[str, NodeService]) -> None:
                 entry.in_sync = False
 
 
-def compare_checks(state: LocalState, remote: dict[str, HealthCheck]) -> None:
+def compare_checks(state: LocalState, remote: dict[str, HealthCheck]) -> Steps[None]:
     """`remote`: the catalog's checks of this node, by ID."""
     entries = state.check_entries()
     for check_id, check in remote.items():
+        yield
         entry = entries.get(check_id)
         if entry is None:
             if check_id != SERF_CHECK_ID:
@@ -51,6 +55,7 @@ def compare_checks(state: LocalState, remote: dict[str, HealthCheck]) -> None:
             theirs = msgspec.structs.replace(check, output=entry.check.output)
         entry.in_sync = entry.check.is_same(theirs)
     for check_id, entry in list(entries.items()):
+        yield
         if check_id not in remote:
             if entry.deleted:
                 state.forget_check(entry)

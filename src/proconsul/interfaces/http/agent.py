@@ -26,9 +26,11 @@ from proconsul.interfaces.http.long_json import Rows, each
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, Ask, parse_bool
 from proconsul.util.goquote import go_quote
 from proconsul.util.metrics import PROMETHEUS_CONTENT_TYPE
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, mapped
 
 ALL_SEGMENTS = "_all"
+MEMBER_BYTES = 1024
+"""Gossip allows no more for a member."""
 UNKNOWN_DATE = "1970-01-01T00:00:01Z"
 """The date that Consul reports for a build without a date."""
 
@@ -72,16 +74,15 @@ async def members(api: HttpApi, ask: Ask) -> Response:
     found = await api.agent.membership.members(wan, api.token(ask))
     if expression := ask.first("filter"):
         found = await api.agent.turns.run(_chosen_members(expression, found))
-    return await api.long_json(ask, Rows(found, each(views.member)))
+    return await api.long_json(ask, Rows(found, each(views.member), weigh=lambda _: MEMBER_BYTES))
 
 
 def _chosen_members(expression: str, found: Sequence[Member]) -> Steps[list[Member]]:
     wanted = yield from filter_in_steps(expression, _MemberRow)
-    rows = {
-        at: _MemberRow(member.name, *member.address[:2], dict(member.tags), int(member.status))
-        for at, member in enumerate(found)
-    }
-    return [found[at] for at in (yield from wanted.values_in_steps(rows))]
+    rows = yield from mapped(
+        found, lambda row: _MemberRow(row.name, *row.address[:2], dict(row.tags), int(row.status))
+    )
+    return [found[at] for at in (yield from wanted.values_in_steps(dict(enumerate(rows))))]
 
 
 async def metrics(api: HttpApi, ask: Ask) -> Response:

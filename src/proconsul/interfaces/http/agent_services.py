@@ -5,11 +5,18 @@ from __future__ import annotations
 import hashlib
 import logging
 import time
-from collections.abc import Sequence
+from operator import attrgetter
 from typing import TypeVar
 
 from proconsul.domain.base import GoStruct
-from proconsul.domain.catalog import CRITICAL, PASSING, WARNING, HealthCheck, NodeService
+from proconsul.domain.catalog import (
+    CRITICAL,
+    PASSING,
+    WARNING,
+    CheckServiceNode,
+    HealthCheck,
+    NodeService,
+)
 from proconsul.domain.definitions import (
     CheckDefinition,
     DefinitionError,
@@ -29,10 +36,11 @@ from proconsul.interfaces.http.agent import set_maintenance
 from proconsul.interfaces.http.answers import JSON_HEAD
 from proconsul.interfaces.http.api import Answer, HttpApi
 from proconsul.interfaces.http.catalog import decode_body
+from proconsul.interfaces.http.catalog_rows import instance_bytes
 from proconsul.interfaces.http.errors import HttpError, bad_request, undecodable
-from proconsul.interfaces.http.long_json import Rows, each, each_by_name
+from proconsul.interfaces.http.long_json import Rows, each, each_by_name, trees
 from proconsul.interfaces.http.query import Ask
-from proconsul.util.steps import Steps, mapped
+from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.http")
 T = TypeVar("T", bound=GoStruct)
@@ -217,42 +225,53 @@ async def health_by_id(api: HttpApi, ask: Ask) -> Response:
             return Response(404, b"", _reason_head(reason) + JSON_HEAD)
         missing = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
         return api.json(ask, missing, _reason_head(reason), 404)
-    checks = api.agent.local.checks_by_service()(found.id)
-    code, status = _health(checks)
+    instance = _instance(api, found)
+    code, status = _health(instance)
     if _wants_text(ask):
         return _status_text(code, status)
-    return api.json(ask, _health_view(found, checks), _reason_head(status), code)
+    return await api.long_json(ask, _health_view(instance), _reason_head(status), code)
 
 
 async def health_by_name(api: HttpApi, ask: Ask) -> Response:
     """GET /v1/agent/health/service/name/:name: the worst state of all instances on this agent."""
     if not ask.rest:
         raise HttpError(500, "Bad request: Missing service Name")
-    code, status = 404, f"ServiceName {ask.rest} Not Found"
     named = await api.agent.access.services_named(api.token(ask), ask.rest)
-    checks_of = api.agent.local.checks_by_service()
-    for its_code, its_status in await api.agent.turns.run(
-        mapped(named, lambda instance: _health(checks_of(instance.id)))
-    ):
-        if code == 404 or its_code > code:
-            code, status = its_code, its_status
+    instances: list[CheckServiceNode] = []
+
+    def worst() -> Steps[tuple[int, str]]:
+        code, status = 404, f"ServiceName {ask.rest} Not Found"
+        for found in named:
+            instances.append(_instance(api, found))
+            its_code, its_status = _health(instances[-1])
+            if code == 404 or its_code > code:
+                code, status = its_code, its_status
+            yield
+        return code, status
+
+    code, status = await api.agent.turns.run(worst())
     if _wants_text(ask):
         return _status_text(code, status)
-    rows = Rows(named, each(lambda instance: _health_view(instance, checks_of(instance.id))))
+    rows = trees(instances, _health_view, instance_bytes)
     return await api.long_json(ask, rows, _reason_head(status), code)
 
 
-def _health(checks: Sequence[HealthCheck]) -> tuple[int, str]:
-    """Returns the status code for a service with these checks, and the service's state."""
-    status = aggregated_status([(check.check_id, check.status) for check in checks])
+def _instance(api: HttpApi, found: NodeService) -> CheckServiceNode:
+    counting = sorted(api.agent.local.checks_for(found.id), key=attrgetter("check_id"))
+    return CheckServiceNode(service=found, checks=counting)
+
+
+def _health(instance: CheckServiceNode) -> tuple[int, str]:
+    """Returns the status code for an instance, and its state."""
+    status = aggregated_status([(check.check_id, check.status) for check in instance.checks or ()])
     return {WARNING: 429, PASSING: 200}.get(status, 503), status
 
 
-def _health_view(service: NodeService, checks: Sequence[HealthCheck]) -> dict[str, object]:
+def _health_view(instance: CheckServiceNode) -> dict[str, object]:
     return {
-        "AggregatedStatus": _health(checks)[1],
-        "Service": views.agent_service(service),
-        "Checks": [views.agent_health_check(check) for check in checks],
+        "AggregatedStatus": _health(instance)[1],
+        "Service": views.agent_service(instance.service),
+        "Checks": Rows(instance.checks or (), each(views.agent_health_check)),
     }
 
 

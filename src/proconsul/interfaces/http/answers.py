@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 
 import msgspec
@@ -14,6 +15,8 @@ JSON_HEAD = b"Content-Type: application/json\r\n"
 TEXT_HEAD = b"Content-Type: text/plain; charset=utf-8\r\n"
 VARY_HEAD = b"Vary: Accept-Encoding\r\n"
 
+_QUESTION_BYTES_MAX = 512
+"""The key of a longer question is a digest, because keys are stored and their size is not counted."""
 _SAME_QUESTION = frozenset({"index", "wait", "token", "pretty"})
 
 
@@ -87,10 +90,13 @@ def question(ask: Ask) -> object:
 
     It consists of the path and the parameters, without the token and those about waiting.
     """
-    if not ask.params:
-        return ask.path
-    asked = tuple((k, tuple(v)) for k, v in ask.params.items() if k not in _SAME_QUESTION)
-    return (ask.path, asked) if asked else ask.path
+    key: object = ask.path
+    if ask.params:
+        asked = tuple((k, tuple(v)) for k, v in ask.params.items() if k not in _SAME_QUESTION)
+        key = (ask.path, asked) if asked else ask.path
+    if len(ask.request.target) > _QUESTION_BYTES_MAX:
+        return hashlib.sha256(repr(key).encode()).digest()
+    return key
 
 
 def redirect(path: str, query: bytes, request: Request) -> Response:

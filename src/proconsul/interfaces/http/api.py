@@ -34,7 +34,7 @@ from proconsul.interfaces.http.answers import (
 )
 from proconsul.interfaces.http.encodings import SharedEncodings
 from proconsul.interfaces.http.errors import HttpError, method_not_allowed, translate
-from proconsul.interfaces.http.long_json import Rows, is_few, is_light, long_json, plain
+from proconsul.interfaces.http.long_json import Rows, is_few, long_json, short_json
 from proconsul.interfaces.http.options import (
     WITHOUT_NAMESPACES,
     consistency_of,
@@ -210,8 +210,8 @@ class HttpApi:
         self, ask: Ask, tree: Any, head: bytes = b"", status: int = 200
     ) -> Response:
         """Returns a JSON answer that may be long, from a tree that may contain `Rows`."""
-        if is_few(tree) and is_light(tree):
-            return self.json(ask, plain(tree), head, status)
+        if is_few(tree) and (short := short_json(tree)) is not None:
+            return self.encoded(ask, short, head, status)
         body = await self.encodings.long(long_json(tree, pretty=self._pretty(ask)))
         return Response(status, head=head + JSON_HEAD, portions=body)
 
@@ -241,8 +241,8 @@ class HttpApi:
         key = question(ask)
         if is_few(tree):
             body = self.encodings.kept(key, meta.index, value)
-            if body is None and is_light(tree):
-                body = self.encodings.keep(key, meta.index, value, to_json(plain(tree)))
+            if body is None and (body := short_json(tree)) is not None:
+                self.encodings.keep(key, meta.index, value, body)
             if body is not None:
                 return self.encoded(ask, body, head)
         return self._long_shared(ask, meta, value, tree, head)
@@ -369,6 +369,8 @@ class HttpApi:
         token = ask.token() or default_token(self.config) if acls else ""
         if route.pattern not in WITHOUT_NAMESPACES:
             refuse_other_places(ask)
+        if token and not self.agent.access.has_been_valid(token):
+            token = ""  # otherwise every invented token would count as another client
         client.set(caller(request.peer[0], token, acls=acls))
         budget_s.set(route.cost.computing_s)
         if len(request.body) > VETTED_BYTES_MIN:

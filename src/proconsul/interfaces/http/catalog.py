@@ -26,7 +26,7 @@ from proconsul.domain.options import (
     ServiceSpecificRequest,
 )
 from proconsul.drivers.http import Response
-from proconsul.interfaces.http import views
+from proconsul.interfaces.http import catalog_rows, views
 from proconsul.interfaces.http.api import Answer, HttpApi
 from proconsul.interfaces.http.errors import bad_request, undecodable
 from proconsul.interfaces.http.long_json import Rows
@@ -34,9 +34,6 @@ from proconsul.interfaces.http.options import meta_filters, query_options, query
 from proconsul.interfaces.http.query import Ask
 
 T = TypeVar("T")
-
-TAGS_AT_ONCE = 4096
-"""A service with more tags than this is encoded in steps."""
 
 
 def register(api: HttpApi, ask: Ask) -> Answer:
@@ -129,11 +126,8 @@ def services(api: HttpApi, ask: Ask) -> Answer:
     )
 
     def render(out: IndexedServices) -> Answer:
-        found, head = out.services or {}, api.meta(out, request)
-        if any(tags and len(tags) > TAGS_AT_ONCE for tags in found.values()):
-            tree = {name: tags and Rows(tags, list) for name, tags in sorted(found.items())}
-            return api.shared_tree(ask, out, found, tree, head)
-        return api.shared_rows(ask, out, Rows(found, dict), head)
+        rows = catalog_rows.tags_by_service(out.services or {})
+        return api.shared_rows(ask, out, rows, api.meta(out, request))
 
     return api.query("Catalog.ListServices", request, render, cache=LIST_SERVICES)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from proconsul.domain.bounds import ITEMS_MAX, holds_more
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.forms import ConfigEntryError, entry_steps, make, view
 from proconsul.domain.config_entries.messages import (
@@ -68,10 +67,7 @@ def config(api: HttpApi, ask: Ask) -> Answer:
 
 def _list(api: HttpApi, ask: Ask, kind: str) -> Answer:
     def render(out: IndexedConfigEntries) -> Answer:
-        rows = Rows(out.entries, each(view))
-        if holds_more(list(out.entries), ITEMS_MAX):  # then each entry gets a step of its own
-            rows = Rows(out.entries, lambda part: map(view, part), deep=True)
-        return api.shared_rows(ask, out, rows, api.meta(out))
+        return api.shared_rows(ask, out, Rows(out.entries, each(view)), api.meta(out))
 
     request = ConfigEntryQuery(kind=kind, **query_options(ask, api.config))
     return api.query("ConfigEntry.List", request, render)

@@ -100,8 +100,11 @@ def ca_roots(api: HttpApi, ask: Ask) -> Answer:
 
 
 def agent_ca_roots(api: HttpApi, ask: Ask) -> Answer:
-    """GET /v1/agent/connect/ca/roots: the same certificates from the agent's cache."""
-    request = DCSpecificRequest(**query_options(ask, api.config))
+    """GET /v1/agent/connect/ca/roots: the same certificates from the agent's cache.
+
+    They are public and cannot be filtered, so all callers share one entry.
+    """
+    request = replace(DCSpecificRequest(**query_options(ask, api.config)), token="", filter="")
 
     def render(out: IndexedCARoots) -> Response:
         return api.json(ask, _roots(out), api.meta(out))

@@ -106,8 +106,13 @@ class SharedEncodings:
         body = Joint(self._turns, encode)
         entry = _Entry(index, value, body)
         self._keep(key, entry)
-        async with self._large.one(client.get()):
-            return await self._made(key, entry, body)
+        try:
+            async with self._large.one(client.get()):
+                return await self._made(key, entry, body)
+        finally:
+            # An unfinished entry has no size, so nothing else would limit the rows that it holds.
+            if not entry.size and self._entries.get(key) is entry:
+                del self._entries[key]
 
     async def _made(self, key: object, entry: _Entry, body: Joint[Portions]) -> Portions:
         # The work belongs to no client. Otherwise all would wait until this one gets its turn.

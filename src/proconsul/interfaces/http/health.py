@@ -18,11 +18,11 @@ from proconsul.domain.options import (
     ServiceSpecificRequest,
 )
 from proconsul.drivers.http import Response
-from proconsul.interfaces.http import views
+from proconsul.interfaces.http import catalog_rows
 from proconsul.interfaces.http.api import Answer, HttpApi, complete
 from proconsul.interfaces.http.catalog import node_request, service_request
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.long_json import FEW_ROWS, Rows
+from proconsul.interfaces.http.long_json import FEW_ROWS
 from proconsul.interfaces.http.options import meta_filters, query_options, query_source
 from proconsul.interfaces.http.query import Ask, parse_bool
 from proconsul.util.steps import chosen
@@ -54,7 +54,7 @@ def state(api: HttpApi, ask: Ask) -> Answer:
 
 def _checks(api: HttpApi, ask: Ask, method: str, request: QueryOptions) -> Answer:
     def render(out: IndexedHealthChecks) -> Answer:
-        rows = Rows(out.health_checks or [], views.checks, weigh=views.check_bytes)
+        rows = catalog_rows.checks(out.health_checks or [])
         return api.shared_rows(ask, out, rows, api.meta(out, request))
 
     return api.query(method, request, render)
@@ -88,8 +88,7 @@ def _instances(api: HttpApi, ask: Ask, request: ServiceSpecificRequest) -> Answe
         only_passing = wanted
 
     def shown(out: IndexedCheckServiceNodes, found: list[CheckServiceNode]) -> Answer:
-        rows = Rows(found, views.check_service_nodes, weigh=views.instance_bytes)
-        return api.shared_rows(ask, out, rows, api.meta(out, request))
+        return api.shared_rows(ask, out, catalog_rows.instances(found), api.meta(out, request))
 
     async def passing_of_many(out: IndexedCheckServiceNodes) -> Response:
         found = await api.agent.turns.run(chosen(out.nodes or (), _is_passing))

@@ -94,7 +94,7 @@ def entries_view(entries: Iterable[DirEntry]) -> list[_Entry | _LockedEntry]:
 
 
 def _size(entry: DirEntry) -> int:
-    return len(entry.raw_value)
+    return len(entry.key) + len(entry.raw_value)
 
 
 def kv(api: HttpApi, ask: Ask) -> Answer:
@@ -172,7 +172,7 @@ def _list_keys(api: HttpApi, ask: Ask, options: dict[str, Any]) -> Answer:
         head = api.meta(out)
         if not out.keys and ask.rest:
             return Response(404, b"", head)
-        return api.shared_rows(ask, out, Rows(out.keys or [], list), head)
+        return api.shared_rows(ask, out, Rows(out.keys or [], list, weigh=len), head)
 
     return api.query("KVS.ListKeys", request, render, heed_max_stale=False)
 

@@ -7,12 +7,13 @@ that may be long. The bytes are the same as those of `to_json` for the whole tre
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate, chain
 from typing import Any, Generic, TypeAlias, TypeVar
 
 import msgspec
 
 from proconsul.domain.golang.json import encoded, escaped
-from proconsul.util.steps import Steps, ordered
+from proconsul.util.steps import Steps, mapped, ordered
 
 T = TypeVar("T")
 
@@ -22,29 +23,49 @@ Portions: TypeAlias = tuple[bytes, ...]
 FEW_ROWS = 64
 LIGHT_BYTES = 256 * 1024
 PORTION_BYTES = 32 * 1024
-_VIEWED_ROWS = 32
-_ENCODED_ROWS = 8
-"""Rows that are encoded in one uninterrupted call. Each may be a key's value of 512 KiB."""
+STEP_BYTES = 64 * 1024
+"""How much is shown and encoded in one step. A heavier row has steps of its own."""
+HEAVY = 1 << 30
+"""The weight of a row that is too large to be weighed."""
+_STEP_ROWS = 32
+_COMPARED_ROWS = 8
+"""Rows that are compared in one uninterrupted call. Each may be a key's value of 512 KiB."""
+_packer = msgspec.msgpack.Encoder()
+
+
+def packed_bytes(row: object) -> int:
+    """Returns the size of a row in msgpack. That is quickly known, and counts all that the row holds."""
+    try:
+        return len(_packer.encode(row))
+    except (UnicodeEncodeError, OverflowError):  # msgpack has no form for it
+        return HEAVY
 
 
 class Rows(Generic[T]):
     """A list, or a map by name, whose rows are shown by `view`. It is called with parts of them."""
 
-    __slots__ = ("content", "deep", "view", "weigh")
+    __slots__ = ("content", "split", "view", "weigh")
 
     def __init__(
         self,
         content: Sequence[T] | Mapping[str, T],
         view: Callable[[Any], Any],
         *,
-        weigh: Callable[[T], int] | None = None,
-        deep: bool = False,
+        weigh: Callable[[T], int] = packed_bytes,
+        split: Callable[[T], Any] | None = None,
     ) -> None:
-        """`weigh` returns the size of a row in bytes. It is needed if a single row may be large.
+        """`weigh` returns about how many bytes a row has.
 
-        With `deep`, the list that `view` returns consists of trees.
+        `split` shows a row as a tree. It is needed if a single row may be too heavy for one step.
         """
-        self.content, self.view, self.weigh, self.deep = content, view, weigh, deep
+        self.content, self.view, self.weigh, self.split = content, view, weigh, split
+
+
+def trees(
+    content: Sequence[T], split: Callable[[T], Any], weigh: Callable[[T], int] = lambda _: HEAVY
+) -> Rows[T]:
+    """Returns a list whose rows `split` shows as trees."""
+    return Rows(content, each(lambda row: plain(split(row))), weigh=weigh, split=split)
 
 
 def each(show: Callable[[T], Any]) -> Callable[[Iterable[T]], list[Any]]:
@@ -60,25 +81,30 @@ def each_by_name(show: Callable[[T], Any]) -> Callable[[Mapping[str, T]], dict[s
 def is_few(tree: Any) -> bool:
     """Returns True if no list or map in the tree has more rows than can be encoded at once."""
     if isinstance(tree, Rows):
-        return not tree.content or (not tree.deep and len(tree.content) <= FEW_ROWS)
+        return len(tree.content) <= FEW_ROWS
     return not isinstance(tree, dict) or all(map(is_few, tree.values()))
 
 
-def is_light(tree: Any) -> bool:
-    """Returns True if the few rows of a tree are not too many bytes to be encoded at once."""
+def short_json(tree: Any) -> bytes | None:
+    """Returns the JSON of a tree with few rows, or None if they are too heavy to be encoded at once."""
+    if any(total > LIGHT_BYTES for total in accumulate(_weights(tree))):
+        return None
+    data = encoded(plain(tree))
+    return escaped(data) if len(data) <= 2 * LIGHT_BYTES else None  # weights are only estimates
+
+
+def _weights(tree: Any) -> Iterable[int]:
     if isinstance(tree, Rows):
-        return tree.weigh is None or sum(map(tree.weigh, tree.content)) <= LIGHT_BYTES
-    return not isinstance(tree, dict) or all(map(is_light, tree.values()))
+        content = tree.content
+        return map(tree.weigh, content.values() if isinstance(content, Mapping) else content)
+    return chain.from_iterable(map(_weights, tree.values())) if isinstance(tree, dict) else ()
 
 
 def plain(tree: Any) -> Any:
     """Returns the whole tree as plain data."""
     if isinstance(tree, Rows):
         content = tree.content
-        shown = tree.view(
-            dict(sorted(content.items())) if isinstance(content, Mapping) else content
-        )
-        return [plain(row) for row in shown] if tree.deep else shown
+        return tree.view(dict(sorted(content.items())) if isinstance(content, Mapping) else content)
     if isinstance(tree, dict):
         return {name: plain(value) for name, value in tree.items()}
     return tree
@@ -89,7 +115,7 @@ def long_json(tree: Any, *, pretty: bool = False) -> Steps[Portions]:
     body = _Body()
     yield from _write(body, tree, b"\n" if pretty else b"")
     if pretty:
-        body.add(b"\n")
+        yield from body.add(b"\n")
     return body.finished()
 
 
@@ -101,18 +127,25 @@ class _Body:
         self._pieces: list[bytes] = []
         self._size = 0
 
-    def add(self, piece: bytes) -> None:
-        self._pieces.append(piece)
-        self._size += len(piece)
-        if self._size >= PORTION_BYTES:
+    def add(self, piece: bytes) -> Steps[None]:
+        """Adds a piece. It takes a step for each portion, because escaping may be slow."""
+        at = 0
+        while (end := at + PORTION_BYTES - self._size) < len(piece):
+            while end < len(piece) and piece[end] & 0xC0 == 0x80:  # within a character
+                end += 1
+            self._pieces.append(piece[at:end])
             self._cut()
+            at = end
+            yield
+        self._pieces.append(piece[at:])
+        self._size += len(piece) - at
 
     def _cut(self) -> None:
         self._portions.append(escaped(b"".join(self._pieces)))
         self._pieces, self._size = [], 0
 
     def finished(self) -> Portions:
-        if self._pieces:
+        if self._size:
             self._cut()
         return tuple(self._portions)
 
@@ -125,34 +158,38 @@ def _write(body: _Body, tree: Any, newline: bytes) -> Steps[None]:
         inner = newline and newline + b"    "
         separator = b"{"
         for name, value in tree.items():
-            body.add(separator + inner + encoded(name) + (b": " if newline else b":"))
+            yield from body.add(separator + inner + _label(name, newline))
             yield from _write(body, value, inner)
             separator = b","
-        body.add(newline + b"}")
+        yield from body.add(newline + b"}")
     else:
-        body.add(_value(tree, newline))
+        yield from body.add(_value(tree, newline))
 
 
 def _write_rows(body: _Body, rows: Rows[Any], newline: bytes) -> Steps[None]:
-    separator, end = (b"{", b"}") if isinstance(rows.content, Mapping) else (b"[", b"]")
-    if not rows.content:
-        body.add(separator + end)
-        return
+    content, names = rows.content, None
+    separator, end = (b"{", b"}") if isinstance(content, Mapping) else (b"[", b"]")
+    if isinstance(content, Mapping):
+        names = yield from ordered(list(content))
+        content = yield from mapped(names, content.__getitem__)
     inner = newline and newline + b"    "
-    for part in (yield from _parts(rows.content)):
-        shown = rows.view(part)
-        if rows.deep:
-            for row in shown:
-                body.add(separator + inner)
-                yield from _write(body, row, inner)
-                separator = b","
-                yield
+    for first, last, is_heavy in _parts(content, rows.weigh):
+        if is_heavy and rows.split is not None:
+            yield from body.add(
+                separator + inner + (_label(names[first], newline) if names else b"")
+            )
+            yield from _write(body, rows.split(content[first]), inner)
         else:
-            for group in _few(shown):
-                body.add(separator + _value(group, newline)[1 : -1 - len(newline)])
-                separator = b","
-                yield
-    body.add(newline + end)
+            part = content[first:last]
+            shown = rows.view(dict(zip(names[first:last], part, strict=True)) if names else part)
+            yield from body.add(separator + _value(shown, newline)[1 : -1 - len(newline)])
+        separator = b","
+        yield
+    yield from body.add(newline + end if content else separator + end)
+
+
+def _label(name: str, newline: bytes) -> bytes:
+    return encoded(name) + (b": " if newline else b":")
 
 
 def _value(value: Any, newline: bytes) -> bytes:
@@ -162,20 +199,16 @@ def _value(value: Any, newline: bytes) -> bytes:
     return msgspec.json.format(data, indent=4).replace(b"\n", newline)
 
 
-def _few(shown: Any) -> Iterator[Any]:
-    if isinstance(shown, Mapping):
-        return iter((shown,))
-    return (shown[at : at + _ENCODED_ROWS] for at in range(0, len(shown), _ENCODED_ROWS))
-
-
-def _parts(content: Sequence[Any] | Mapping[str, Any]) -> Steps[Iterator[Any]]:
-    if not isinstance(content, Mapping):
-        return (content[at : at + _VIEWED_ROWS] for at in range(0, len(content), _VIEWED_ROWS))
-    names = yield from ordered(list(content))
-    return (
-        {name: content[name] for name in names[at : at + _VIEWED_ROWS]}
-        for at in range(0, len(names), _VIEWED_ROWS)
-    )
+def _parts(rows: Sequence[T], weigh: Callable[[T], int]) -> Iterator[tuple[int, int, bool]]:
+    """Yields where the rows of each step begin and end, and whether that is one heavy row."""
+    first = total = 0
+    for at, weight in enumerate(map(weigh, rows)):
+        if at > first and (total + weight > STEP_BYTES or at - first == _STEP_ROWS):
+            yield first, at, total > STEP_BYTES
+            first, total = at, 0
+        total += weight
+    if rows:
+        yield first, len(rows), total > STEP_BYTES
 
 
 def same(left: Any, right: Any) -> Steps[bool]:
@@ -199,8 +232,8 @@ def same(left: Any, right: Any) -> Steps[bool]:
                 return False
             yield
         return True
-    for at in range(0, len(left), FEW_ROWS):
-        if left[at : at + FEW_ROWS] != right[at : at + FEW_ROWS]:
+    for at in range(0, len(left), _COMPARED_ROWS):
+        if left[at : at + _COMPARED_ROWS] != right[at : at + _COMPARED_ROWS]:
             return False
         yield
     return True

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from proconsul.agent.access import TOKEN_CHARS_MAX
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.options import QuerySource
 from proconsul.interfaces.http.errors import NO_NAMESPACES, HttpError, bad_request
@@ -13,8 +14,6 @@ from proconsul.util.goquote import go_quote
 
 SECOND_NS = 1_000_000_000
 _SHOWN_CHARS_MAX = 128
-TOKEN_CHARS_MAX = 1024
-"""Far more than a UUID has. The limit exists because agents also cache tokens that do not exist."""
 
 
 def token_of(ask: Ask, config: HttpApiConfig) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -15,7 +14,7 @@ from proconsul.domain.golang.decode import has_too_many_fields, object_steps, st
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest, QuerySource
 from proconsul.drivers.http import Response
-from proconsul.interfaces.http import views
+from proconsul.interfaces.http import catalog_rows
 from proconsul.interfaces.http.api import Answer, HttpApi, complete
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.long_json import Rows, each
@@ -132,11 +131,7 @@ async def _execute(api: HttpApi, ask: Ask, name: str) -> Response:
     def render(out: q.PreparedQueryExecuteResponse) -> Answer:
         body = {
             "Service": out.service,
-            "Nodes": Rows(
-                out.nodes or (),
-                partial(views.check_service_nodes, nulls=True),
-                weigh=views.instance_bytes,
-            ),
+            "Nodes": catalog_rows.instances(out.nodes or (), nulls=True),
             "DNS": {"TTL": out.dns.ttl},
             "Datacenter": out.datacenter,
             "Failovers": out.failovers,

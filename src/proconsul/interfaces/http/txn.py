@@ -33,7 +33,7 @@ from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.kv import entries_view
-from proconsul.interfaces.http.long_json import Rows, each
+from proconsul.interfaces.http.long_json import Rows, each, packed_bytes
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import Ask
 from proconsul.util import gobase64
@@ -201,7 +201,9 @@ def _view(out: TxnResponse | TxnReadResponse) -> dict[str, Any]:
 
 
 def _size(result: TxnResult) -> int:
-    return 0 if result.kv is None else len(result.kv.raw_value)
+    return (
+        packed_bytes(result) if result.kv is None else len(result.kv.key) + len(result.kv.raw_value)
+    )
 
 
 def _result(result: TxnResult) -> dict[str, Any]:

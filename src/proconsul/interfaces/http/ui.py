@@ -9,7 +9,6 @@ import random
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial
-from operator import itemgetter
 from typing import Any
 
 from msgspec import Struct, field
@@ -31,10 +30,10 @@ from proconsul.domain.options import (
     ServiceSpecificRequest,
 )
 from proconsul.drivers.http import Response
-from proconsul.interfaces.http import views
+from proconsul.interfaces.http import catalog_rows, views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.long_json import Rows, each
+from proconsul.interfaces.http.long_json import Rows, each, trees
 from proconsul.interfaces.http.options import query_options, wait_options
 from proconsul.interfaces.http.query import Ask
 from proconsul.rpc.blocking import BlockingLimits, wait_s
@@ -49,7 +48,7 @@ async def nodes(api: HttpApi, ask: Ask) -> Response:
     """GET /v1/internal/ui/nodes"""
     request = DCSpecificRequest(**query_options(ask, api.config))
     out: IndexedNodeDump = await _asked(api, "Internal.NodeDump", request)
-    return await api.long_json(ask, Rows(out.dump or (), each(_node), deep=True), api.meta(out))
+    return await api.long_json(ask, trees(out.dump or (), _node), api.meta(out))
 
 
 async def node(api: HttpApi, ask: Ask) -> Response:
@@ -68,9 +67,7 @@ def _node(row: NodeInfo) -> dict[str, Any]:
     """Returns a node with its services and checks, as they are stored."""
     return views.node_info(row) | {
         "Services": Rows(row.services or (), each(partial(views.service, nulls=True))),
-        "Checks": Rows(
-            row.checks or (), each(partial(views.check, nulls=True)), weigh=views.check_bytes
-        ),
+        "Checks": catalog_rows.checks(row.checks or (), nulls=True),
     }
 
 
@@ -112,7 +109,7 @@ async def gateway_services(api: HttpApi, ask: Ask) -> Response:
 
 def _behind_gateway(
     api: HttpApi, dump: Sequence[ServiceInfo], datacenter: str
-) -> Steps[Rows[tuple[str, _Summary]]]:
+) -> Steps[Rows[dict[str, Any]]]:
     summaries: dict[str, _Summary] = {}
     instances: list[CheckServiceNode] = []
     for at, row in enumerate(dump, 1):
@@ -169,12 +166,14 @@ class _Summary(Struct):
             self.sources[source] = None
         self.states.update(check.status for check in instance.checks or ())
 
-    def view(self, name: str) -> dict[str, Any]:
+    def tree(self, name: str) -> Steps[dict[str, Any]]:
+        tags = yield from ordered(list(self.tags))
+        nodes = yield from ordered(self.nodes)
         view: dict[str, Any] = {"Kind": self.kind} if self.kind else {}
         view |= {
             "Name": name,
-            "Tags": sorted(self.tags) or None,
-            "Nodes": sorted(self.nodes) or None,
+            "Tags": Rows(tags, list, weigh=len) if tags else None,
+            "Nodes": Rows(nodes, list, weigh=len) if nodes else None,
             "InstanceCount": len(self.nodes),
         }
         if self.proxied:
@@ -190,11 +189,13 @@ class _Summary(Struct):
 
 def _summarised(
     instances: Sequence[CheckServiceNode], summaries: dict[str, _Summary]
-) -> Steps[Rows[tuple[str, _Summary]]]:
+) -> Steps[Rows[dict[str, Any]]]:
     """Adds instances to the summaries, and returns these by name."""
-    for at, instance in enumerate(instances, 1):
+    for instance in instances:
         summaries.setdefault(instance.service.service, _Summary()).add(instance)
-        if at % ROWS_PER_STEP == 0:
-            yield
-    rows = yield from ordered(list(summaries.items()), itemgetter(0))
-    return Rows(rows, each(lambda item: item[1].view(item[0])))
+        yield
+    rows = []
+    for name in (yield from ordered(list(summaries))):
+        rows.append((yield from summaries[name].tree(name)))
+        yield
+    return trees(rows, lambda tree: tree)

@@ -289,16 +289,6 @@ def checks(rows: Iterable[HealthCheck]) -> list[Any]:
     return [check(row) for row in rows]
 
 
-def check_bytes(row: HealthCheck) -> int:
-    """Returns the size of a check's long texts."""
-    return len(row.output) + len(row.notes)
-
-
-def instance_bytes(row: CheckServiceNode) -> int:
-    """Returns the size of the long texts in an instance's checks."""
-    return sum(map(check_bytes, row.checks or ()))
-
-
 def check_service_nodes(
     instances: Iterable[CheckServiceNode], *, nulls: bool = False
 ) -> list[dict[str, Any]]:

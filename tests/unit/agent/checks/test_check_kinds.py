@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from services_support import check_spec, tokens
+from services_support import all_rights, check_spec, tokens
 
 from proconsul.agent.checks import aliases as alias_checks
 from proconsul.agent.checks.aliases import AliasChecks, judged
@@ -245,7 +245,7 @@ def follow(
     async def main() -> None:
         aliases = AliasChecks(
             "dc1", state, catalog or Catalog(), tokens(default="user"),
-            lambda *result: results.append(result),
+            lambda *result: results.append(result), all_rights,
         )  # fmt: skip
         async with TaskScope("test") as scope:
             _ = scope.spawn("alias", aliases.follow(spec))

@@ -136,6 +136,10 @@ def test_a_failing_probe_is_repeated_soon_in_its_first_minute(
         def time(self) -> float:
             return now[0]
 
+    class NoCrowd:
+        async def turn(self) -> None:
+            pass
+
     async def refuse(*_: object) -> None:
         raise probes.ProbeError("refused")
 
@@ -146,7 +150,7 @@ def test_a_failing_probe_is_repeated_soon_in_its_first_minute(
         monkeypatch.setattr("asyncio.get_running_loop", Loop)
         monkeypatch.setattr("asyncio.sleep", sleep)
         with pytest.raises(asyncio.CancelledError):
-            await probing.run()
+            await probing.run(NoCrowd())  # type: ignore[arg-type]
         monkeypatch.undo()
 
     asyncio.run(run())

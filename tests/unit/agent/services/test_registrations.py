@@ -4,12 +4,12 @@ import asyncio
 import errno
 import os
 import random
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import msgspec
 import pytest
-from services_support import NODE, FakeCatalog, FakeClock, tokens
+from services_support import NODE, FakeCatalog, FakeClock, all_rights, tokens
 
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.services.configured import ConfiguredDefinitions
@@ -26,6 +26,7 @@ from proconsul.domain.definitions import (
     UnknownIdError,
 )
 from proconsul.drivers.scope import TaskScope
+from proconsul.util.steps import finished
 
 TTL = 30_000_000_000
 SHOP = ServiceDefinition(
@@ -43,21 +44,29 @@ class _Agent:
         self.state = LocalState(NODE.node, 0.0)
         self.scope = TaskScope("test")
         self.registrations = Registrations(
-            settings, self.state, FakeCatalog(), tokens(), self.scope, random.Random(0), self.clock
+            settings,
+            self.state,
+            FakeCatalog(),
+            tokens(),
+            self.scope,
+            random.Random(0),
+            self.clock,
+            all_rights,
         )
         self.runner = self.registrations.runner
         self.configured = ConfiguredDefinitions(self.registrations, self.state)
 
 
 def _with_agents(
-    path: Path | None, *acts: Callable[[_Agent], None], clock: FakeClock | None = None
+    path: Path | None, *acts: Callable[[_Agent], Awaitable[None]], clock: FakeClock | None = None
 ) -> None:
     """Each act on an agent of its own, one after the other on the same data directory."""
 
     async def run() -> None:
         for act in acts:
             agent = _Agent(path, clock)
-            act(agent)
+            await act(agent)
+            await agent.registrations.flushed()
             for check_id in list(agent.state.check_entries()):
                 agent.runner.stop(check_id)
             await agent.scope.aclose()
@@ -66,8 +75,8 @@ def _with_agents(
 
 
 def test_defaults_of_services_and_their_checks() -> None:
-    def act(agent: _Agent) -> None:
-        agent.registrations.add_service(SHOP, persist=True)  # without a directory: kept nowhere
+    async def act(agent: _Agent) -> None:
+        await agent.registrations.register_services([SHOP])  # without a directory: kept nowhere
         service = agent.state.service("shop")
         own = c.ServiceAddress("10.1.1.1", 80)
         assert service is not None
@@ -83,18 +92,18 @@ def test_defaults_of_services_and_their_checks() -> None:
 def test_services_and_checks_survive_a_restart(tmp_path: Path) -> None:
     node_check = CheckDefinition(check_id="disk", name="disk", ttl_ns=TTL)
 
-    def register(agent: _Agent) -> None:
-        agent.registrations.add_service(SHOP, persist=True)
-        agent.registrations.add_check(node_check, persist=True)
+    async def register(agent: _Agent) -> None:
+        await agent.registrations.register_services([SHOP])
+        await agent.registrations.register_check(node_check)
 
-    def remove(agent: _Agent) -> None:
+    async def remove(agent: _Agent) -> None:
         agent.registrations.restore()
         assert agent.state.service_token("shop") == "token"
         assert set(agent.state.checks()) == {"service:shop:1", "service:shop:2", "disk"}
-        agent.registrations.remove_service("shop")
+        finished(agent.registrations.remove_service("shop"))
         agent.registrations.remove_check("disk")
 
-    def look(agent: _Agent) -> None:
+    async def look(agent: _Agent) -> None:
         agent.registrations.restore()
         assert not agent.state.services()
         assert not agent.state.checks()
@@ -107,12 +116,12 @@ def test_services_and_checks_survive_a_restart(tmp_path: Path) -> None:
 def test_ttl_state_survives_a_restart_until_it_expires(tmp_path: Path) -> None:
     clock = FakeClock()
 
-    def register(agent: _Agent) -> None:
-        agent.registrations.add_service(SHOP, persist=True)
+    async def register(agent: _Agent) -> None:
+        await agent.registrations.register_services([SHOP])
         agent.registrations.heartbeat("service:shop:1", c.PASSING, "fine")
 
-    def status(wanted: str, output: str) -> Callable[[_Agent], None]:
-        def act(agent: _Agent) -> None:
+    def status(wanted: str, output: str) -> Callable[[_Agent], Awaitable[None]]:
+        async def act(agent: _Agent) -> None:
             agent.registrations.restore()
             check = agent.state.check("service:shop:1")
             assert check is not None
@@ -131,9 +140,10 @@ def test_ttl_state_survives_a_restart_until_it_expires(tmp_path: Path) -> None:
 
 
 def test_damaged_files_are_passed_over(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    def register(agent: _Agent) -> None:
-        agent.registrations.add_service(SHOP, persist=True)
+    async def register(agent: _Agent) -> None:
+        await agent.registrations.register_services([SHOP])
         agent.registrations.heartbeat("service:shop:1", c.PASSING, "fine")
+        await agent.registrations.flushed()
         for directory in ("services", "checks", "checks/state"):
             (tmp_path / directory).mkdir(exist_ok=True)
             (tmp_path / directory / "damaged").write_bytes(b"{")
@@ -141,7 +151,7 @@ def test_damaged_files_are_passed_over(tmp_path: Path, caplog: pytest.LogCapture
             path.write_bytes(b"\xff")
         (tmp_path / "services" / "half.tmp").write_bytes(b"{")
 
-    def look(agent: _Agent) -> None:
+    async def look(agent: _Agent) -> None:
         agent.registrations.restore()
         assert set(agent.state.services()) == {"shop"}
         check = agent.state.check("service:shop:1")
@@ -154,15 +164,15 @@ def test_damaged_files_are_passed_over(tmp_path: Path, caplog: pytest.LogCapture
 
 
 def test_maintenance_survives_a_restart(tmp_path: Path) -> None:
-    def enable(agent: _Agent) -> None:
-        agent.registrations.add_service(SHOP, persist=True)
-        agent.registrations.maintenance.begin("shop", "")
-        agent.registrations.maintenance.begin("shop", "again")
-        agent.registrations.maintenance.begin(None, "disk")
+    async def enable(agent: _Agent) -> None:
+        await agent.registrations.register_services([SHOP])
+        await agent.registrations.maintenance.begin("shop", "")
+        await agent.registrations.maintenance.begin("shop", "again")
+        await agent.registrations.maintenance.begin(None, "disk")
         with pytest.raises(UnknownIdError):
-            agent.registrations.maintenance.begin("x", "")
+            await agent.registrations.maintenance.begin("x", "")
 
-    def disable(agent: _Agent) -> None:
+    async def disable(agent: _Agent) -> None:
         agent.registrations.restore()
         check = agent.state.check("_service_maintenance:shop")
         assert check is not None
@@ -175,7 +185,7 @@ def test_maintenance_survives_a_restart(tmp_path: Path) -> None:
         agent.registrations.maintenance.end("shop")
         agent.registrations.maintenance.end(None)
 
-    def look(agent: _Agent) -> None:
+    async def look(agent: _Agent) -> None:
         agent.registrations.restore()
         assert set(agent.state.checks()) == {"service:shop:1", "service:shop:2"}
 
@@ -183,18 +193,18 @@ def test_maintenance_survives_a_restart(tmp_path: Path) -> None:
 
 
 def test_registering_again_keeps_the_status_and_can_replace_checks() -> None:
-    def act(agent: _Agent) -> None:
+    async def act(agent: _Agent) -> None:
         reg = agent.registrations
-        reg.add_service(SHOP, persist=False)
+        await reg.register_services([SHOP])
         reg.heartbeat("service:shop:1", c.PASSING, "fine")
-        reg.add_service(SHOP, persist=False)
+        await reg.register_services([SHOP])
         check = agent.state.check("service:shop:1")
         assert check is not None
         assert check.status == c.PASSING
         single = ServiceDefinition(SHOP.service, (CheckType(ttl_ns=TTL),))
-        reg.add_service(single, persist=False)
+        await reg.register_services([single])
         assert len(agent.state.checks()) == 3
-        reg.add_service(single, persist=False, replace_existing_checks=True)
+        await reg.register_services([single], replace_existing_checks=True)
         assert set(agent.state.checks()) == {"service:shop"}
         assert agent.runner.stats()["check_ttls"] == "1"
 
@@ -202,17 +212,17 @@ def test_registering_again_keeps_the_status_and_can_replace_checks() -> None:
 
 
 def test_what_is_not_allowed_or_unknown_is_refused() -> None:
-    def act(agent: _Agent) -> None:
+    async def act(agent: _Agent) -> None:
         reg = agent.registrations
         script = CheckDefinition(name="s", script_args=["true"], interval_ns=TTL)
         with pytest.raises(DefinitionError, match="disabled on this agent from remote calls"):
-            reg.add_check(script, persist=False)
+            reg.add_check(script)
         with pytest.raises(DefinitionError, match="disabled on this agent; to enable"):
-            reg.add_check(script, persist=False, local=True)
+            reg.add_check(script, local=True)
         with pytest.raises(DefinitionError, match="Check is not valid: Interval must be"):
-            reg.add_check(CheckDefinition(name="t", tcp="x:1"), persist=False)
+            reg.add_check(CheckDefinition(name="t", tcp="x:1"))
         with pytest.raises(UnknownIdError):
-            reg.remove_service("x")
+            finished(reg.remove_service("x"))
         with pytest.raises(UnknownIdError):
             reg.remove_check("x")
 
@@ -220,17 +230,17 @@ def test_what_is_not_allowed_or_unknown_is_refused() -> None:
 
 
 def test_services_are_removed_that_were_critical_too_long(tmp_path: Path) -> None:
-    def act(agent: _Agent) -> None:
+    async def act(agent: _Agent) -> None:
         definition = ServiceDefinition(
             c.NodeService(service="shop"),
             (CheckType(ttl_ns=TTL, deregister_critical_service_after_ns=1),),  # raised to 1 min
         )
-        agent.registrations.add_service(definition, persist=True)
+        await agent.registrations.register_services([definition])
         agent.clock.at += 59.0
-        agent.registrations.remove_critical()
+        finished(agent.registrations.remove_critical())
         assert agent.state.services()
         agent.clock.at += 1.0
-        agent.registrations.remove_critical()
+        finished(agent.registrations.remove_critical())
         assert not agent.state.services()
 
     _with_agents(tmp_path, act)
@@ -240,31 +250,31 @@ def test_reload_removes_what_the_files_no_longer_define(tmp_path: Path) -> None:
     disk = CheckDefinition(name="disk", ttl_ns=TTL)
     http = ServiceDefinition(c.NodeService(service="http"))
 
-    def act(agent: _Agent) -> None:
+    async def act(agent: _Agent) -> None:
         reg = agent.registrations
-        agent.configured.apply([SHOP, http], [disk])
-        reg.add_service(ServiceDefinition(c.NodeService(service="api")), persist=True)
+        finished(agent.configured.apply([SHOP, http], [disk]))
+        await reg.register_services([ServiceDefinition(c.NodeService(service="api"))])
         reg.heartbeat("disk", c.PASSING, "")
-        agent.configured.apply([http], [disk])
+        finished(agent.configured.apply([http], [disk]))
         assert set(agent.state.services()) == {"http", "api"}
         check = agent.state.check("disk")
         assert check is not None
         assert check.status == c.PASSING
-        agent.configured.apply([], [])
+        finished(agent.configured.apply([], []))
         assert set(agent.state.services()) == {"api"}
         assert not agent.state.checks()
-        agent.configured.apply([], [])
+        finished(agent.configured.apply([], []))
 
     _with_agents(tmp_path, act)
 
 
 def test_first_results_wait_for_probes_alone() -> None:
-    def act(agent: _Agent) -> None:
+    async def act(agent: _Agent) -> None:
         reg = agent.registrations
-        reg.add_check(CheckDefinition(name="ttl", ttl_ns=TTL), persist=False)
+        reg.add_check(CheckDefinition(name="ttl", ttl_ns=TTL))
         assert reg.first_results()
         tcp = CheckDefinition(name="tcp", tcp="127.0.0.1:1", interval_ns=TTL)
-        reg.add_check(tcp, persist=False)
+        reg.add_check(tcp)
         assert not reg.first_results()
         agent.state.update_check("tcp", c.PASSING, "", 0.0)
         assert reg.first_results()
@@ -277,9 +287,9 @@ def test_what_a_full_disk_does_not_keep_is_not_registered(
 ) -> None:
     changed = msgspec.structs.replace(SHOP.service, port=81)
 
-    def act(agent: _Agent) -> None:
+    async def act(agent: _Agent) -> None:
         reg, room = agent.registrations, 2
-        reg.add_service(SHOP, persist=True)
+        await reg.register_services([SHOP])
         before = agent.state.services(), agent.state.checks(), _contents(tmp_path)
 
         def fsync(_handle: int) -> None:
@@ -289,17 +299,15 @@ def test_what_a_full_disk_does_not_keep_is_not_registered(
                 raise OSError(errno.ENOSPC, "No space left on device")
 
         monkeypatch.setattr(os, "fsync", fsync)
-        attempts: tuple[Callable[[], None], ...] = (
-            lambda: reg.add_service(
-                ServiceDefinition(changed, SHOP.checks, SHOP.token), persist=True
-            ),
-            lambda: reg.add_check(CheckDefinition(name="new", ttl_ns=TTL), persist=True),
+        attempts: tuple[Callable[[], Awaitable[None]], ...] = (
+            lambda: reg.register_services([ServiceDefinition(changed, SHOP.checks, SHOP.token)]),
+            lambda: reg.register_check(CheckDefinition(name="new", ttl_ns=TTL)),
             lambda: reg.maintenance.begin(None, ""),
             lambda: reg.maintenance.begin("shop", ""),
         )
         for attempt in attempts:
             with pytest.raises(NotKeptError, match=r"nothing was changed.*No space left on device"):
-                attempt()
+                await attempt()
             assert (agent.state.services(), agent.state.checks(), _contents(tmp_path)) == before
 
     _with_agents(tmp_path, act)

@@ -11,24 +11,38 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.agent.services.in_order import InOrder
 from proconsul.agent.services.persisted import Persisted
 from proconsul.domain.catalog import NodeService
+from proconsul.drivers.scope import TaskScope
 
 
-async def _register(files: Persisted, name: str) -> None:
-    service = NodeService(id=name, service=name)
-    async with files.written_ahead(lambda registration: registration.service(service, "")):
-        with files.registering() as registration:
-            registration.service(service, "")
+class _Files(Persisted):
+    def __init__(self, data_dir: Path) -> None:
+        super().__init__(data_dir)
+        self.in_order = InOrder(TaskScope("test")).run
+        self.registered: list[str] = []
 
 
-async def _remove(files: Persisted, name: str) -> None:
-    async with files.removing():
+async def _register(files: _Files, name: str) -> None:
+    async def change() -> None:
+        await files.keep(lambda kept: kept.service(NodeService(id=name, service=name), ""))
+        files.registered.append(name)
+
+    await files.in_order(change)
+
+
+async def _remove(files: _Files, name: str) -> None:
+    async def change() -> None:
         files.forget_service(name)
+        files.registered.remove(name)
+        await files.flushed()
+
+    await files.in_order(change)
 
 
 @asynccontextmanager
-async def _hung_up(files: Persisted, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[None]:
+async def _hung_up(files: _Files, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[None]:
     """While this lasts, the disk is busy with the registration of a client that has gone."""
     busy, free = threading.Event(), threading.Event()
 
@@ -56,29 +70,40 @@ def test_a_registration_follows_one_whose_client_hung_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def test() -> None:
-        files = Persisted(tmp_path)
+        files = _Files(tmp_path)
         async with _hung_up(files, monkeypatch):
             following = asyncio.ensure_future(_register(files, "web"))
             await asyncio.sleep(0)
         await following
-        assert _names(files) == ["web"]
-        assert [path.suffix for path in (tmp_path / "services").iterdir()] == [""]
+        assert _names(files) == files.registered == ["gone", "web"]
+        assert [path.suffix for path in (tmp_path / "services").iterdir()] == ["", ""]
 
     asyncio.run(test())
 
 
-def test_what_was_removed_does_not_return_with_a_restart(
+def test_what_was_removed_does_not_return_with_a_restart(tmp_path: Path) -> None:
+    async def test() -> None:
+        files = _Files(tmp_path)
+        await _register(files, "web")
+        removal = asyncio.ensure_future(_remove(files, "web"))
+        await asyncio.sleep(0)
+        removal.cancel()
+        await _register(files, "later")
+        assert _names(files) == files.registered == ["later"]
+
+    asyncio.run(test())
+
+
+def test_a_change_is_dropped_if_its_client_hangs_up_before_its_turn(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def test() -> None:
-        files = Persisted(tmp_path)
-        await _register(files, "web")
+        files = _Files(tmp_path)
         async with _hung_up(files, monkeypatch):
-            removal = asyncio.ensure_future(_remove(files, "web"))
+            waiting = asyncio.ensure_future(_register(files, "web"))
             await asyncio.sleep(0)
-            removal.cancel()  # this client hangs up, too
-            await asyncio.wait([removal])
+            waiting.cancel()
         await _register(files, "later")
-        assert _names(files) == ["later"]
+        assert _names(files) == files.registered == ["gone", "later"]
 
     asyncio.run(test())

@@ -6,12 +6,19 @@ from typing import Any
 
 import pytest
 
-from proconsul.agent.services.sidecars import expanded
+from proconsul.agent.services import sidecars
 from proconsul.domain.catalog import NodeService, ServiceConnect
 from proconsul.domain.definitions import DefinitionError, ServiceDefinition
 from proconsul.domain.golang.decode import decode_service_definition
+from proconsul.util.steps import finished
 
 PORTS = (21000, 21001)
+
+
+def expanded(
+    given: ServiceDefinition, known: dict[str, NodeService], ports: tuple[int, int]
+) -> list[ServiceDefinition]:
+    return finished(sidecars.expanded(given, lambda: known, ports))
 
 
 def definition(sidecar: dict[str, Any] | None, **fields: Any) -> ServiceDefinition:

@@ -26,6 +26,7 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.config_entries import kinds as e
 from proconsul.domain.config_entries.messages import IndexedConfigEntries
+from proconsul.domain.golang import json as golang_json
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv import DirEntry
 from proconsul.drivers.http import Response
@@ -191,7 +192,7 @@ def test_a_transaction_that_reads_much_answers_in_portions() -> None:
 trees = st.recursive(
     st.none() | st.integers(-9, 9) | st.text(max_size=5) | st.just({}) | st.just({"a": [1, {}]}),
     lambda inner: (
-        st.lists(inner, max_size=80).map(lambda many: Rows(many, list, deep=True))
+        st.lists(inner, max_size=80).map(lambda many: long_json.trees(many, lambda tree: tree))
         | st.dictionaries(st.text(max_size=4), inner, max_size=4)
     ),
     max_leaves=30,
@@ -330,5 +331,74 @@ def test_answers_that_cannot_be_compressed_in_time_are_sent_as_they_are(
         assert [len(answer.body) for answer in answers] == [0, 0, 100_000, 100_000, 100_000]
         await encodings.compress_large(answers[4])
         assert answers[4].portions
+
+    asyncio.run(run())
+
+
+def _heavy() -> FakeAgent:
+    """One that knows few rows, each of which has many bytes to escape."""
+    found, tags = FakeAgent(), ["<\u2028" * 10_000]
+    instance = web_instance(tags)
+    checks = [
+        c.HealthCheck(check_id=str(n), service_id="web", service_tags=tags) for n in range(30)
+    ]
+    instances = [replace(instance, checks=checks), instance]
+    found.local.add_service(instance.service)
+    found.local.add_checks(checks, "", now=0)
+    found.answers = {
+        "Health.ServiceNodes": c.IndexedCheckServiceNodes(nodes=instances, **META),
+        "Health.ServiceChecks": c.IndexedHealthChecks(health_checks=checks, **META),
+        "Catalog.ServiceNodes": c.IndexedServiceNodes(
+            service_nodes=[c.ServiceNode(service_tags=tags)] * 30, **META
+        ),
+        "Catalog.ListServices": c.IndexedServices(services={"a": tags * 30, "b": []}, **META),
+        "Catalog.ListNodes": c.IndexedNodes(nodes=[c.Node(node=tags[0])] * 30, **META),
+        "Session.List": s.IndexedSessions(sessions=[s.Session(name=tags[0])] * 30, **META),
+    }
+    return found
+
+
+@pytest.mark.parametrize(
+    "path",
+    ["health/service/web", "health/checks/web", "catalog/service/web", "catalog/services", "catalog/nodes",
+     "session/list", "agent/checks", "agent/health/service/id/web", "agent/health/service/name/web"],
+)  # fmt: skip
+def test_few_heavy_rows_are_encoded_and_escaped_in_small_pieces(
+    path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pieces: list[int] = []
+
+    def encoded(value: object) -> bytes:
+        pieces.append(len(data := golang_json.encoded(value)))
+        return data
+
+    with monkeypatch.context() as patch:
+        patch.setattr(long_json, "LIGHT_BYTES", 1 << 40)
+        at_once = asyncio.run(ask(make(_heavy())[0], "GET", f"/v1/{path}")).body
+    monkeypatch.setattr(long_json, "encoded", encoded)
+    response = asyncio.run(ask(make(_heavy())[0], "GET", f"/v1/{path}"))
+    assert whole(response) == at_once
+    assert max(pieces) < 150_000
+    assert max(map(len, response.portions)) < 150_000
+
+
+def test_long_questions_are_not_kept_with_their_answers() -> None:
+    api, _ = make(agent())
+    for _ in range(2):
+        asyncio.run(ask(api, "GET", "/v1/catalog/nodes?unknown=" + "x" * 60_000))
+    assert api.encodings.hits == 1
+    assert len(repr(list(api.encodings._entries))) < 200
+
+
+def test_the_rows_of_an_abandoned_answer_are_not_kept() -> None:
+    async def run() -> None:
+        encodings, many = SharedEncodings(Turns(slice_s=0)), ["x"] * 1000
+        asking = asyncio.ensure_future(
+            encodings.portions("key", 1, many, lambda: long_json.long_json(Rows(many, list)))
+        )
+        await asyncio.sleep(0)
+        asking.cancel()
+        await asyncio.wait([asking])
+        assert not encodings._entries
 
     asyncio.run(run())

@@ -10,12 +10,14 @@ from typing import Any
 
 import pytest
 from busiest_turn import Lines
-from http_asking import ask, make, put
+from http_asking import ask, get, make, put
 from http_fake_agent import FakeAgent
 from hypothesis import given
 from hypothesis import strategies as st
 
+from proconsul.agent.cache_types import CacheType
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.drivers.turns import ANONYMOUS, client
 from proconsul.interfaces.http.query import unescape
 from proconsul.interfaces.http.routes import routes
 
@@ -129,3 +131,19 @@ def test_an_error_about_a_config_entry_is_shorter_than_the_entry(item: dict[str,
 def test_escapes_are_decoded_as_urllib_does(pieces: list[bytes]) -> None:
     raw = b"".join(pieces)
     assert unescape(raw) == urllib.parse.unquote_to_bytes(raw).decode("utf-8", "surrogateescape")
+
+
+def test_invented_tokens_count_as_one_client_and_share_the_roots() -> None:
+    class Cache:
+        async def get(self, kind: CacheType, request: Any) -> Any:
+            keys.add(kind.key(request))
+            clients.append(client.get())
+            raise PermissionDeniedError
+
+    keys, clients = set[Any](), list[Any]()
+    api, agent = make(acls_enabled=True)
+    agent.cache = Cache()  # type: ignore[attr-defined]
+    for query in ("token=bad&filter=a", "filter=b", "token=good"):
+        get(api, f"/v1/agent/connect/ca/roots?{query}")
+    assert clients == [ANONYMOUS, ANONYMOUS, ("127.0.0.1", "good")]
+    assert len(keys) == 1

@@ -1,0 +1,72 @@
+"""The lists of the catalog whose rows may be large, as `Rows`.
+
+These rows are read most often. Their weight is estimated, because `packed_bytes` would make their encoding a
+third slower.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from proconsul.domain.catalog import CheckServiceNode, HealthCheck
+from proconsul.domain.row_bytes import check_bytes, repeated_bytes, tags_bytes
+from proconsul.interfaces.http import views
+from proconsul.interfaces.http.long_json import HEAVY, Rows, each, packed_bytes
+
+_WEIGHED_MAX = 4096
+"""Longer lists count as heavy."""
+_ADDRESSES = 8
+"""Ordinary instances have at most so many tagged addresses."""
+
+
+def checks(rows: Sequence[HealthCheck], *, nulls: bool = False) -> Rows[HealthCheck]:
+    """Returns a list of checks. With `nulls`, missing tags are null."""
+    view = each(partial(views.check, nulls=True)) if nulls else views.checks
+    return Rows(rows, view, weigh=check_bytes)
+
+
+def instances(rows: Sequence[CheckServiceNode], *, nulls: bool = False) -> Rows[CheckServiceNode]:
+    """Returns a list of instances with their nodes and checks. With `nulls`, missing tags are null."""
+
+    def split(row: CheckServiceNode) -> dict[str, Any]:
+        return {
+            "Node": views.node(row.node),
+            "Service": views.service(row.service, nulls=nulls),
+            "Checks": None
+            if nulls and row.checks is None
+            else checks(row.checks or (), nulls=nulls),
+        }
+
+    view = partial(views.check_service_nodes, nulls=nulls)
+    return Rows(rows, view, weigh=instance_bytes, split=split)
+
+
+def tags_by_service(found: Mapping[str, list[str] | None]) -> Rows[list[str] | None]:
+    """Returns a map of services, each with the tags of all its instances."""
+    return Rows(
+        found, dict, weigh=_tags_bytes, split=lambda tags: Rows(tags or (), list, weigh=len)
+    )
+
+
+def _tags_bytes(tags: list[str] | None) -> int:
+    return HEAVY if tags and len(tags) > _WEIGHED_MAX else tags_bytes(tags)
+
+
+def instance_bytes(row: CheckServiceNode) -> int:
+    """Returns the weight of an instance with its checks."""
+    service, proxy, found = row.service, row.service.proxy, row.checks or ()
+    if len(found) > _WEIGHED_MAX:
+        return HEAVY
+    total = repeated_bytes(service) * (len(found) + 1)
+    for check in found:
+        total += len(check.output) + len(check.notes)
+    has_settings = proxy.upstreams or proxy.config or proxy.expose.paths
+    if (
+        has_settings
+        or service.connect.sidecar_service
+        or len(service.tagged_addresses or ()) > _ADDRESSES
+    ):
+        total += packed_bytes(service)
+    return total

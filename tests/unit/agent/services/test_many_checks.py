@@ -1,0 +1,211 @@
+"""Services with a thousand checks, and aliases: the work is done in steps, ends, and needs the rights."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import threading
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from busiest_turn import Lines
+from msgspec.structs import replace
+from services_support import NODE, FakeCatalog, FakeClock, tokens
+
+from proconsul.agent.config import AgentSettings
+from proconsul.agent.services.local import LocalState
+from proconsul.agent.services.registrations import Registrations
+from proconsul.agent.sync.catalog_writer import CatalogWriter
+from proconsul.agent.sync.changes import send_changes
+from proconsul.cluster.identity import Identity
+from proconsul.domain import catalog as c
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
+from proconsul.domain.base import encode
+from proconsul.domain.definitions import (
+    CheckDefinition,
+    CheckType,
+    DefinitionError,
+    ServiceDefinition,
+)
+from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.slices import in_slices
+from proconsul.testing import virtual_time
+from proconsul.util.steps import finished
+
+TTL = CheckType(ttl_ns=3600 * 10**9)
+LARGE_TAGS = ["x" * 60_000]
+Test = Callable[[Registrations, LocalState], Awaitable[None]]
+
+
+async def _rights(token: str) -> Authorizer:
+    return NOBODY if token == "narrow" else EVERYTHING
+
+
+def _run(test: Test, data_dir: Path | None = None) -> None:
+    async def main() -> None:
+        identity = Identity(NODE.node, NODE.id, "dc1", "dc1")
+        settings = AgentSettings(identity, is_server=False, address="10.0.0.1", data_dir=data_dir)
+        state = LocalState(NODE.node, 0.0)
+        async with TaskScope("test") as scope:
+            await test(
+                Registrations(
+                    settings, state, FakeCatalog(), tokens(), scope, random.Random(0), FakeClock(), _rights
+                ),
+                state,
+            )  # fmt: skip
+
+    (asyncio.run if data_dir else virtual_time.run)(main())
+
+
+def _service(name: str, *checks: CheckType, token: str = "", **fields: Any) -> ServiceDefinition:
+    return ServiceDefinition(c.NodeService(id=name, service=name, **fields), checks, token)
+
+
+def _result(state: LocalState, check_id: str) -> tuple[str, str]:
+    check = state.checks()[check_id]
+    return check.status, check.output
+
+
+@pytest.mark.parametrize("ring", [["a"], ["a", "b"], ["a", "b", "c"]])
+def test_aliases_that_follow_each_other_come_to_rest(ring: list[str]) -> None:
+    async def test(registrations: Registrations, state: LocalState) -> None:
+        for name, followed in zip(ring, [*ring[1:], ring[0]], strict=True):
+            alias = CheckType(alias_service=followed)
+            await registrations.register_services([_service(name, alias, alias)])
+        await asyncio.sleep(5)
+        version = state.version
+        await asyncio.sleep(100)
+        assert state.version == version
+        assert {check.status for check in state.checks().values()} == {c.PASSING}
+
+    _run(test)
+
+
+def test_a_failure_passes_through_a_chain_of_aliases() -> None:
+    async def test(registrations: Registrations, state: LocalState) -> None:
+        await registrations.register_services([_service("db", TTL)])
+        await registrations.register_services([_service("api", CheckType(alias_service="db"))])
+        await registrations.register_services([_service("web", CheckType(alias_service="api"))])
+        registrations.heartbeat("service:db", c.WARNING, "slow")
+        await asyncio.sleep(1)
+        assert _result(state, "service:web") == (
+            c.WARNING,
+            "Aliased check \"Service 'api' check\" failing: Aliased check \"Service 'db' check\" failing: slow",
+        )
+
+    _run(test)
+
+
+@pytest.mark.parametrize(
+    ("token", "local", "shown"),
+    [("narrow", False, False), ("wide", False, True), ("narrow", True, True)],
+)
+def test_an_alias_shows_a_later_service_only_with_the_right_to_read_it(
+    token: str, local: bool, shown: bool
+) -> None:
+    async def test(registrations: Registrations, state: LocalState) -> None:
+        web = _service("web", CheckType(alias_service="db"), token=token)
+        finished(registrations.add_service(web, local=local))
+        await asyncio.sleep(1)
+        before = _result(state, "service:web")
+        await registrations.register_services([_service("db", TTL)])
+        registrations.heartbeat("service:db", c.CRITICAL, "secret")
+        await asyncio.sleep(1)
+        assert ("secret" in _result(state, "service:web")[1]) is shown
+        assert (_result(state, "service:web") != before) is shown
+
+    _run(test)
+
+
+def test_a_change_concerns_only_the_aliases_of_its_service() -> None:
+    async def test(registrations: Registrations, _state: LocalState) -> None:
+        for number in range(300):
+            alias = CheckType(alias_service=f"s{number}")
+            await registrations.register_services(
+                [_service(f"s{number}", TTL), _service(f"p{number}", alias)]
+            )
+        await asyncio.sleep(1)
+        registrations.heartbeat("service:s7", c.PASSING, "")
+        lines = Lines("testing/virtual_time.py")
+        await lines.busiest_turn(_turns(50))
+        assert lines.count < 20_000
+
+    _run(test)
+
+
+async def _turns(count: int) -> None:
+    for _ in range(count):
+        await asyncio.sleep(0)
+
+
+def test_checks_that_would_repeat_megabytes_of_tags_are_refused() -> None:
+    async def test(registrations: Registrations, state: LocalState) -> None:
+        refused = pytest.raises(DefinitionError, match="fewer checks or shorter tags")
+        with refused:
+            await registrations.register_services([_service("a", *[TTL] * 100, tags=LARGE_TAGS)])
+        await registrations.register_services([_service("a", *[TTL] * 100)])
+        with refused:
+            await registrations.register_services([_service("a", tags=LARGE_TAGS)])
+        await registrations.register_services([_service("b", *[TTL] * 69, tags=LARGE_TAGS)])
+        with refused:
+            await registrations.register_check(CheckDefinition(name="c", service_id="b", ttl_ns=1))
+        assert len(state.checks()) == 169
+        await registrations.register_services(
+            [_service("traefik", *[TTL] * 300, tags=["x" * 100] * 80)]
+        )
+
+    _run(test)
+
+
+def test_large_checks_are_sent_in_several_requests_and_the_worst_first() -> None:
+    async def test(registrations: Registrations, state: LocalState) -> None:
+        checks = [replace(TTL, status=c.PASSING)] * 59 + [TTL]
+        await registrations.register_services([_service("a", *checks, tags=LARGE_TAGS)])
+        catalog = FakeCatalog()
+        await send_changes(state, CatalogWriter(NODE, state, catalog, tokens()))
+        assert len(catalog.checks) == 60
+        assert max(len(encode(request)) for _, request in catalog.calls) < 400_000
+        assert catalog.calls[0][1].checks[0].status == c.CRITICAL
+
+    _run(test)
+
+
+def test_a_thousand_checks_are_started_and_stopped_in_steps() -> None:
+    async def test(registrations: Registrations, _state: LocalState) -> None:
+        lines, definition = Lines(), _service("a", *[TTL] * 1000)
+        assert lines.busiest_step(registrations.add_service(definition)) < 50_000
+        assert lines.count > 150_000
+        assert lines.busiest_step(registrations.remove_service("a")) < 10_000
+
+    _run(test)
+
+
+def test_the_event_loop_touches_no_file_of_a_registration(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    threads: set[threading.Thread] = set()
+
+    def noted(call: Callable[..., Any]) -> Callable[..., Any]:
+        return lambda *args, **named: (
+            threads.add(threading.current_thread()),
+            call(*args, **named),
+        )[1]
+
+    async def test(registrations: Registrations, _state: LocalState) -> None:
+        with monkeypatch.context() as patch:
+            for owner, name in ((os, "open"), (os, "replace"), (os, "unlink"), (Path, "open")):
+                patch.setattr(owner, name, noted(getattr(owner, name)))
+            await registrations.register_services([_service("a", TTL)])
+            registrations.heartbeat("service:a", c.PASSING, "")
+            await registrations.flushed()
+            assert len(list((tmp_path / "checks" / "state").iterdir())) == 1
+            await in_slices(registrations.remove_service("a"))
+            await registrations.flushed()
+
+    _run(test, tmp_path)
+    assert threads
+    assert threading.main_thread() not in threads
