@@ -21,6 +21,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from bench.hold.agent_requests import AGENT_REQUESTS
 from bench.hold.cluster import Cluster, running
 from bench.hold.dns_questions import DNS_QUESTIONS
 from bench.hold.gossip_messages import GOSSIP_MESSAGES
@@ -42,7 +43,7 @@ OURS = (sys.executable, "-m", "proconsul.cli.main")
 CONSUL = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))
 SCENARIOS = (
     *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *DNS_QUESTIONS, *GOSSIP_MESSAGES,
-    *TLS_HANDSHAKES, *XDS_REQUESTS, *LARGE_COMMANDS,
+    *TLS_HANDSHAKES, *XDS_REQUESTS, *LARGE_COMMANDS, *AGENT_REQUESTS,
 )  # fmt: skip
 
 

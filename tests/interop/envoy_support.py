@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from proconsul.cli.envoy_bootstrap import AgentAddress, Bootstrap, envoy_argv, find_envoy
+from proconsul.envoy.errors import UnknownProxyError
 from proconsul.envoy.resources import ResourceSet
 from proconsul.interfaces.xds.server import XdsConfig, XdsServer
 from proconsul.testing.ports import free_port
@@ -46,6 +47,8 @@ class HandSource:
         self._changed = asyncio.Event()
 
     async def watch(self, proxy_id: str, token: str) -> AsyncGenerator[ResourceSet, None]:
+        if not proxy_id:
+            raise UnknownProxyError("no proxy has the empty id")
         self.tokens.append(token)
         seen = None
         while True:

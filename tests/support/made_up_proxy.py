@@ -20,6 +20,7 @@ from proconsul.envoy.clusters import new_cluster, socket_address, with_endpoints
 from proconsul.envoy.endpoints import Endpoint, Priority
 from proconsul.envoy.resources import Resource, ResourceSet, packed
 from proconsul.testing.certs import CertificateFiles
+from proconsul.util.steps import finished
 
 NAME = "entrance"
 """Of the listener, its routes and its certificate."""
@@ -37,7 +38,7 @@ def https_proxy(
             Resource.of(NAME, _listener(address)),
             Resource.of(NAME, _routes(backend)),
             Resource.of(NAME, _secret(files)),
-            *with_endpoints(new_cluster(backend, 1.0), (Priority((endpoint,)),)),
+            *finished(with_endpoints(new_cluster(backend, 1.0), (Priority((endpoint,)),))),
         ]
     )
 

@@ -6,7 +6,6 @@ Connections are not reused.
 from __future__ import annotations
 
 import asyncio
-import functools
 import os
 import socket
 import ssl
@@ -16,6 +15,7 @@ from urllib.parse import SplitResult, urljoin, urlsplit
 import httptools
 from msgspec import Struct, field
 
+from proconsul.drivers.probe_connections import addresses_of, connection, tls_context
 from proconsul.util import defaults
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
@@ -23,6 +23,9 @@ from proconsul.util.errors import ProconsulError
 ANSWER_BYTES_MAX = 1 << 20
 """How much of an answer is read, head and body together. Less of it may be stored."""
 REDIRECTS_MAX = 10
+_CHUNK_BYTES = 8192
+"""How much is parsed in one turn of the loop. It may hold thousands of headers."""
+_REASON_CHARS_MAX = 256
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
 _REDIRECTS_AS_IS = frozenset({307, 308})
 USER_AGENT = "Consul Health Check"
@@ -43,8 +46,7 @@ async def tcp_probe(
     target = host_port((host, port))
     try:
         async with asyncio.timeout(timeout_s):
-            name = (server_name or host) if context else None
-            _, writer = await asyncio.open_connection(host, port, ssl=context, server_hostname=name)
+            _, writer = await connection(host, port, context, server_name)
     except TimeoutError:
         raise ProbeError(f"dial tcp {target}: i/o timeout") from None
     except ssl.SSLError as error:
@@ -59,12 +61,12 @@ async def udp_probe(host: str, port: int, timeout_s: float) -> None:
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(timeout_s):
-            found = await loop.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
-            family, kind, protocol, _, address = found[0]
+            address = (await addresses_of(host))[0]
+            family = socket.AF_INET6 if ":" in address else socket.AF_INET
             # Uses a socket, because asyncio's transports do not send empty datagrams
-            with socket.socket(family, kind, protocol) as datagrams:
+            with socket.socket(family, socket.SOCK_DGRAM) as datagrams:
                 datagrams.setblocking(False)
-                datagrams.connect(address)
+                datagrams.connect((address, port))
                 datagrams.send(b"")
                 await loop.sock_recv(datagrams, 1)
     except TimeoutError:
@@ -102,7 +104,7 @@ class _Parser:
         self._output_max = output_max
 
     def on_status(self, status: bytes) -> None:
-        self.answer.reason += status.decode("latin-1")
+        self.answer.reason = (self.answer.reason + status.decode("latin-1"))[:_REASON_CHARS_MAX]
 
     def on_header(self, name: bytes, value: bytes) -> None:
         if name.lower() == b"location":
@@ -141,7 +143,8 @@ async def http_probe(
     try:
         async with asyncio.timeout(timeout_s):
             for _ in range(max(redirects_max, 1)):
-                tls = context or tls_context(tls_skip_verify)
+                is_secure = urlsplit(url).scheme == "https"
+                tls = (context or await tls_context(tls_skip_verify)) if is_secure else None
                 answer = await _ask(url, method, headers or {}, body, tls, server_name, output_max)
                 redirects = answer.status in _REDIRECTS and answer.location
                 if not redirects or not redirects_max:
@@ -180,36 +183,20 @@ async def _ask(
     method: str,
     headers: Mapping[str, Sequence[str]],
     body: str,
-    tls: ssl.SSLContext,
+    tls: ssl.SSLContext | None,
     server_name: str,
     output_max: int,
 ) -> HttpAnswer:
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
         raise ProbeError(f"{url}: the URL must begin with http:// or https:// and contain a host")
-    context = tls if parts.scheme == "https" else None
-    name = server_name if context and server_name else None
-    port = parts.port or (443 if context else 80)
-    reader, writer = await asyncio.open_connection(
-        parts.hostname, port, ssl=context, server_hostname=name
-    )
+    port = parts.port or (443 if tls else 80)
+    reader, writer = await connection(parts.hostname, port, tls, server_name)
     try:
         writer.write(_request(parts, method, headers, body))
         return await read_answer(reader, output_max)
     finally:
         writer.transport.abort()
-
-
-@functools.cache
-def tls_context(skip_verify: bool, alpn: str = "") -> ssl.SSLContext:
-    """Returns a cached context, since reading the system's authorities takes tens of milliseconds."""
-    context = ssl.create_default_context()
-    if skip_verify:
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-    if alpn:
-        context.set_alpn_protocols([alpn])
-    return context
 
 
 def _request(
@@ -238,11 +225,13 @@ async def read_answer(reader: asyncio.StreamReader, output_max: int) -> HttpAnsw
     http = httptools.HttpResponseParser(parser)
     received = 0
     while not parser.complete and received < ANSWER_BYTES_MAX:
-        chunk = await reader.read(65536)
+        chunk = await reader.read(_CHUNK_BYTES)
         if not chunk:
             break
         received += len(chunk)
         http.feed_data(chunk)
+        if len(chunk) == _CHUNK_BYTES:  # more is buffered, so the next read would not wait
+            await asyncio.sleep(0)
     if not parser.has_head:
         raise ProbeError("the connection was closed without an answer")
     parser.answer.status = http.get_status_code()
@@ -270,12 +259,9 @@ async def http2_ping(
 
     `tls` must offer `ALPN`. Raises `ProbeError`.
     """
-    name = (server_name or host) if tls else None
     try:
         async with asyncio.timeout(timeout_s):
-            reader, writer = await asyncio.open_connection(
-                host, port, ssl=tls, server_hostname=name
-            )
+            reader, writer = await connection(host, port, tls, server_name)
             try:
                 writer.write(_PREFACE + _frame(_SETTINGS) + _frame(_PING, payload=bytes(8)))
                 await _answered(reader, writer)
@@ -300,3 +286,5 @@ async def _answered(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) 
             return
         if kind == _SETTINGS and not flags & _ACK:
             writer.write(_frame(_SETTINGS, _ACK))
+            await writer.drain()
+        await asyncio.sleep(0)  # thousands of frames may be buffered

@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from proconsul.envoy.resources import Resource
 from proconsul.util.address import is_ip
+from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
 
 WEIGHT_MAX = 128
 OVERPROVISIONING_PERCENT = 1_000_000
@@ -35,12 +36,24 @@ class Priority(Struct, frozen=True):
     datacenter: str = ""
 
 
-@lru_cache(maxsize=32)  # the proxies of one agent often have the same upstreams
-def assignment(cluster: str, priorities: tuple[Priority, ...]) -> tuple[Resource, bool]:
+def assignment(cluster: str, priorities: tuple[Priority, ...]) -> Steps[tuple[Resource, bool]]:
     """Returns the endpoints of a cluster, and whether one of them has a host name.
 
     Envoy accepts an address only once in a cluster. It stays in the first priority in which it is healthy.
     """
+    kept = _kept(cluster, priorities)
+    if not kept:
+        kept[:] = [(yield from _assignment(cluster, priorities))]
+    return kept[0]
+
+
+@lru_cache(maxsize=32)  # the proxies of one agent often have the same upstreams
+def _kept(_cluster: str, _priorities: tuple[Priority, ...]) -> list[tuple[Resource, bool]]:
+    """Returns the cached list for an assignment. It is empty until there is one."""
+    return []
+
+
+def _assignment(cluster: str, priorities: tuple[Priority, ...]) -> Steps[tuple[Resource, bool]]:
     message = endpoint_pb2.ClusterLoadAssignment(cluster_name=cluster)
     message.policy.overprovisioning_factor.value = OVERPROVISIONING_PERCENT
     members = [
@@ -52,21 +65,25 @@ def assignment(cluster: str, priorities: tuple[Priority, ...]) -> tuple[Resource
     # Filling one message and copying it is several times faster than making a new one.
     member = endpoint_components_pb2.LbEndpoint()
     address, weight = member.endpoint.address.socket_address, member.load_balancing_weight
-    hosts = set()
-    for number, endpoint in _distinct(priorities):
+    has_names = False
+    for at, (number, endpoint) in enumerate((yield from _distinct(priorities)), 1):
         address.address, address.port_value = endpoint.host, endpoint.port
         member.health_status = HEALTHY if endpoint.healthy else UNHEALTHY
         weight.value = min(max(endpoint.weight, 1), WEIGHT_MAX)
         members[number].append(member)
-        hosts.add(endpoint.host)
-    return Resource.of(cluster, message), not all(map(is_ip, hosts))
+        has_names = has_names or not is_ip(endpoint.host)
+        if not at % ROWS_PER_STEP:
+            yield
+    return Resource.of(cluster, message), has_names
 
 
-def _distinct(priorities: Iterable[Priority]) -> Iterable[tuple[int, Endpoint]]:
+def _distinct(priorities: Iterable[Priority]) -> Steps[Iterable[tuple[int, Endpoint]]]:
     """Leaves out duplicates, and endpoints without a usable address, for which Envoy would reject all."""
     found: dict[tuple[str, int], tuple[int, Endpoint]] = {}
     for number, priority in enumerate(priorities):
-        for endpoint in sorted(priority.endpoints):
+        for at, endpoint in enumerate((yield from ordered(list(priority.endpoints))), 1):
+            if not at % ROWS_PER_STEP:
+                yield
             if _HOST.fullmatch(endpoint.host) and 0 < endpoint.port < 65536:
                 earlier = found.get((endpoint.host, endpoint.port))
                 if earlier is None or (endpoint.healthy and not earlier[1].healthy):

@@ -145,13 +145,17 @@ def _cluster(route: _Route, is_dns_logical: bool) -> Part:
         route.cluster, route.connect_timeout_s, for_servers=route.for_servers
     )
     priorities = (Priority(route.endpoints),)
-    yield from clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
+    resources = yield from clusters.with_endpoints(
+        cluster, priorities, is_dns_logical=is_dns_logical
+    )
+    yield from resources
 
 
 def _service_cluster(name: str, endpoints: tuple[Endpoint, ...], connect_timeout_s: float) -> Part:
     if is_valid_sni(name):
         cluster = clusters.new_cluster(name, connect_timeout_s)
-        yield from clusters.with_endpoints(cluster, (Priority(endpoints),))
+        resources = yield from clusters.with_endpoints(cluster, (Priority(endpoints),))
+        yield from resources
 
 
 def _listeners(binds: Sequence[Bind], routes: Sequence[_Route], local_names: str) -> Part:

@@ -44,10 +44,11 @@ class Access(Struct, frozen=True):
         return Access(dict.fromkeys(exceptions, not others), others)
 
 
-def access_of(intentions: Iterable[Intention], *, default_allows: bool) -> Access:
+def access_of(intentions: Iterable[Intention], *, default_allows: bool) -> Steps[Access]:
     """Returns what the intentions for a service amount to. They must be in the order of precedence."""
     grants: dict[str, Grant] = {}
     for intention in intentions:
+        yield
         if intention.source_namespace not in {DEFAULT_NAMESPACE, WILDCARD}:
             continue
         grant = grant_of(intention, default_allows=default_allows)

@@ -87,4 +87,7 @@ def _cluster(name: str, service: ExternalService, subset: str, is_dns_logical: b
         alpn = () if service.protocol == "tcp" else clusters.alpn_of(service.protocol)
         cluster.transport_socket.CopyFrom(tls.calling_external(service.link, alpn))
     priorities = (Priority(service.subsets[subset]),)
-    yield from clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
+    resources = yield from clusters.with_endpoints(
+        cluster, priorities, is_dns_logical=is_dns_logical
+    )
+    yield from resources

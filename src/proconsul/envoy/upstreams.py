@@ -156,7 +156,7 @@ def _separate_endpoints(wanted: _Cluster, targets: Sequence[Target]) -> Part:
     """Yields nothing if the endpoints are unknown or have host names, or for an escape hatch."""
     is_known = any(target.endpoints is not None for target in targets)
     if is_known and not Settings(wanted.config).text("envoy_cluster_json"):
-        endpoints, has_names = assignment(wanted.name, _priorities(targets))
+        endpoints, has_names = yield from assignment(wanted.name, _priorities(targets))
         if not has_names:
             yield endpoints
 
@@ -176,7 +176,8 @@ def _cluster(wanted: _Cluster, targets: Sequence[Target]) -> Part:
         cluster.transport_socket.CopyFrom(tls.calling(wanted.source, wanted.sni, (), alpn))
         yield Resource.of(cluster.name, cluster)
         if cluster.type == cluster_pb2.Cluster.EDS:
-            yield assignment(cluster.eds_cluster_config.service_name or cluster.name, priorities)[0]
+            name = cluster.eds_cluster_config.service_name or cluster.name
+            yield (yield from assignment(name, priorities))[0]
         return
     cluster = clusters.new_cluster(wanted.name, wanted.connect_timeout_s, wanted.protocol)
     awaits = wanted.protocol not in HTTP_PROTOCOLS and wanted.has_other_instances
@@ -195,7 +196,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[Target]) -> Part:
     for ours, theirs in _LIMITS.items():
         if (limit := settings.block("limits").number(ours)) is not None:
             getattr(cluster.circuit_breakers.thresholds[0], theirs).value = limit
-    resources = clusters.with_endpoints(cluster, priorities)
+    resources = yield from clusters.with_endpoints(cluster, priorities)
     is_known = any(target.endpoints is not None for target in targets)
     yield from resources if is_known else resources[:1]
 

@@ -12,14 +12,17 @@ from __future__ import annotations
 import math
 import re
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from datetime import UTC, datetime
-from typing import Any, TypeAlias
+from functools import partial
+from typing import Any, TypeAlias, TypeVar
 
 from proconsul.util import counted
 from proconsul.util.metric_names import MetricNames
+from proconsul.util.steps import Steps, finished, mapped, ordered
 
+T = TypeVar("T")
 Labels: TypeAlias = counted.Labels
 _Key: TypeAlias = str | tuple[str, Labels]
 
@@ -35,11 +38,13 @@ _PROMETHEUS_FORBIDDEN = re.compile(r"[^a-zA-Z0-9_:]")
 class Aggregate:
     """Count, sum, sum of squares, minimum and maximum of the values of one series."""
 
-    __slots__ = ("count", "greatest", "least", "recent", "squares", "sum")
+    __slots__ = ("count", "earlier", "greatest", "least", "recent", "squares", "sum")
 
     def __init__(self, *, keep_recent: bool = False) -> None:
         self.count = 0
         self.sum = 0.0
+        self.earlier = (0, 0.0)
+        """The count and the sum of the same series in all earlier intervals."""
         self.squares = 0.0
         self.least = math.inf
         self.greatest = -math.inf
@@ -57,12 +62,9 @@ class Aggregate:
         if self.recent is not None:
             self.recent.append(value)
 
-    def merge(self, other: Aggregate) -> None:
-        """Adds the values of `other`."""
-        self.count += other.count
-        self.sum += other.sum
-        if other.recent:
-            self.recent = other.recent
+    def totals(self) -> tuple[int, float]:
+        """Returns the count and the sum since the start."""
+        return self.earlier[0] + self.count, self.earlier[1] + self.sum
 
     def mean(self) -> float:
         """Returns the arithmetic mean; 0 without values."""
@@ -91,7 +93,7 @@ class Interval:
 class Metrics:
     """The metrics of one agent. `wall` returns seconds since the epoch; without it, there is one interval.
 
-    `lock` is held while an interval ends. Threads that share an instance need a reentrant lock, because
+    `lock` is held while an interval ends or a series begins. Threads that share an instance need a reentrant lock, because
     Python may collect garbage at any time, and that is counted here, too.
     """
 
@@ -106,9 +108,8 @@ class Metrics:
         self._current = Interval(start)
         self._ends = start + INTERVAL_S
         self._finished: deque[Interval] = deque(maxlen=int(RETAIN_S / INTERVAL_S))
-        self._counter_totals: dict[_Key, Aggregate] = {}
-        self._sample_totals: dict[_Key, Aggregate] = {}
-        self._gauge_last: dict[_Key, float] = {}
+        self._newest = Interval(0.0)
+        """The newest value of every series, from whichever interval."""
         self.names = MetricNames()
         """The form of the names in `summary` and `prometheus`."""
         self.dropped = 0
@@ -134,19 +135,20 @@ class Metrics:
             self.dropped += 1
             return
         gauges[key] = value
+        if key in self._newest.gauges or len(self._newest.gauges) < SERIES_MAX:
+            self._newest.gauges[key] = value
 
     def shift(self, name: str, by: float) -> None:
         """Adds `by` to a gauge without labels, which begins at 0."""
         current = self._interval().gauges
-        before = current[name] if name in current else self._gauge_last.get(name, 0.0)
+        before = current[name] if name in current else self._newest.gauges.get(name, 0.0)
         self.gauge(name, before + by)
 
     def counter(self, name: str, labels: Labels = ()) -> float:
         """Returns the total of a counter, for tests."""
         key: _Key = (name, labels) if labels else name
-        total = self._counter_totals.get(key)
-        now = self._current.counters.get(key)
-        return (total.sum if total else 0.0) + (now.sum if now else 0.0)
+        newest = self._newest.counters.get(key)
+        return newest.totals()[1] if newest else 0.0
 
     def finished(self, since: float) -> list[Interval]:
         """Returns the finished intervals that began after `since`, the oldest first."""
@@ -155,80 +157,94 @@ class Metrics:
 
     def summary(self) -> dict[str, Any]:
         """Returns the body of `/v1/agent/metrics`: the newest finished interval, or the present one."""
+        return finished(self.summary_steps())
+
+    def summary_steps(self) -> Steps[dict[str, Any]]:
+        """Does the same as `summary`, in steps."""
         running = self._interval()
         interval = self._finished[-1] if self._finished else running
         stamp = datetime.fromtimestamp(interval.start, UTC)
-        gauges = [
-            {"Name": name, "Value": _number(value), "Labels": dict(labels)}
-            for name, labels, value in self._shown(interval.gauges, is_gauge=True)
-        ]
         return {
             "Timestamp": stamp.strftime("%Y-%m-%d %H:%M:%S +0000 UTC"),
-            "Gauges": gauges,
+            "Gauges": (yield from self._shown(interval.gauges, _gauged, is_gauge=True)),
             "Points": [],
-            "Counters": [_sampled(*entry) for entry in self._shown(interval.counters)],
-            "Samples": [_sampled(*entry) for entry in self._shown(interval.samples)],
+            "Counters": (yield from self._shown(interval.counters, _sampled)),
+            "Samples": (yield from self._shown(interval.samples, _sampled)),
         }
 
     def prometheus(self) -> str:
         """Returns the text exposition format 0.0.4: totals since the start, and the last values of gauges."""
-        current = self._interval()
-        counters = _totalled(self._counter_totals, current.counters)
-        samples = _totalled(self._sample_totals, current.samples)
-        gauges = {**self._gauge_last, **current.gauges}
-        lines: list[str] = []
+        return "".join(finished(self.prometheus_steps()))
+
+    def prometheus_steps(self) -> Steps[list[str]]:
+        """Does the same as `prometheus`, in steps. Returns the lines of each series."""
         seen: set[str] = set()
 
-        def head(name: str, kind: str) -> str:
+        def lines(kind: str, name: str, labels: Labels, value: Any) -> str:
             flat = _PROMETHEUS_FORBIDDEN.sub("_", name)
-            if flat not in seen:
-                seen.add(flat)
-                lines.extend((f"# HELP {flat} {flat}", f"# TYPE {flat} {kind}"))
-            return flat
+            head = "" if flat in seen else f"# HELP {flat} {flat}\n# TYPE {flat} {kind}\n"
+            seen.add(flat)
+            if kind == "summary":
+                return head + _quantiles(flat, labels, value)
+            shown = value if kind == "gauge" else value.totals()[1]
+            return f"{head}{flat}{_braces(labels)} {_number(shown)}\n"
 
-        for name, labels, value in self._shown(gauges, is_gauge=True):
-            lines.append(f"{head(name, 'gauge')}{_braces(labels)} {_number(value)}")
-        for name, labels, total in self._shown(counters):
-            lines.append(f"{head(name, 'counter')}{_braces(labels)} {_number(total.sum)}")
-        for name, labels, total in self._shown(samples):
-            flat = head(name, "summary")
-            values = sorted(total.recent or ())
-            for quantile in _QUANTILES:
-                at = (
-                    values[min(len(values) - 1, int(quantile * len(values)))]
-                    if values
-                    else math.nan
-                )
-                shown = _braces((*labels, ("quantile", str(quantile))))
-                lines.append(f"{flat}{shown} {_number(at)}")
-            lines.append(f"{flat}_sum{_braces(labels)} {_number(total.sum)}")
-            lines.append(f"{flat}_count{_braces(labels)} {total.count}")
-        return "\n".join(lines) + "\n" if lines else ""
+        newest = self._newest
+        gauges = yield from self._shown(newest.gauges, partial(lines, "gauge"), is_gauge=True)
+        counters = yield from self._shown(newest.counters, partial(lines, "counter"))
+        return (
+            gauges + counters + (yield from self._shown(newest.samples, partial(lines, "summary")))
+        )
 
     def _shown(
-        self, series: dict[_Key, Any], *, is_gauge: bool = False
-    ) -> Iterable[tuple[str, Labels, Any]]:
-        for name, labels, value in _sorted(series):
-            shown = self.names.of(name, is_gauge=is_gauge)
-            if shown is not None:
-                yield shown, labels, value
+        self,
+        series: dict[_Key, Any],
+        show: Callable[[str, Labels, Any], T],
+        *,
+        is_gauge: bool = False,
+    ) -> Steps[list[T]]:
+        """Shows the series that the settings allow, sorted by name and labels."""
+        keys = yield from mapped(
+            list(series), lambda key: (key, ()) if isinstance(key, str) else key
+        )
+        rows = []
+        for name, labels in (yield from ordered(keys)):
+            if (shown := self.names.of(name, is_gauge=is_gauge)) is not None:
+                rows.append(show(shown, labels, series[(name, labels) if labels else name]))
+            yield
+        return rows
 
     def _count(self, name: str, value: float, labels: Labels, times: int) -> None:
         series, key = self._interval().counters, (name, labels) if labels else name
-        (series.get(key) or self._added(series, key, Aggregate())).ingest(value, times)
+        (series.get(key) or self._added(series, self._newest.counters, key, Aggregate())).ingest(
+            value, times
+        )
 
     def _record(self, name: str, value: float, labels: Labels, times: int) -> None:
         series, key = self._interval().samples, (name, labels) if labels else name
-        found = series.get(key) or self._added(series, key, Aggregate(keep_recent=True))
+        found = series.get(key) or self._added(
+            series, self._newest.samples, key, Aggregate(keep_recent=True)
+        )
         found.ingest(value, times)
 
-    def _added(self, series: dict[_Key, Aggregate], key: _Key, new: Aggregate) -> Aggregate:
-        """Returns `new`, and keeps it if there is room."""
-        if len(series) < SERIES_MAX:
-            series[key] = new
-        else:
+    def _added(
+        self,
+        series: dict[_Key, Aggregate],
+        newest: dict[_Key, Aggregate],
+        key: _Key,
+        new: Aggregate,
+    ) -> Aggregate:
+        """Returns `new`, and keeps it if there is room. It takes over the totals of its series."""
+        if len(series) >= SERIES_MAX:
             self.dropped += 1
-        return new
+            return new
+        with self._lock:  # another thread may add the same series
+            if series.setdefault(key, new) is new:
+                if (last := newest.get(key)) is not None:
+                    new.earlier = last.totals()
+                if last is not None or len(newest) < SERIES_MAX:
+                    newest[key] = new
+        return series[key]
 
     def _interval(self) -> Interval:
         now = self._wall()
@@ -241,48 +257,26 @@ class Metrics:
             if not self._ends - INTERVAL_S <= now < self._ends:
                 done, self._current = self._current, fresh
                 self._ends = fresh.start + INTERVAL_S
-                self._finish(done)
+                self._finished.append(done)
             return self._current
-
-    def _finish(self, done: Interval) -> None:
-        self._finished.append(done)
-        _merge_into(self._counter_totals, done.counters)
-        _merge_into(self._sample_totals, done.samples)
-        for key, value in list(done.gauges.items()):  # another thread may still add one
-            if key in self._gauge_last or len(self._gauge_last) < SERIES_MAX:
-                self._gauge_last[key] = value
 
     @staticmethod
     def _align(now: float) -> float:
         return now - now % INTERVAL_S
 
 
-def _merge_into(totals: dict[_Key, Aggregate], series: dict[_Key, Aggregate]) -> None:
-    for key, aggregate in list(series.items()):
-        total = totals.get(key)
-        if total is None:
-            if len(totals) >= SERIES_MAX:
-                continue
-            total = totals[key] = Aggregate()
-        total.merge(aggregate)
+def _quantiles(flat: str, labels: Labels, newest: Aggregate) -> str:
+    """Returns the lines of a summary for Prometheus."""
+    values, lines = sorted(newest.recent or ()), []
+    for quantile in _QUANTILES:
+        at = values[min(len(values) - 1, int(quantile * len(values)))] if values else math.nan
+        lines.append(f"{flat}{_braces((*labels, ('quantile', str(quantile))))} {_number(at)}\n")
+    (count, total), shown = newest.totals(), _braces(labels)
+    return f"{''.join(lines)}{flat}_sum{shown} {_number(total)}\n{flat}_count{shown} {count}\n"
 
 
-def _totalled(
-    totals: dict[_Key, Aggregate], current: dict[_Key, Aggregate]
-) -> dict[_Key, Aggregate]:
-    result: dict[_Key, Aggregate] = {}
-    _merge_into(result, totals)
-    _merge_into(result, current)
-    return result
-
-
-def _sorted(series: dict[_Key, Any]) -> Iterable[tuple[str, Labels, Any]]:
-    split = [
-        ((key, ()) if isinstance(key, str) else key, value) for key, value in list(series.items())
-    ]
-    split.sort(key=lambda entry: entry[0])
-    for (name, labels), value in split:
-        yield name, labels, value
+def _gauged(name: str, labels: Labels, value: float) -> dict[str, Any]:
+    return {"Name": name, "Value": _number(value), "Labels": dict(labels)}
 
 
 def _sampled(name: str, labels: Labels, total: Aggregate) -> dict[str, Any]:

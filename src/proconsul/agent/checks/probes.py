@@ -12,6 +12,7 @@ from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
 from proconsul.domain.definitions import CheckType
 from proconsul.drivers.check_scripts import ScriptResult, run_script
 from proconsul.drivers.docker_exec import DEFAULT_HOST, parse_host, run_in_container
+from proconsul.drivers.probe_connections import tls_context
 from proconsul.drivers.probes import (
     ALPN,
     REDIRECTS_MAX,
@@ -19,7 +20,6 @@ from proconsul.drivers.probes import (
     http2_ping,
     http_probe,
     tcp_probe,
-    tls_context,
     udp_probe,
 )
 from proconsul.util import defaults
@@ -117,7 +117,7 @@ class Probes:
         await tcp_probe(
             *parse_host_port(spec.how.tcp),
             spec.timeout_s or TIMEOUT_S,
-            self._context(spec) if spec.how.tcp_use_tls else None,
+            await self._context(spec) if spec.how.tcp_use_tls else None,
             self._server_name(spec),
         )
         return PASSING, f"TCP connect {spec.how.tcp}: Success"
@@ -146,12 +146,12 @@ class Probes:
     def _server_name(self, spec: CheckSpec) -> str:
         return spec.how.tls_server_name or (self._tls.server_name if self._tls else "")
 
-    def _context(self, spec: CheckSpec, alpn: str = "") -> ssl.SSLContext:
+    async def _context(self, spec: CheckSpec, alpn: str = "") -> ssl.SSLContext:
         skip = spec.how.tls_skip_verify
-        return self._tls.context(not skip, alpn) if self._tls else tls_context(skip, alpn)
+        return self._tls.context(not skip, alpn) if self._tls else await tls_context(skip, alpn)
 
     async def _ping(self, spec: CheckSpec) -> tuple[str, str]:
-        context = self._context(spec, ALPN) if spec.how.h2ping_use_tls else None
+        context = await self._context(spec, ALPN) if spec.how.h2ping_use_tls else None
         address, timeout_s = parse_host_port(spec.how.h2ping), spec.timeout_s or TIMEOUT_S
         await http2_ping(*address, timeout_s, context, self._server_name(spec))
         return PASSING, "HTTP2 ping was successful"

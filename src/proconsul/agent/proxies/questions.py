@@ -69,7 +69,7 @@ async def access(query: Query, service: str, default_allows: bool) -> Access:
     match = mesh_requests.IntentionQueryMatch(MATCH_DESTINATION, [entry])
     request = mesh_requests.IntentionQueryRequest(match=match)
     answer = await query.next("Intention.Match", request, allow_stale=query.value is None)
-    return access_of(answer.matches[0] or (), default_allows=default_allows)
+    return await query.compute(access_of(answer.matches[0] or (), default_allows=default_allows))
 
 
 async def protocol(query: Query, service: str) -> str:

@@ -22,15 +22,16 @@ from proconsul.interfaces.http import views
 from proconsul.interfaces.http.answers import text_answer
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
-from proconsul.interfaces.http.long_json import Rows, each
+from proconsul.interfaces.http.long_json import Portions, Rows, each
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, Ask, parse_bool
 from proconsul.util.goquote import go_quote
-from proconsul.util.metrics import PROMETHEUS_CONTENT_TYPE
+from proconsul.util.metrics import PROMETHEUS_CONTENT_TYPE, Metrics
 from proconsul.util.steps import Steps, mapped
 
 ALL_SEGMENTS = "_all"
 MEMBER_BYTES = 1024
 """Gossip allows no more for a member."""
+SERIES_PER_PORTION = 256
 UNKNOWN_DATE = "1970-01-01T00:00:01Z"
 """The date that Consul reports for a build without a date."""
 
@@ -91,12 +92,25 @@ async def metrics(api: HttpApi, ask: Ask) -> Response:
     if not authorizer.agent_read(api.config.node_name):
         raise PermissionDeniedError
     if not _wants_prometheus(ask):
-        return api.json(ask, api.agent.metrics.summary())
+        summary = await api.agent.turns.run(api.agent.metrics.summary_steps())
+        lists = {name: Rows(summary[name], list) for name in ("Gauges", "Counters", "Samples")}
+        return await api.long_json(ask, summary | lists)
     if api.config.prometheus_retention_s <= 0:
         reason = "Prometheus is not enabled since its retention time is not positive"
         return text_answer(415, reason)
     head = f"Content-Type: {PROMETHEUS_CONTENT_TYPE}\r\n".encode()
-    return Response(200, api.agent.metrics.prometheus().encode(), head)
+    return Response(
+        200, head=head, portions=await api.encodings.long(_exposition(api.agent.metrics))
+    )
+
+
+def _exposition(found: Metrics) -> Steps[Portions]:
+    series = yield from found.prometheus_steps()
+    portions = []
+    for at in range(0, len(series), SERIES_PER_PORTION):
+        portions.append("".join(series[at : at + SERIES_PER_PORTION]).encode("utf-8", "replace"))
+        yield
+    return tuple(portions)
 
 
 def _wants_prometheus(ask: Ask) -> bool:

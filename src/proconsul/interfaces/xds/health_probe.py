@@ -6,11 +6,11 @@ The module is here because only this package may import grpc. The agent loads it
 from __future__ import annotations
 
 import asyncio
-import functools
 import ssl
 
 import grpc
 
+from proconsul.drivers.probe_connections import connection, tls_context
 from proconsul.drivers.probes import ProbeError
 
 _METHOD = "/grpc.health.v1.Health/Check"
@@ -61,11 +61,20 @@ async def _channel(
     options = [("grpc.ssl_target_name_override", server_name)] if server_name else []
     if skip_verify:
         # grpc always verifies, so it is given the certificate that the server shows.
-        host, _, port = address.rpartition(":")
-        shown = functools.partial(ssl.get_server_certificate, (host.strip("[]"), int(port)))
-        roots = (await asyncio.to_thread(shown)).encode()
+        roots = await _shown_certificate(address)
         options = [("grpc.ssl_target_name_override", _name_of(roots))]
     return grpc.aio.secure_channel(address, grpc.ssl_channel_credentials(roots), options)
+
+
+async def _shown_certificate(address: str) -> bytes:
+    """Returns the server's certificate in PEM. Raises OSError."""
+    host, _, port = address.rpartition(":")
+    _, writer = await connection(host.strip("[]"), int(port), await tls_context(skip_verify=True))
+    try:
+        shown = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+    finally:
+        writer.transport.abort()
+    return ssl.DER_cert_to_PEM_cert(shown).encode()
 
 
 def _name_of(certificate: bytes) -> str:

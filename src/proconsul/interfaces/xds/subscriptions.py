@@ -1,7 +1,7 @@
 """What one Envoy has, wants and is owed: the delta xDS protocol without gRPC.
 
 Follows envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol (incremental xDS). All changes to the state
-of a stream are in this file. `server` passes requests and resource sets in, and sends what `poll` returns.
+of a stream are here and in `type_state`. `server` passes requests and resource sets in, and sends what `poll` returns.
 
 `envoy.resources` has the order of the types. New listeners and routes wait until Envoy has the
 destinations that they lead to, but not for ever. Clusters are removed when Envoy has accepted listeners and
@@ -16,8 +16,9 @@ So no cluster is removed until then.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import partial
 
 from msgspec import Struct
 
@@ -31,7 +32,9 @@ from proconsul.envoy.resources import (
     Resource,
     ResourceSet,
 )
+from proconsul.interfaces.xds.type_state import TypeState
 from proconsul.util.errors import WireError
+from proconsul.util.steps import Steps, mapped
 
 NAMES_MAX = 100_000
 """Bound of the names that one stream may subscribe to, per type."""
@@ -40,7 +43,6 @@ HALVES_MAX = 128
 """Bounds the memory for a peer that refuses everything. One response needs 17 at most."""
 ENTRANCE_WAIT_S_MAX = 1.0
 """So long listeners and routes wait for their destinations."""
-WILDCARD = "*"
 _REFERRED = frozenset(SENDING_ORDER) - ROOTS
 
 
@@ -74,105 +76,11 @@ class Refusal:
     names: tuple[str, ...]
 
 
-@dataclass(slots=True)
-class _Type:
-    """One resource type of a stream."""
-
-    referred: bool
-    """Whether these are resources that Envoy drops by itself, with the last reference to them."""
-    wildcard: bool = False
-    names: set[str] = field(default_factory=set)
-    sent: dict[str, str] = field(default_factory=dict)
-    """Name -> version, of what Envoy has or was offered."""
-    absent: set[str] = field(default_factory=set)
-    """Subscribed by name and known by Envoy not to exist."""
-    refused: set[str] = field(default_factory=set)
-    """Names whose newest version Envoy refused. It still has an older one, or none."""
-    halves: list[tuple[str, ...]] = field(default_factory=list)
-    """Parts of refused responses that are still to be repeated."""
-    in_flight: Response | None = None
-    answered: bool = False
-    """Whether Envoy has had an answer. It waits 15 s for the first one, which may be empty."""
-    complete: Mapping[str, Resource] | None = None
-    """A target with nothing left to send. It saves comparing thousands of versions at every request."""
-
-    def owed(self, target: Mapping[str, Resource]) -> list[Resource]:
-        """Returns new and changed resources, sorted by name."""
-        if target is self.complete:
-            return []
-        sent, names = self.sent, target if self.wildcard else self.names
-        owed = [
-            name for name, new in target.items() if sent.get(name) != new.version and name in names
-        ]
-        self.complete = None if owed else target
-        return [target[name] for name in sorted(owed)]
-
-    def next_half(self, target: Mapping[str, Resource]) -> list[Resource]:
-        """Takes the next resources that Envoy may have refused only because of others."""
-        while self.halves:
-            names = [name for name in self.halves.pop() if name in self.refused and name in target]
-            if names:
-                return [target[name] for name in names]
-        return []
-
-    def gone(self, target: Mapping[str, Resource]) -> list[str]:
-        """Returns names that Envoy has or has asked for, and that do not exist.
-
-        Endpoints, secrets and routes are never reported as gone: a listener of Envoy 1.40 never starts if it
-        is told that its routes do not exist. Without an answer it starts after 15 s.
-        """
-        if self.referred:
-            return []
-        missing = self.names - target.keys() - self.absent
-        return sorted(missing | (self.sent.keys() - target.keys()))
-
-    def has_more(self, target: Mapping[str, Resource]) -> bool:
-        """Returns True if there is something to send, now or after an acknowledgement."""
-        is_awaited = self.wildcard and not self.answered
-        return bool(is_awaited or self.halves or self.owed(target) or self.gone(target))
-
-    def subscribe(self, names: Iterable[str], *, again: bool) -> None:
-        """Adds names. To subscribe `again` asks for a resource again, even if it was sent.
-
-        Envoy does so for the endpoints of a cluster that it builds anew.
-        """
-        for name in names:
-            self.complete = None
-            if name == WILDCARD:
-                self.wildcard = True
-                continue
-            self.names.add(name)
-            self.absent.discard(name)
-            if again:
-                self.sent.pop(name, None)
-
-    def unsubscribe(self, names: Iterable[str]) -> None:
-        """Removes names. Envoy has dropped their resources, unless it wants all of the type."""
-        for name in names:
-            if name == WILDCARD:
-                self.wildcard = False
-                continue
-            self.names.discard(name)
-            self.absent.discard(name)
-            if not self.wildcard:
-                self.sent.pop(name, None)
-                self.refused.discard(name)
-
-    def offer(self, response: Response) -> None:
-        """Notes a response that is being sent."""
-        self.in_flight, self.answered = response, True
-        self.sent.update((resource.name, resource.version) for resource in response.resources)
-        for name in response.removed:
-            self.sent.pop(name, None)
-        self.refused.difference_update(response.removed)
-        self.absent.update(self.names.intersection(response.removed))
-
-
 class Subscriptions:
     """The state of one ADS stream. `now` is on any monotonic clock, in seconds."""
 
     def __init__(self) -> None:
-        self._types: dict[str, _Type] = {}
+        self._types: dict[str, TypeState] = {}
         self._target: ResourceSet | None = None
         self._unsent: set[str] = set()
         """The types that may have something left to send. A change mostly concerns one type."""
@@ -181,54 +89,64 @@ class Subscriptions:
 
     def update(self, target: ResourceSet) -> None:
         """Sets the resources that the proxy should have from now on."""
-        old, self._target = self._target or ResourceSet(), target
-        self._unsent.update([url for url in self._types if old.of_type(url) != target.of_type(url)])
+        self._target = target
+        for url, state in self._types.items():
+            if state.target != (resources := target.of_type(url)):
+                state.retarget(resources)
+                self._unsent.add(url)
 
     @property
     def is_idle(self) -> bool:
         """True if `poll` has nothing to do."""
         return not self._unsent
 
-    def handle(self, request: Request) -> Refusal | None:
+    @property
+    def size(self) -> int:
+        """The bytes of the names that the peer has chosen."""
+        return sum(len(url) + state.size for url, state in self._types.items())
+
+    def handle(self, request: Request) -> Steps[Refusal | None]:
         """Takes a request. Returns what Envoy refused, if the request says so.
 
-        Raises `WireError` if the peer exceeds a bound.
+        Raises `WireError` if the peer exceeds a bound. Do not call `poll` before the last step.
         """
-        state = self._types.get(request.type_url)
+        url, state = request.type_url, self._types.get(request.type_url)
         first = state is None
         if state is None:
-            if len(self._types) >= TYPES_MAX:
-                raise WireError(f"more than {TYPES_MAX} resource types on one stream")
-            if len(request.initial_versions) > NAMES_MAX:
-                raise WireError(f"more than {NAMES_MAX} initial resource versions")
-            # A first request without names asks for all resources, but only of these types.
-            state = self._types[request.type_url] = _Type(
-                referred=request.type_url in _REFERRED,
-                wildcard=not request.subscribe and request.type_url in ROOTS,
-                sent=dict(request.initial_versions),
-                answered=bool(request.initial_versions),
-            )
+            state = self._types[url] = self._begun(request)
+            yield from mapped(request.initial_versions.items(), lambda item: state.has(*item))
+        yield from mapped(request.subscribe, partial(state.subscribe, again=not first))
+        yield from mapped(request.unsubscribe, state.unsubscribe)
         if first or request.subscribe or request.unsubscribe or request.error is not None:
-            self._unsent.add(request.type_url)
-        state.subscribe(request.subscribe, again=not first)
-        state.unsubscribe(request.unsubscribe)
+            self._unsent.add(url)
         if len(state.names) > NAMES_MAX:
-            raise WireError(f"more than {NAMES_MAX} names subscribed to of {request.type_url}")
+            raise WireError(f"more than {NAMES_MAX} names subscribed to of {url}")
         return self._answered(state, request)
 
-    def _answered(self, state: _Type, request: Request) -> Refusal | None:
-        response = state.in_flight
-        if response is None or request.nonce != response.nonce:
+    def _begun(self, request: Request) -> TypeState:
+        if len(self._types) >= TYPES_MAX:
+            raise WireError(f"more than {TYPES_MAX} resource types on one stream")
+        if len(request.initial_versions) > NAMES_MAX:
+            raise WireError(f"more than {NAMES_MAX} initial resource versions")
+        return TypeState(
+            referred=request.type_url in _REFERRED,
+            target=(self._target or ResourceSet()).of_type(request.type_url),
+            # A first request without names asks for all resources, but only of these types.
+            wildcard=not request.subscribe and request.type_url in ROOTS,
+            answered=bool(request.initial_versions),
+        )
+
+    def _answered(self, state: TypeState, request: Request) -> Refusal | None:
+        if not state.awaited or request.nonce != state.awaited:
             return None
-        state.in_flight = None
-        names = tuple(resource.name for resource in response.resources)
+        (names, removed), state.offered, state.awaited = state.offered, ((), ()), ""
         if request.error is None:
             state.refused.difference_update(names)
             return None
         state.refused.update(name for name in names if name in state.sent)
         if (middle := len(names) // 2) and len(state.halves) < HALVES_MAX:
             state.halves += (names[middle:], names[:middle])
-        return Refusal(request.type_url, request.error, names + response.removed)
+        return Refusal(request.type_url, request.error, names + removed)
 
     def get_timer(self) -> float | None:
         """Returns when `poll` has to be called again even if nothing happens."""
@@ -239,40 +157,35 @@ class Subscriptions:
         target, unsent = self._target, self._unsent
         if target is None:
             return []
-        offers = [self._offer(url, target) for url in DESTINATIONS if url in unsent]
+        offers = [self._offer(url) for url in DESTINATIONS if url in unsent]
         if self._entrances_may_go(target, now):
             # A listener may take over the address of one that goes, so both are in one response.
-            offers += [
-                self._offer(url, target, removals=True) for url in ENTRANCES if url in unsent
-            ]
-            if CLUSTER in unsent and all(self._settled(url, target) for url in ENTRANCES):
-                offers.append(self._offer(CLUSTER, target, removals=True))
+            offers += [self._offer(url, removals=True) for url in ENTRANCES if url in unsent]
+            if CLUSTER in unsent and all(self._settled(url) for url in ENTRANCES):
+                offers.append(self._offer(CLUSTER, removals=True))
         # Envoy is told that resources of types that we do not know do not exist.
         for url in sorted(unsent.difference(SENDING_ORDER)):
-            offers.append(self._offer(url, target, removals=True))
-        self._unsent = {url for url in unsent if self._types[url].has_more(target.of_type(url))}
+            offers.append(self._offer(url, removals=True))
+        self._unsent = {url for url in unsent if self._types[url].has_more()}
         return [response for response in offers if response is not None]
 
-    def _offer(
-        self, type_url: str, target: ResourceSet, *, removals: bool = False
-    ) -> Response | None:
+    def _offer(self, type_url: str, *, removals: bool = False) -> Response | None:
         """Returns the next response of a type, which is then in flight, or None."""
         state = self._types[type_url]
-        if state.in_flight is not None:
+        if state.awaited:
             return None
-        resources = target.of_type(type_url)
-        owed = state.owed(resources) or state.next_half(resources)
-        gone = state.gone(resources) if removals else []
+        owed = state.owed() or state.next_half()
+        gone = state.gone() if removals else []
         if not owed and not gone and (state.answered or not state.wildcard):
             return None
         if type_url == CLUSTER:
             self._expect_endpoints_again(owed, state)
         self._last_nonce += 1
         response = Response(type_url, f"{self._last_nonce:08x}", tuple(owed), tuple(gone))
-        state.offer(response)
+        state.offer(response.nonce, owed, gone)
         return response
 
-    def _expect_endpoints_again(self, clusters: list[Resource], state: _Type) -> None:
+    def _expect_endpoints_again(self, clusters: list[Resource], state: TypeState) -> None:
         """Envoy builds a changed cluster anew, and waits for its endpoints."""
         endpoints = self._types.get(ENDPOINT)
         if endpoints is None:
@@ -280,22 +193,18 @@ class Subscriptions:
         for cluster in clusters:
             if cluster.name in state.sent:
                 endpoints.sent.pop(cluster.name, None)
-                endpoints.complete = None
+                endpoints.is_complete = False
                 self._unsent.add(ENDPOINT)
 
-    def _settled(self, type_url: str, target: ResourceSet) -> bool:
+    def _settled(self, type_url: str) -> bool:
         """True if Envoy has accepted all that it should have of a type, or does not use the type."""
         state = self._types.get(type_url)
-        return state is None or not (
-            state.in_flight or state.refused or state.owed(target.of_type(type_url))
-        )
+        return state is None or not (state.awaited or state.refused or state.owed())
 
     def _entrances_may_go(self, target: ResourceSet, now: float) -> bool:
         """True if Envoy has all destinations, or has taken too long, or if no entrance changes."""
-        entrances = [
-            (self._types[url], target.of_type(url)) for url in ENTRANCES if url in self._unsent
-        ]
-        changing = any(state.owed(new) or state.gone(new) for state, new in entrances)
+        entrances = [self._types[url] for url in ENTRANCES if url in self._unsent]
+        changing = any(state.missing or state.owed() for state in entrances)
         deadline, self._entrance_deadline = self._entrance_deadline, None
         if not changing or self._destinations_known(target):
             return True
@@ -313,9 +222,7 @@ class Subscriptions:
         for type_url in DESTINATIONS:
             state = self._types.get(type_url)
             is_changing = type_url in self._unsent
-            if state and (
-                state.in_flight or (is_changing and state.owed(target.of_type(type_url)))
-            ):
+            if state and (state.awaited or (is_changing and state.owed())):
                 return False
         # Envoy may not have asked yet for the endpoints of a cluster that it has just got.
         sent = endpoints.sent if endpoints else {}

@@ -374,9 +374,8 @@ def test_metrics_count_requests() -> None:
     get(api, "/v1/kv/a")
     names = [one["Name"] for one in json.loads(get(api, "/v1/agent/metrics").body)["Samples"]]
     assert "consul.http.GET.v1.kv._" in names
-    assert (
-        b"consul_http_GET_v1_kv___count 1" in get(api, "/v1/agent/metrics?format=prometheus").body
-    )
+    exposition = b"".join(get(api, "/v1/agent/metrics?format=prometheus").portions)
+    assert b"consul_http_GET_v1_kv___count 1" in exposition
 
 
 def test_write_access_and_blocked_endpoints() -> None:

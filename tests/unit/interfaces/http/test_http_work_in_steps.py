@@ -6,6 +6,7 @@ import asyncio
 import json
 import urllib.parse
 from collections import defaultdict
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,6 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from proconsul.agent.cache_types import CacheType
+from proconsul.agent.membership import Membership
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.drivers.turns import ANONYMOUS, client
 from proconsul.interfaces.http.query import unescape
@@ -147,3 +149,24 @@ def test_invented_tokens_count_as_one_client_and_share_the_roots() -> None:
         get(api, f"/v1/agent/connect/ca/roots?{query}")
     assert clients == [ANONYMOUS, ANONYMOUS, ("127.0.0.1", "good")]
     assert len(keys) == 1
+
+
+@pytest.mark.parametrize("target", ["/v1/agent/metrics", "/v1/agent/metrics?format=prometheus"])
+def test_thousands_of_metrics_are_shown_in_steps(target: str) -> None:
+    lines, agent = Lines(), FakeAgent()
+    agent.turns = lines.turns
+    for number in range(3000):
+        agent.metrics.sample("consul.timer", 1, (("service", str(number)),))
+    api, _ = make(agent, prometheus_retention_s=60)
+    assert asyncio.run(lines.busiest_turn(ask(api, "GET", target))) < LINES_MAX
+
+
+def test_thousands_of_members_are_filtered_in_steps() -> None:
+    lines, agent = Lines(), FakeAgent()
+    agent.turns = lines.turns
+    members = asyncio.run(agent.members(False, "")) * ITEMS
+    core: Any = SimpleNamespace(lan=SimpleNamespace(members=lambda: members), turns=agent.turns)
+    agent.membership = Membership("dc1", core, agent)  # type: ignore[arg-type, assignment]
+    api, target = make(agent)[0], "/v1/agent/members?filter=Port==1"
+    assert get(api, target).body == b"[]"
+    assert asyncio.run(lines.busiest_turn(ask(api, "GET", target))) < LINES_MAX

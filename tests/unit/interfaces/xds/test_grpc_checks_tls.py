@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import grpc
@@ -40,3 +42,17 @@ def test_the_systems_authorities_alone_unless_verification_is_skipped(tmp_path: 
             await server.stop(None)
 
     asyncio.run(run())
+
+
+def test_a_silent_port_occupies_no_thread_of_the_agent() -> None:
+    async def run(port: int) -> None:
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+        with pytest.raises(ProbeError, match="DeadlineExceeded"):
+            await probe(f"127.0.0.1:{port}", 0.05, use_tls=True, skip_verify=True)
+        try:
+            await asyncio.wait_for(asyncio.to_thread(int), 10)
+        finally:
+            silent.close()
+
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        asyncio.run(run(silent.getsockname()[1]))

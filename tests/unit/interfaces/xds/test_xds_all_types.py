@@ -12,6 +12,7 @@ from made_up_proxy import NAME, https_proxy
 from test_xds_server import request, serving
 
 from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.errors import UnknownProxyError
 from proconsul.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ROUTE, SECRET, ResourceSet
 from proconsul.interfaces.xds import subscriptions
 from proconsul.testing.certs import TestAuthority
@@ -59,7 +60,9 @@ def test_destinations_come_before_what_leads_there_and_go_after_it(
     renewed = TestAuthority(tmp_path).issue("renewed", ["web.example"])
     targets: asyncio.Queue[ResourceSet] = asyncio.Queue()
 
-    async def watch(_proxy_id: str, _token: str) -> AsyncGenerator[ResourceSet, None]:
+    async def watch(proxy_id: str, _token: str) -> AsyncGenerator[ResourceSet, None]:
+        if not proxy_id:
+            raise UnknownProxyError("no proxy has the empty id")
         while True:
             yield await targets.get()
 

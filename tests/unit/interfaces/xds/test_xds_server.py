@@ -15,9 +15,11 @@ from envoy.service.discovery.v3 import discovery_pb2
 
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.resources import CLUSTER, LISTENER, Resource, ResourceSet
-from proconsul.interfaces.xds import server as xds_server
-from proconsul.interfaces.xds.server import SERVICE, Watch, XdsConfig, XdsServer
+from proconsul.interfaces.xds import stream as xds_stream
+from proconsul.interfaces.xds.server import SERVICE, XdsConfig, XdsServer
+from proconsul.interfaces.xds.stream import Watch
 from proconsul.interfaces.xds.subscriptions import Request, Subscriptions
+from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 
 RESOURCES = ResourceSet.of(
@@ -34,7 +36,7 @@ class Source:
 
     async def watch(self, proxy_id: str, token: str) -> AsyncGenerator[ResourceSet, None]:
         self.token = token
-        if proxy_id == "denied":
+        if "denied" in {proxy_id, token}:
             raise ProxyDeniedError("permission denied")
         if proxy_id == "broken":
             raise ValueError("a bug")
@@ -177,14 +179,12 @@ def test_streams_are_limited() -> None:
 
 
 def test_first_requests_are_read_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(xds_server, "FIRST_REQUESTS_AT_ONCE", 1)
-    monkeypatch.setattr(xds_server, "FIRST_REQUEST_S_MAX", 0.3)
+    monkeypatch.setattr(xds_stream, "FIRST_REQUESTS_AT_ONCE", 1)
+    monkeypatch.setattr(xds_stream, "FIRST_REQUEST_S_MAX", 0.3)
 
     async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
         silent = dial()
-        async with asyncio.timeout(10):
-            while not server.first_requests.locked():  # noqa: ASYNC110 - there is no hook for it
-                await asyncio.sleep(0.005)
+        await until(lambda: server.streams == 1)
         proxy = dial()
         await proxy.write(request(proxy_id="gw"))
         assert (await proxy.read()).type_url == CLUSTER
@@ -215,3 +215,33 @@ def test_stop_ends_streams() -> None:
                 await asyncio.sleep(0.01)
 
     run(scenario, stop_grace_s=0.05)
+
+
+def test_silent_streams_without_rights_keep_no_proxy_waiting(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(xds_stream, "FIRST_REQUEST_S_MAX", 3600)
+
+    async def scenario(_server: XdsServer, _source: Source, dial: Dial) -> None:
+        for silent in [dial(metadata=(("x-consul-token", "denied"),)) for _ in range(20)]:
+            assert (await status_of(silent))[0] is grpc.StatusCode.PERMISSION_DENIED
+        proxy = dial()
+        await proxy.write(request(proxy_id="gw"))
+        assert (await proxy.read()).type_url == CLUSTER
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("limit", ["NAMES_BYTES_MAX", "ALL_NAMES_BYTES_MAX"])
+def test_subscriptions_are_limited_in_bytes(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(xds_stream, limit, 300_000)
+
+    async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
+        call = dial()
+        for name in "ab":
+            await call.write(request(proxy_id="gw", resource_names_subscribe=[name * 200_000]))
+        assert (await status_of(call))[0] is grpc.StatusCode.RESOURCE_EXHAUSTED
+        await ended(server)
+        assert server.shared.names_bytes == 0
+
+    run(scenario)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from busiest_turn import Lines
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -20,11 +21,14 @@ from proconsul.interfaces.xds.subscriptions import (
     ENTRANCE_WAIT_S_MAX,
     NAMES_MAX,
     TYPES_MAX,
+    Refusal,
     Request,
     Response,
     Subscriptions,
 )
+from proconsul.interfaces.xds.type_state import REMOVALS_MAX
 from proconsul.util.errors import WireError
+from proconsul.util.steps import finished
 
 
 def names(responses: list[Response]) -> list[tuple[str, list[str], list[str]]]:
@@ -34,9 +38,13 @@ def names(responses: list[Response]) -> list[tuple[str, list[str], list[str]]]:
     ]
 
 
+def handle(subscriptions: Subscriptions, request: Request) -> Refusal | None:
+    return finished(subscriptions.handle(request))
+
+
 def ack(subscriptions: Subscriptions, *responses: Response) -> None:
     for response in responses:
-        assert subscriptions.handle(Request(response.type_url, nonce=response.nonce)) is None
+        assert handle(subscriptions, Request(response.type_url, nonce=response.nonce)) is None
 
 
 def target(
@@ -57,11 +65,11 @@ def connected(clusters: dict[str, str], listener: str = "1") -> Subscriptions:
     """A stream over which everything has been sent and accepted."""
     subscriptions = Subscriptions()
     subscriptions.update(target(clusters, listener))
-    subscriptions.handle(Request(CLUSTER))
+    handle(subscriptions, Request(CLUSTER))
     ack(subscriptions, *subscriptions.poll(0))
-    subscriptions.handle(Request(ENDPOINT, subscribe=tuple(clusters)))
+    handle(subscriptions, Request(ENDPOINT, subscribe=tuple(clusters)))
     ack(subscriptions, *subscriptions.poll(0))
-    subscriptions.handle(Request(LISTENER))
+    handle(subscriptions, Request(LISTENER))
     ack(subscriptions, *subscriptions.poll(0))
     assert subscriptions.poll(0) == []
     return subscriptions
@@ -69,14 +77,14 @@ def connected(clusters: dict[str, str], listener: str = "1") -> Subscriptions:
 
 def test_start_sends_each_kind_as_it_is_asked_for() -> None:
     subscriptions = Subscriptions()
-    subscriptions.handle(Request(CLUSTER))
+    handle(subscriptions, Request(CLUSTER))
     assert subscriptions.poll(0) == []
     subscriptions.update(target({"a": "1", "b": "1"}, "1"))
     first = subscriptions.poll(0)
     assert names(first) == [("Cluster", ["a", "b"], [])]
     assert subscriptions.poll(0) == []
     ack(subscriptions, *first)
-    subscriptions.handle(Request(ENDPOINT, subscribe=("a",)))
+    handle(subscriptions, Request(ENDPOINT, subscribe=("a",)))
     second = subscriptions.poll(0)
     assert names(second) == [("ClusterLoadAssignment", ["a"], [])]
 
@@ -84,7 +92,7 @@ def test_start_sends_each_kind_as_it_is_asked_for() -> None:
 def test_an_empty_start_is_answered_once() -> None:
     subscriptions = Subscriptions()
     subscriptions.update(target({}, "1"))
-    subscriptions.handle(Request(CLUSTER))
+    handle(subscriptions, Request(CLUSTER))
     (empty,) = subscriptions.poll(0)
     assert names([empty]) == [("Cluster", [], [])]
     ack(subscriptions, empty)
@@ -113,7 +121,7 @@ def test_make_before_break() -> None:
     ack(subscriptions, *added)
     assert subscriptions.poll(0.1) == []  # the listener waits for the endpoints
     assert subscriptions.get_timer() == ENTRANCE_WAIT_S_MAX
-    subscriptions.handle(Request(ENDPOINT, subscribe=("new",)))
+    handle(subscriptions, Request(ENDPOINT, subscribe=("new",)))
     endpoints = subscriptions.poll(0.2)
     assert names(endpoints) == [("ClusterLoadAssignment", ["new"], [])]
     ack(subscriptions, *endpoints)
@@ -124,7 +132,7 @@ def test_make_before_break() -> None:
     gone = subscriptions.poll(0.4)
     assert names(gone) == [("Cluster", [], ["old"])]
     ack(subscriptions, *gone)
-    subscriptions.handle(Request(ENDPOINT, unsubscribe=("old",)))
+    handle(subscriptions, Request(ENDPOINT, unsubscribe=("old",)))
     assert subscriptions.poll(0.5) == []
 
 
@@ -148,11 +156,12 @@ def test_changed_cluster_gets_its_endpoints_again() -> None:
 def test_reconnect_sends_what_is_missing_and_takes_away_what_is_gone() -> None:
     subscriptions = Subscriptions()
     subscriptions.update(target({"a": "2", "b": "1"}, "1"))
-    subscriptions.handle(Request(CLUSTER, initial_versions={"a": "1", "b": "1", "c": "1"}))
-    subscriptions.handle(
-        Request(ENDPOINT, subscribe=("a", "b"), initial_versions={"a": "2e", "b": "1e"})
+    handle(subscriptions, Request(CLUSTER, initial_versions={"a": "1", "b": "1", "c": "1"}))
+    handle(
+        subscriptions,
+        Request(ENDPOINT, subscribe=("a", "b"), initial_versions={"a": "2e", "b": "1e"}),
     )
-    subscriptions.handle(Request(LISTENER, initial_versions={"listener": "1"}))
+    handle(subscriptions, Request(LISTENER, initial_versions={"listener": "1"}))
     first = subscriptions.poll(0)
     assert names(first) == [
         ("Cluster", ["a"], []),
@@ -165,9 +174,9 @@ def test_reconnect_sends_what_is_missing_and_takes_away_what_is_gone() -> None:
 def test_reconnect_with_everything_sends_nothing() -> None:
     subscriptions = Subscriptions()
     subscriptions.update(target({"a": "1"}, "1"))
-    subscriptions.handle(Request(CLUSTER, initial_versions={"a": "1"}))
-    subscriptions.handle(Request(ENDPOINT, ("a",), initial_versions={"a": "1e"}))
-    subscriptions.handle(Request(LISTENER, initial_versions={"listener": "1"}))
+    handle(subscriptions, Request(CLUSTER, initial_versions={"a": "1"}))
+    handle(subscriptions, Request(ENDPOINT, ("a",), initial_versions={"a": "1e"}))
+    handle(subscriptions, Request(LISTENER, initial_versions={"listener": "1"}))
     assert subscriptions.poll(0) == []
 
 
@@ -175,7 +184,7 @@ def test_refused_is_not_repeated_and_keeps_what_it_may_lead_to() -> None:
     subscriptions = connected({"a": "1"})
     subscriptions.update(target({}, "bad"))
     (listener,) = subscriptions.poll(0)
-    refusal = subscriptions.handle(Request(LISTENER, nonce=listener.nonce, error="no good"))
+    refusal = handle(subscriptions, Request(LISTENER, nonce=listener.nonce, error="no good"))
     assert refusal is not None
     assert (refusal.reason, refusal.names) == ("no good", ("listener",))
     assert subscriptions.poll(0) == []  # cluster "a" stays: the last good listener leads to it
@@ -188,20 +197,20 @@ def test_refused_is_not_repeated_and_keeps_what_it_may_lead_to() -> None:
 def test_one_wrong_resource_does_not_keep_the_others_of_its_response_from_envoy() -> None:
     subscriptions, accepted = Subscriptions(), list[str]()
     subscriptions.update(ResourceSet.of(Resource(ROUTE, name, "1", b"") for name in "abcde"))
-    subscriptions.handle(Request(ROUTE, subscribe=tuple("abcde")))
+    handle(subscriptions, Request(ROUTE, subscribe=tuple("abcde")))
     for _ in range(7):
         for response in subscriptions.poll(0):
             sent = [resource.name for resource in response.resources]
             error = "no good" if "d" in sent else None
             accepted += () if error else sent
-            subscriptions.handle(Request(ROUTE, nonce=response.nonce, error=error))
+            handle(subscriptions, Request(ROUTE, nonce=response.nonce, error=error))
     assert accepted == ["a", "b", "c", "e"]
     assert subscriptions.poll(0) == []
 
 
 def test_subscribing_again_sends_again() -> None:
     subscriptions = connected({"a": "1"})
-    subscriptions.handle(Request(ENDPOINT, subscribe=("a",)))
+    handle(subscriptions, Request(ENDPOINT, subscribe=("a",)))
     assert names(subscriptions.poll(0)) == [("ClusterLoadAssignment", ["a"], [])]
 
 
@@ -209,7 +218,7 @@ def test_answer_with_an_old_nonce_is_none() -> None:
     subscriptions = connected({"a": "1"})
     subscriptions.update(target({"a": "2"}, "1"))
     subscriptions.poll(0)
-    assert subscriptions.handle(Request(CLUSTER, nonce="0", error="stale")) is None
+    assert handle(subscriptions, Request(CLUSTER, nonce="0", error="stale")) is None
     subscriptions.update(target({"a": "3"}, "1"))
     assert [r.type_url for r in subscriptions.poll(0)] == []
 
@@ -217,7 +226,7 @@ def test_answer_with_an_old_nonce_is_none() -> None:
 def test_explicit_names_and_wildcard() -> None:
     subscriptions = Subscriptions()
     subscriptions.update(target({"a": "1", "b": "1"}, "1"))
-    subscriptions.handle(Request(CLUSTER, subscribe=("a", "missing")))
+    handle(subscriptions, Request(CLUSTER, subscribe=("a", "missing")))
     first = subscriptions.poll(0)
     assert names(first)[0] == ("Cluster", ["a"], [])
     ack(subscriptions, *first)
@@ -225,38 +234,38 @@ def test_explicit_names_and_wildcard() -> None:
     assert names(absent) == [("Cluster", [], ["missing"])]
     ack(subscriptions, *absent)
     assert subscriptions.poll(0) == []
-    subscriptions.handle(Request(CLUSTER, subscribe=("*",)))
+    handle(subscriptions, Request(CLUSTER, subscribe=("*",)))
     assert names(subscriptions.poll(0)) == [("Cluster", ["b"], [])]
 
 
 def test_type_that_is_not_served_is_answered_as_absent() -> None:
     subscriptions = connected({"a": "1"})
-    subscriptions.handle(Request("type.googleapis.com/x.Secret", subscribe=("s",)))
+    handle(subscriptions, Request("type.googleapis.com/x.Secret", subscribe=("s",)))
     assert names(subscriptions.poll(0)) == [("Secret", [], ["s"])]
 
 
 def test_bounds() -> None:
     subscriptions = Subscriptions()
     with pytest.raises(WireError):
-        subscriptions.handle(Request(ENDPOINT, tuple(map(str, range(NAMES_MAX + 1)))))
+        handle(subscriptions, Request(ENDPOINT, tuple(map(str, range(NAMES_MAX + 1)))))
     subscriptions = Subscriptions()
     for number in range(TYPES_MAX):
-        subscriptions.handle(Request(f"type/{number}"))
+        handle(subscriptions, Request(f"type/{number}"))
     with pytest.raises(WireError):
-        subscriptions.handle(Request("type/more"))
+        handle(subscriptions, Request("type/more"))
 
 
 def test_a_refused_route_keeps_its_clusters_until_envoy_drops_it() -> None:
     subscriptions = connected({"a": "1"})
     subscriptions.update(everything({"a": "1"}, "1"))
-    subscriptions.handle(Request(ROUTE, subscribe=("listener",)))
+    handle(subscriptions, Request(ROUTE, subscribe=("listener",)))
     ack(subscriptions, *subscriptions.poll(0))
     subscriptions.update(everything({}, "1"))
     (routes,) = subscriptions.poll(0)
-    refusal = subscriptions.handle(Request(ROUTE, nonce=routes.nonce, error="no good"))
+    refusal = handle(subscriptions, Request(ROUTE, nonce=routes.nonce, error="no good"))
     assert refusal is not None
     assert subscriptions.poll(0) == []
-    subscriptions.handle(Request(ROUTE, unsubscribe=("listener",)))
+    handle(subscriptions, Request(ROUTE, unsubscribe=("listener",)))
     assert names(subscriptions.poll(0)) == [("Cluster", [], ["a"])]
 
 
@@ -282,7 +291,7 @@ def test_envoy_ends_with_the_last_target_and_never_has_a_route_to_nowhere(
     subscriptions = Subscriptions()
     has: dict[str, dict[str, Resource]] = {url: {} for url in SENDING_ORDER}
     for type_url in (CLUSTER, LISTENER):
-        subscriptions.handle(Request(type_url))
+        handle(subscriptions, Request(type_url))
     unanswered: list[Response] = []
 
     def receive() -> None:
@@ -300,7 +309,7 @@ def test_envoy_ends_with_the_last_target_and_never_has_a_route_to_nowhere(
         ack(subscriptions, response)
         for referred in REFERS_TO.get(response.type_url, ()):
             added = tuple(r.name for r in response.resources if r.name not in has[referred])
-            subscriptions.handle(Request(referred, added, response.removed))
+            handle(subscriptions, Request(referred, added, response.removed))
             for name in response.removed:
                 has[referred].pop(name, None)
 
@@ -317,3 +326,14 @@ def test_envoy_ends_with_the_last_target_and_never_has_a_route_to_nowhere(
             answer(response)
     assert not unanswered
     assert {url: found for url, found in has.items() if found} == everything(*targets[-1]).by_type
+
+
+def test_many_unknown_names_are_taken_in_steps_and_answered_in_portions() -> None:
+    subscriptions, asked = connected({"a": "1"}), tuple(map(str, range(10_000)))
+    assert Lines().busiest_step(subscriptions.handle(Request(CLUSTER, asked))) < 5000
+    removed: list[str] = []
+    while responses := subscriptions.poll(0):
+        assert len(responses[0].removed) <= REMOVALS_MAX
+        removed += responses[0].removed
+        ack(subscriptions, *responses)
+    assert sorted(removed) == sorted(asked)

@@ -1,0 +1,244 @@
+"""The stream of one Envoy: it translates gRPC into calls of `subscriptions`.
+
+A stream has three tasks: one sends, one reads, and one follows the proxy's resources. The last two only note
+what is new and wake the first. So every burst of changes becomes one push, and a slow Envoy holds up nobody.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+from collections.abc import AsyncGenerator, Callable
+from typing import Any
+
+import grpc
+import grpc.aio
+from envoy.service.discovery.v3 import discovery_pb2
+
+from proconsul.drivers.fair_slots import FairSlots
+from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.slices import in_slices
+from proconsul.drivers.turns import Turns, budget_s, client
+from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
+from proconsul.envoy.resources import Resource, ResourceSet
+from proconsul.interfaces.xds.requests import request_steps
+from proconsul.interfaces.xds.subscriptions import Refusal, Request, Response, Subscriptions
+from proconsul.rpc.table import Cost
+from proconsul.util.errors import ProconsulError, WireError
+from proconsul.util.steps import Steps, mapped
+
+log = logging.getLogger("proconsul.envoy")
+
+TOKEN_KEY = "x-consul-token"
+FIRST_REQUEST_S_MAX = 3.0
+"""Envoy sends it together with the stream's headers."""
+FIRST_REQUESTS_AT_ONCE = 8
+"""Each may have 4 MB, and takes three times that while it is decoded."""
+NAMES_BYTES_MAX, ALL_NAMES_BYTES_MAX = 32 << 20, 256 << 20
+"""The memory for the names that one stream subscribes to, and for those of all streams."""
+FEW_NAMES_BYTES = 256 * 1024
+"""A stream may always have so much, which is enough for hundreds of upstreams."""
+_LOGGED_CHARS_MAX = 4096
+
+Watch = Callable[[str, str], AsyncGenerator[ResourceSet, None]]
+"""Gives the resources of a proxy, by its id and the token that its Envoy shows, whenever they change.
+
+The first set must be complete: an Envoy that reconnects after a restart of the agent would take anything
+less for the removal of the rest. Raises `UnknownProxyError` or `ProxyDeniedError`, at once or later. It is
+closed when the proxy goes away. For the empty id, it only checks the token and raises one of these errors.
+"""
+
+
+class Streams:
+    """What the streams of one server share."""
+
+    def __init__(self, watch: Watch, turns: Turns) -> None:
+        self.watch, self.turns = watch, turns
+        self.first_requests = FairSlots(FIRST_REQUESTS_AT_ONCE)
+        self.names_bytes = 0
+        """The memory of the names that all streams have subscribed to."""
+        self.pushes = 0
+        """How many responses all streams have sent."""
+        self.refusals = 0
+        """How many NACKs all streams have received."""
+
+
+class Stream:
+    """One connected Envoy."""
+
+    def __init__(self, shared: Streams, context: grpc.aio.ServicerContext[Any, Any]) -> None:
+        self._shared, self._context = shared, context
+        self._using = asyncio.Lock()
+        """Keeps responses from being made while a request is half handled."""
+        self._names_bytes = 0
+        self._subscriptions = Subscriptions()
+        self._wake = asyncio.Event()
+        self._admitted = asyncio.Event()
+        """Set when the proxy exists and its token is valid. Its requests are not read before that."""
+        self._end: tuple[grpc.StatusCode, str] | None = None
+        self._proxy_id = ""
+
+    async def run(self) -> tuple[grpc.StatusCode, str]:
+        """Serves until one side ends the stream. Returns the status and the text that say why."""
+        if (denial := await self._denial()) is not None:
+            return grpc.StatusCode.PERMISSION_DENIED, denial
+        client.set(("xds", self._context.peer().rpartition(":")[0], self._token()))
+        budget_s.set(Cost.ROWS.computing_s)
+        try:
+            async with self._shared.first_requests.slot():
+                self._proxy_id, first = await self._decoded(await self._first_request())
+        except WireError as error:
+            return grpc.StatusCode.INVALID_ARGUMENT, str(error)
+        if not self._proxy_id:
+            return (
+                grpc.StatusCode.INVALID_ARGUMENT,
+                "the first request has no node id (the proxy's)",
+            )
+        log.info("proxy %s connected", self._proxy_id)
+        try:
+            async with TaskScope(f"xds/{self._proxy_id}") as scope:
+                _ = scope.spawn("requests", self._read(first))
+                _ = scope.spawn("resources", self._follow())
+                del first  # it may have megabytes
+                await self._send()
+        finally:
+            self._shared.names_bytes -= self._names_bytes
+        status, reason = self._end or (grpc.StatusCode.OK, "")
+        log.info("proxy %s disconnected%s", self._proxy_id, f": {reason}" if reason else "")
+        return status, reason
+
+    async def _denial(self) -> str | None:
+        """Returns why the token may act for no proxy at all. Nothing is read from such a peer."""
+        try:
+            async with contextlib.aclosing(self._shared.watch("", self._token())) as watching:
+                await anext(watching, None)
+        except ProxyDeniedError as error:
+            return str(error)
+        except UnknownProxyError:
+            pass
+        return None
+
+    async def _decoded(self, data: bytes) -> tuple[str, Request]:
+        return await self._shared.turns.run(request_steps(data))
+
+    async def _first_request(self) -> Any:
+        try:
+            async with asyncio.timeout(FIRST_REQUEST_S_MAX):
+                first = await self._context.read()
+        except TimeoutError:
+            first = None
+        if first is None or first is grpc.aio.EOF:
+            await self._context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "no request came")
+        return first
+
+    def _finish(self, status: grpc.StatusCode, reason: str) -> None:
+        if self._end is None:
+            self._end = (status, reason)
+        self._wake.set()
+
+    async def _read(self, request: Request) -> None:
+        """Handles requests until Envoy closes the stream or exceeds a bound."""
+        await self._admitted.wait()
+        try:
+            while True:
+                await self._handle(request)
+                del request  # it may have megabytes, and the next one may never come
+                data = await self._context.read()
+                if data is grpc.aio.EOF:
+                    self._finish(grpc.StatusCode.OK, "")
+                    return
+                # Sending a change to other proxies is more urgent than reading this acknowledgement.
+                await self._shared.turns.one_by_one()
+                _, request = await self._decoded(data)
+                del data
+        except ProconsulError as error:  # also if the agent is busy
+            self._finish(grpc.StatusCode.RESOURCE_EXHAUSTED, str(error))
+
+    async def _handle(self, request: Request) -> None:
+        """Raises `WireError` if the peer exceeds a bound."""
+        async with self._using:
+            refusal = await self._shared.turns.run(self._subscriptions.handle(request))
+        if refusal is not None:
+            self._refused(refusal)
+        if not self._subscriptions.is_idle:
+            self._wake.set()
+        before, size = self._names_bytes, self._subscriptions.size
+        self._names_bytes = size
+        self._shared.names_bytes += size - before
+        is_full = self._shared.names_bytes > ALL_NAMES_BYTES_MAX
+        if size > max(before, FEW_NAMES_BYTES if is_full else NAMES_BYTES_MAX):
+            raise WireError(f"the agent has no room for subscriptions of {size} bytes")
+
+    def _refused(self, refusal: Refusal) -> None:
+        self._shared.refusals += 1
+        log.warning(
+            "proxy %s refused its configuration and keeps the last good one: %s (%s: %s)",
+            self._proxy_id,
+            refusal.reason[:_LOGGED_CHARS_MAX],
+            refusal.type_url.rpartition(".")[2],
+            ", ".join(refusal.names[:10])[:_LOGGED_CHARS_MAX],
+        )
+
+    async def _follow(self) -> None:
+        """Keeps the target up to date. An error ends the stream, and Envoy comes back later."""
+        budget_s.set(math.inf)  # the size of a configuration follows the catalog, not the request
+        try:
+            watching = self._shared.watch(self._proxy_id, self._token())
+            async with contextlib.aclosing(watching):
+                async for resources in watching:
+                    self._subscriptions.update(resources)
+                    self._admitted.set()
+                    self._wake.set()
+            self._finish(grpc.StatusCode.UNAVAILABLE, "the proxy's configuration has ended")
+        except UnknownProxyError as error:
+            self._finish(grpc.StatusCode.NOT_FOUND, str(error))
+        except ProxyDeniedError as error:
+            self._finish(grpc.StatusCode.PERMISSION_DENIED, str(error))
+        except asyncio.CancelledError:
+            raise
+        except Exception as error:
+            log.exception("configuration of proxy %s failed", self._proxy_id)
+            self._finish(grpc.StatusCode.INTERNAL, f"{type(error).__name__}: {error}")
+
+    async def _send(self) -> None:
+        clock = asyncio.get_running_loop().time
+        while self._end is None:
+            self._wake.clear()
+            async with self._using:
+                responses = self._subscriptions.poll(clock())
+            for response in responses:
+                self._shared.pushes += 1
+                log.debug(
+                    "proxy %s: %d resources and %d removals of %s",
+                    self._proxy_id, len(response.resources), len(response.removed),
+                    response.type_url,
+                )  # fmt: skip
+                await self._context.write(await in_slices(_message(response)))
+            if (deadline := self._subscriptions.get_timer()) is None:
+                await self._wake.wait()
+                continue
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout_at(deadline):
+                    await self._wake.wait()
+
+    def _token(self) -> str:
+        for key, value in self._context.invocation_metadata() or ():
+            if key == TOKEN_KEY:
+                return value.decode() if isinstance(value, bytes) else str(value)
+        return ""
+
+
+def _message(response: Response) -> Steps[Any]:
+    message = discovery_pb2.DeltaDiscoveryResponse(
+        type_url=response.type_url, nonce=response.nonce, removed_resources=response.removed
+    )
+
+    def add(resource: Resource) -> None:
+        entry = message.resources.add(name=resource.name, version=resource.version)
+        entry.resource.type_url = response.type_url
+        entry.resource.value = resource.body
+
+    yield from mapped(response.resources, add)
+    return message

@@ -1,0 +1,143 @@
+"""What one Envoy has and wants of one type of resources.
+
+A peer may name a hundred thousand resources that do not exist. Only the methods for single names look at
+those. All others take time in proportion to the resources that exist.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+
+from proconsul.envoy.resources import Resource
+
+WILDCARD = "*"
+REMOVALS_MAX = 2048
+"""How many removals one response has. Further ones follow its acknowledgement."""
+NAME_COST_BYTES = 150
+"""The memory of a name in addition to its text."""
+
+
+@dataclass(slots=True)
+class TypeState:
+    """One resource type of a stream."""
+
+    referred: bool
+    """Whether these are resources that Envoy drops by itself, with the last reference to them."""
+    target: Mapping[str, Resource]
+    """The resources that exist."""
+    wildcard: bool = False
+    names: set[str] = field(default_factory=set)
+    sent: dict[str, str] = field(default_factory=dict)
+    """Name -> version, of what Envoy has or was offered."""
+    missing: dict[str, None] = field(default_factory=dict)
+    """Names that Envoy has or has asked for, and of which it was not told that they do not exist."""
+    refused: set[str] = field(default_factory=set)
+    """Names whose newest version Envoy refused. It still has an older one, or none."""
+    halves: list[tuple[str, ...]] = field(default_factory=list)
+    """Parts of refused responses that are still to be repeated."""
+    awaited: str = ""
+    """The nonce of the response that is in flight; empty if there is none."""
+    offered: tuple[tuple[str, ...], tuple[str, ...]] = ((), ())
+    """The names of the resources and of the removals in that response."""
+    answered: bool = False
+    """Whether Envoy has had an answer. It waits 15 s for the first one, which may be empty."""
+    is_complete: bool = False
+    """True if nothing is owed. It saves comparing thousands of versions at every request."""
+    size: int = 0
+    """The bytes of the names and versions that the peer has chosen."""
+
+    def retarget(self, target: Mapping[str, Resource]) -> None:
+        """Sets the resources that exist from now on."""
+        old, self.target, self.is_complete = self.target, target, False
+        for name in self.missing.keys() & target.keys():
+            del self.missing[name]
+        for name in old.keys() - target.keys():
+            if name in self.sent or name in self.names:
+                self._miss(name)
+
+    def _miss(self, name: str) -> None:
+        """Endpoints, secrets and routes are never reported as gone.
+
+        A listener of Envoy 1.40 never starts if it is told that its routes do not exist. Without an answer
+        it starts after 15 s.
+        """
+        if not self.referred and name not in self.target:
+            self.missing[name] = None
+
+    def owed(self) -> list[Resource]:
+        """Returns new and changed resources, sorted by name."""
+        if self.is_complete:
+            return []
+        target = self.target
+        sent, names = self.sent, target if self.wildcard else self.names
+        owed = [
+            name for name, new in target.items() if sent.get(name) != new.version and name in names
+        ]
+        self.is_complete = not owed
+        return [target[name] for name in sorted(owed)]
+
+    def next_half(self) -> list[Resource]:
+        """Takes the next resources that Envoy may have refused only because of others."""
+        target = self.target
+        while self.halves:
+            names = [name for name in self.halves.pop() if name in self.refused and name in target]
+            if names:
+                return [target[name] for name in names]
+        return []
+
+    def gone(self) -> list[str]:
+        """Returns the next names that Envoy has or has asked for, and that do not exist."""
+        return sorted(islice(self.missing, REMOVALS_MAX))
+
+    def has_more(self) -> bool:
+        """Returns True if there is something to send, now or after an acknowledgement."""
+        is_awaited = self.wildcard and not self.answered
+        return bool(is_awaited or self.halves or self.missing or self.owed())
+
+    def has(self, name: str, version: str) -> None:
+        """Notes a resource that Envoy has from an earlier stream."""
+        self.sent[name] = version
+        self.size += NAME_COST_BYTES + len(name) + len(version)
+        self._miss(name)
+
+    def subscribe(self, name: str, *, again: bool) -> None:
+        """Adds a name. To subscribe `again` asks for a resource again, even if it was sent.
+
+        Envoy does so for the endpoints of a cluster that it builds anew.
+        """
+        self.is_complete = False
+        if name == WILDCARD:
+            self.wildcard = True
+            return
+        if name not in self.names:
+            self.names.add(name)
+            self.size += NAME_COST_BYTES + len(name)
+        self._miss(name)
+        if again:
+            self.sent.pop(name, None)
+
+    def unsubscribe(self, name: str) -> None:
+        """Removes a name. Envoy has dropped its resource, unless it wants all of the type."""
+        if name == WILDCARD:
+            self.wildcard = False
+            return
+        if name in self.names:
+            self.names.remove(name)
+            self.size -= NAME_COST_BYTES + len(name)
+        if not self.wildcard:
+            self.sent.pop(name, None)
+            self.refused.discard(name)
+        if name not in self.sent:
+            self.missing.pop(name, None)
+
+    def offer(self, nonce: str, resources: Sequence[Resource], removed: Sequence[str]) -> None:
+        """Notes a response that is being sent."""
+        self.awaited, self.answered = nonce, True
+        self.offered = tuple(resource.name for resource in resources), tuple(removed)
+        self.sent.update((resource.name, resource.version) for resource in resources)
+        for name in removed:
+            self.sent.pop(name, None)
+            del self.missing[name]
+        self.refused.difference_update(removed)
