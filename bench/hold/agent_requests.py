@@ -75,7 +75,8 @@ def _large_values(target: Target) -> str:
 _ERRORS = {"Kind": "service-resolver", "Failover": {"A" * 32_000: {"Datacenters": [[]] * 10_800}}}
 
 AGENT_REQUESTS = (
-    Scenario("agent: 10,800 errors below one long key", NOBODY, _small("PUT", "/v1/config", _ERRORS), short=True),
+    Scenario("agent: 10,800 errors below one long key", NOBODY,
+             _small("PUT", "/v1/config", _ERRORS), short=True),
     Scenario("agent: 21,700 empty upstreams", NOBODY,
              _small("PUT", _REGISTER, {"Proxy": {"Upstreams": [{}] * 21_700}})),
     Scenario("agent: 21,700 failover targets", NOBODY,

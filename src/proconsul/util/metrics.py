@@ -93,8 +93,8 @@ class Interval:
 class Metrics:
     """The metrics of one agent. `wall` returns seconds since the epoch; without it, there is one interval.
 
-    `lock` is held while an interval ends or a series begins. Threads that share an instance need a reentrant lock, because
-    Python may collect garbage at any time, and that is counted here, too.
+    `lock` is held while an interval ends or a series begins. Threads that share an instance need a
+    reentrant lock, because Python may collect garbage at any time, and that is counted here, too.
     """
 
     def __init__(

@@ -22,9 +22,8 @@ from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.anti_entropy")
 
-CHECKS_BYTES_MAX = 256 * 1024
-"""The weight of the checks in one request, which is encoded and applied in one step. That is fewer checks
-than servers accept."""
+CHECKS_BYTES_MAX = 64 * 1024
+"""The weight of the checks in one request, which is encoded and applied in one step. That is 256 at most."""
 _WORST_FIRST = {WARNING: 1, PASSING: 2}
 
 

@@ -1,7 +1,8 @@
 """What one Envoy has, wants and is owed: the delta xDS protocol without gRPC.
 
 Follows envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol (incremental xDS). All changes to the state
-of a stream are here and in `type_state`. `server` passes requests and resource sets in, and sends what `poll` returns.
+of a stream are here and in `type_state`. `stream` passes requests and resource sets in, and sends what
+`poll` returns.
 
 `envoy.resources` has the order of the types. New listeners and routes wait until Envoy has the
 destinations that they lead to, but not for ever. Clusters are removed when Envoy has accepted listeners and

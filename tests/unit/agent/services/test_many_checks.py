@@ -94,7 +94,8 @@ def test_a_failure_passes_through_a_chain_of_aliases() -> None:
         await asyncio.sleep(1)
         assert _result(state, "service:web") == (
             c.WARNING,
-            "Aliased check \"Service 'api' check\" failing: Aliased check \"Service 'db' check\" failing: slow",
+            "Aliased check \"Service 'api' check\" failing: "
+            "Aliased check \"Service 'db' check\" failing: slow",
         )
 
     _run(test)
@@ -157,6 +158,15 @@ def test_checks_that_would_repeat_megabytes_of_tags_are_refused() -> None:
         await registrations.register_services(
             [_service("traefik", *[TTL] * 300, tags=["x" * 100] * 80)]
         )
+
+    _run(test)
+
+
+def test_a_check_with_thousands_of_headers_is_refused() -> None:
+    async def test(registrations: Registrations, _state: LocalState) -> None:
+        check = CheckType(http="http://a", interval_ns=1, header={"A": ["b"] * 2000})
+        with pytest.raises(DefinitionError, match="Header has more than 1024"):
+            await registrations.register_services([_service("a", check)])
 
     _run(test)
 
