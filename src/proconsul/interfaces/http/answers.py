@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 
 import msgspec
 
 from proconsul.domain.options import QueryMeta
 from proconsul.drivers.http import Request, Response
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import LIST_CHARS_MAX, Ask
 
 JSON_HEAD = b"Content-Type: application/json\r\n"
 TEXT_HEAD = b"Content-Type: text/plain; charset=utf-8\r\n"
 VARY_HEAD = b"Vary: Accept-Encoding\r\n"
 
-_CODINGS_CHARS_MAX = 1024
-"""The longest Accept-Encoding header that is read. Real clients send far shorter ones."""
+_QUESTION_BYTES_MAX = 512
+"""The key of a longer question is a digest, because keys are stored and their size is not counted."""
 _SAME_QUESTION = frozenset({"index", "wait", "token", "pretty"})
 
 
@@ -76,7 +77,7 @@ def text_answer(status: int, text: str, head: bytes = b"") -> Response:
 
 def accepts_gzip(value: str) -> bool:
     """Returns True if an Accept-Encoding header allows gzip (a weight of 0 forbids it)."""
-    for part in value[:_CODINGS_CHARS_MAX].split(","):
+    for part in value[:LIST_CHARS_MAX].split(","):
         coding, _, weight = part.partition(";")
         if coding.strip().lower() == "gzip":
             q = weight.strip().lower().removeprefix("q=").strip()
@@ -89,10 +90,13 @@ def question(ask: Ask) -> object:
 
     It consists of the path and the parameters, without the token and those about waiting.
     """
-    if not ask.params:
-        return ask.path
-    asked = tuple((k, tuple(v)) for k, v in ask.params.items() if k not in _SAME_QUESTION)
-    return (ask.path, asked) if asked else ask.path
+    key: object = ask.path
+    if ask.params:
+        asked = tuple((k, tuple(v)) for k, v in ask.params.items() if k not in _SAME_QUESTION)
+        key = (ask.path, asked) if asked else ask.path
+    if len(ask.request.target) > _QUESTION_BYTES_MAX:
+        return hashlib.sha256(repr(key).encode()).digest()
+    return key
 
 
 def redirect(path: str, query: bytes, request: Request) -> Response:

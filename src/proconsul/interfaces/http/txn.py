@@ -33,7 +33,7 @@ from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.kv import entries_view
-from proconsul.interfaces.http.long_json import Rows, each
+from proconsul.interfaces.http.long_json import Rows, each, packed_bytes
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import Ask
 from proconsul.util import gobase64
@@ -128,14 +128,14 @@ def _decoded(api: HttpApi, body: bytes) -> Steps[list[TxnOp]]:
         raise GoDecodeError(
             f"json: cannot unmarshal {kind_of(given)} into Go value of type api.TxnOps"
         )
+    if given and len(given) > TXN_OPS_MAX:
+        raise HttpError(
+            413, f"Transaction contains too many operations ({len(given)} > {TXN_OPS_MAX})"
+        )
     decoded = []
     for item in given or ():
         decoded.append(  # noqa: PERF401 - a comprehension cannot yield
             (yield from struct_steps(item, ApiTxnOp))
-        )
-    if len(decoded) > TXN_OPS_MAX:
-        raise HttpError(
-            413, f"Transaction contains too many operations ({len(decoded)} > {TXN_OPS_MAX})"
         )
     ops = yield from mapped(decoded, lambda item: _operation(api, item))
     return [op for op in ops if op is not None]
@@ -201,7 +201,9 @@ def _view(out: TxnResponse | TxnReadResponse) -> dict[str, Any]:
 
 
 def _size(result: TxnResult) -> int:
-    return 0 if result.kv is None else len(result.kv.raw_value)
+    return (
+        packed_bytes(result) if result.kv is None else len(result.kv.key) + len(result.kv.raw_value)
+    )
 
 
 def _result(result: TxnResult) -> dict[str, Any]:
