@@ -6,8 +6,10 @@ Each asks this agent's HTTP API, within the process, and hands what changed to a
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -21,15 +23,19 @@ from proconsul.drivers.commands import CommandFailed, shell_command, start_comma
 from proconsul.drivers.http import Request, Response
 from proconsul.drivers.probes import ProbeError, http_probe
 from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.slices import in_slices
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.util.goduration import parse_duration
 from proconsul.util.goquote import go_quote
+from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.watch")
 
 OUTPUT_BYTES = 4 * 1024
 HTTP_TIMEOUT_S = 10.0
 COMMAND_S = 24 * 3600.0
+LIST_TYPES = frozenset({"keyprefix", "nodes", "service", "checks"})
+"""The watches whose answers are lists that may be long."""
 _HTTP_KEYS = frozenset({"path", "method", "timeout", "header", "tls_skip_verify"})
 
 
@@ -160,12 +166,8 @@ class Watches:
                 )
                 await asyncio.sleep(seconds)
                 continue
-            body = b"".join(response.portions) or response.body
-            answer = msgspec.json.decode(body or b"null") if response.status == 200 else None
-            index = _index(response)
-            is_news, told = progress.news(answer, index)
-            if is_news:
-                await _tell(plan, told, index)
+            if (body := await _news(progress, response)) is not None:
+                await _tell(plan, body, _index(response))
 
     async def _ask(self, watch: Watch, query: dict[str, Any]) -> Response:
         if watch.datacenter:
@@ -186,8 +188,35 @@ def _index(response: Response) -> int:
     return 0
 
 
-async def _tell(plan: Plan, told: Any, index: int) -> None:
-    body = to_json(told) + b"\n"
+async def _news(progress: Progress, response: Response) -> bytes | None:
+    """Returns the JSON for the handler, or None if nothing has changed."""
+    watch, portions, index = progress.watch, response.portions, _index(response)
+    if watch.type in LIST_TYPES and portions:
+        pieces = await in_slices(formed_list(watch, portions))
+        return b"".join(pieces) if progress.is_news(pieces, index) else None
+    body = b"".join(portions) or response.body
+    answer = msgspec.json.decode(body or b"null") if response.status == 200 else None
+    is_news, told = progress.news(answer, index)
+    return to_json(told) + b"\n" if is_news else None
+
+
+def formed_list(watch: Watch, portions: Sequence[bytes]) -> Steps[list[bytes]]:
+    """Converts a long list for the handler. The portions and the result are parts of JSON texts."""
+    decoder, pieces, text = json.JSONDecoder(), list[bytes](), ""
+    for portion in portions:
+        text, at, rows = text + portion.decode(), 0, list[Any]()
+        with suppress(json.JSONDecodeError):  # the rest of this row is in the next portion
+            while (start := text.find("{", at)) >= 0:
+                row, at = decoder.raw_decode(text, start)
+                rows.append(row)
+        text = text[at:]
+        if rows:
+            pieces += (b"," if pieces else b"[", to_json(watch.form(rows))[1:-1])
+        yield
+    return [*(pieces or [b"["]), b"]\n"]
+
+
+async def _tell(plan: Plan, body: bytes, index: int) -> None:
     if isinstance(plan.handler, HttpHandler):
         await _tell_url(plan.handler, body, index)
         return

@@ -73,18 +73,20 @@ class Progress:
         """Returns whether handlers should get an answer, and its form for them."""
         self._failures = 0
         watch = self.watch
-        mark: int | str = index
-        if watch.by_hash:
-            mark = str((answer or {}).get("ContentHash", ""))
         state = watch.form(answer)
         if watch.type == "event":
             return self._events(state, index)
-        is_same = self._seen == mark
-        self._seen = mark
+        mark = str((answer or {}).get("ContentHash", "")) if watch.by_hash else index
+        return self.is_news(state, mark), state
+
+    def is_news(self, state: object, mark: int | str) -> bool:
+        """Returns True if handlers should get `state`, which comes from an answer with this index or hash."""
+        self._failures = 0
+        is_same, self._seen = self._seen == mark, mark
         if is_same or state == self._last:
-            return False, state
+            return False
         self._last = state
-        return True, state
+        return True
 
     def _events(self, events: list[Any], index: int) -> tuple[bool, list[Any]]:
         """Returns the new events. The first answer counts as new even if it is empty."""

@@ -19,14 +19,15 @@ class Settings:
     """One map of settings. Where a method takes several names, the first that is set counts."""
 
     def __init__(self, config: Any) -> None:
-        self._values: dict[str, Any] = {}
+        self.values: dict[str, Any] = {}
+        """By their names in lower case."""
         blocks = config if isinstance(config, list) else [config]  # HCL makes a list of a block
         for block in blocks:
             if block and isinstance(block, Mapping):
-                self._values |= {str(key).lower(): value for key, value in block.items()}
+                self.values |= {str(key).lower(): value for key, value in block.items()}
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._values)
+        return iter(self.values)
 
     def block(self, *names: str) -> Settings:
         """Returns nested settings, which may be empty."""
@@ -50,7 +51,7 @@ class Settings:
 
     def number(self, name: str) -> int | None:
         """Returns a whole number that is not negative and that Envoy can hold, or None."""
-        if name not in self._values:
+        if name not in self.values:
             return None
         try:
             number = int(float(self.text(name)))
@@ -71,6 +72,6 @@ class Settings:
 
     def _value(self, names: tuple[str, ...]) -> Any:
         for name in names:
-            if name in self._values:
-                return self._values[name]
+            if name in self.values:
+                return self.values[name]
         return None

@@ -11,8 +11,6 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from envoy.config.cluster.v3 import cluster_pb2
-from envoy.config.listener.v3 import listener_pb2
 from msgspec import Struct
 
 from proconsul.domain.catalog import ExposePath
@@ -78,7 +76,7 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Steps[Re
 def _application(endpoint: Endpoint, protocol: str, config: Mapping[str, Any] | None) -> Part:
     settings = Settings(config)
     if settings.text("envoy_local_cluster_json"):
-        cluster = parse_resource(settings, "envoy_local_cluster_json", cluster_pb2.Cluster())
+        cluster = parse_resource(settings, "envoy_local_cluster_json")
         yield Resource.of(cluster.name, cluster)
     else:
         timeout_s = settings.seconds("local_connect_timeout_ms") or clusters.CONNECT_TIMEOUT_S
@@ -91,9 +89,7 @@ def _public_listener(bind: Bind, chains: list[Any]) -> Part:
 
 def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) -> Part:
     """The operator's own listener gets mutual TLS and intentions, too."""
-    listener = parse_resource(
-        Settings(config), "envoy_public_listener_json", listener_pb2.Listener()
-    )
+    listener = parse_resource(Settings(config), "envoy_public_listener_json")
     guard = yield from connection_guard(inbound.access)
     callers = tls.validation((yield from allowed_identities(inbound.access)))
     socket = tls.accepting(inbound.service, callers=callers)
@@ -110,7 +106,7 @@ def _upstream_listener(
 ) -> Part:
     settings, listener = Settings(config), new_listener(bind, "OUTBOUND")
     if settings.text("envoy_listener_json"):
-        listener = parse_resource(settings, "envoy_listener_json", listener_pb2.Listener())
+        listener = parse_resource(settings, "envoy_listener_json")
     elif chain.protocol in HTTP_PROTOCOLS:
         yield routes_resource(listener.name, (yield from virtual_host(chain, ["*"])))
         proxy = http_filter(f"upstream_{bind.name}", chain.protocol, listener.name)

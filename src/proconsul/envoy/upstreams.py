@@ -171,7 +171,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[Target]) -> Part:
     # Servers in Go refuse a handshake that offers no protocol that they know.
     alpn = (source_hint(wanted.source), *clusters.alpn_of(wanted.protocol))
     if wanted.is_plain and settings.text("envoy_cluster_json"):
-        cluster = parse_resource(settings, "envoy_cluster_json", cluster_pb2.Cluster())
+        cluster = parse_resource(settings, "envoy_cluster_json")
         # The operator's own addresses may lead to any service.
         cluster.transport_socket.CopyFrom(tls.calling(wanted.source, wanted.sni, (), alpn))
         yield Resource.of(cluster.name, cluster)

@@ -10,14 +10,16 @@ from typing import Any
 
 import pytest
 
-from proconsul.app.watches import HttpHandler, Plan, Watches, parse_plans
+from proconsul.app.watches import HttpHandler, Plan, Watches, formed_list, parse_plans
+from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv import DirEntry, IndexedDirEntries
-from proconsul.domain.watches import WatchError
+from proconsul.domain.watches import WatchError, parse_watch
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import Turns
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.util.metrics import Metrics
+from proconsul.util.steps import finished
 
 KEY = {"type": "key", "key": "a"}
 
@@ -163,3 +165,15 @@ def test_they_need_http() -> None:
     with pytest.raises(WatchError, match="watch plans require an HTTP or HTTPS endpoint"):
         parse_plans([{**KEY, "args": ["a"]}], has_http=False)
     assert parse_plans([], has_http=False) == []
+
+
+@pytest.mark.parametrize("size", [1, 7, 100, 10_000])
+@pytest.mark.parametrize("count", [0, 1, 30])
+def test_a_long_list_is_converted_portion_by_portion(size: int, count: int) -> None:
+    watch = parse_watch({"type": "keyprefix", "prefix": "a"})
+    indexes = {"CreateIndex": 1, "ModifyIndex": 2, "LockIndex": 0, "Flags": (1 << 64) - 1}
+    rows = [{"Key": f'a"}},{{<{number}', "Value": None, **indexes} for number in range(count)]
+    body = to_json(rows)
+    portions = [body[at : at + size] for at in range(0, len(body), size)]
+    assert b"".join(finished(formed_list(watch, portions))) == to_json(watch.form(rows)) + b"\n"
+    assert len(list(formed_list(watch, portions))) == len(portions)

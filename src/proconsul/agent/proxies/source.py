@@ -9,7 +9,10 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
+
+from msgspec.structs import replace
 
 from proconsul.agent.proxies.answers import Answers
 from proconsul.agent.proxies.ingress_gateway import ingress_gateway_snapshot
@@ -28,8 +31,10 @@ from proconsul.domain.catalog import (
     NodeService,
 )
 from proconsul.domain.errors import DomainError
+from proconsul.drivers.worker import Worker
 from proconsul.envoy.assembly import Assembly, SharedParts
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
+from proconsul.envoy.escape_hatches import has_resources, with_parsed_resources
 from proconsul.envoy.ingress_gateway import ingress_gateway_resources
 from proconsul.envoy.mesh_gateway import mesh_gateway_resources
 from proconsul.envoy.resources import ResourceSet
@@ -108,6 +113,7 @@ class ProxySource:
         self._surroundings, self._queries, self._state = surroundings, queries, state
         self._default_token, self._authorizer = default_token, authorizer
         self._shared = SharedParts()
+        self._parser = Worker("escape-hatches")
 
     async def watch(self, proxy_id: str, token: str) -> AsyncGenerator[ResourceSet, None]:
         """Gives the proxy's resources as soon as all of them are known, and whenever they change.
@@ -117,11 +123,13 @@ class ProxySource:
         answers, assembly = Answers(self._queries), Assembly(self._shared)
         unsubscribe = self._state.subscribe(answers.changed.set)
         run, last, problems = self._queries.turns.run, None, set[str]()
+        given = proxy = NodeService()
         reading = _ReadingToken(proxy_id, token or self._default_token())
         try:
             while True:
                 answers.changed.clear()
-                proxy = await self._permitted(proxy_id, token)
+                if (present := await self._permitted(proxy_id, token)) is not given:
+                    given, proxy = present, await self._with_parsed_resources(present)
                 kind = KINDS[proxy.kind]
                 registered = self._state.service_token(proxy_id) or self._default_token()
                 collecting = kind.snapshot(proxy, self._surroundings, answers)
@@ -138,6 +146,13 @@ class ProxySource:
         finally:
             unsubscribe()
             answers.close()
+
+    async def _with_parsed_resources(self, service: NodeService) -> NodeService:
+        if not has_resources(service.proxy):
+            return service
+        return replace(
+            service, proxy=await self._parser.run(partial(with_parsed_resources, service.proxy))
+        )
 
     async def _next_change(self, changed: asyncio.Event) -> None:
         """Waits until a proxy has to be looked at again."""
