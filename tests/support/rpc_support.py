@@ -15,6 +15,7 @@ from proconsul.drivers.tcp import connect
 from proconsul.drivers.tls import client_handshake
 from proconsul.drivers.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.dialer import Destination, Purpose
+from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener
 from proconsul.rpc.server_session import RpcServerSession
 from proconsul.testing.certs import CertificateFiles
@@ -48,6 +49,7 @@ class Service:
     calls: list[str] = field(default_factory=list)
     cancelled: int = 0
     peers: list[PeerInfo] = field(default_factory=list)
+    shared: SharedLimits = field(default_factory=SharedLimits)
     loop: EventLoop | None = None
     """Of the port."""
 
@@ -67,7 +69,7 @@ class Service:
         return [body]
 
     async def rpc(self, stream: PushStream) -> None:
-        await RpcServerSession(stream, self.dispatch, self.metrics).serve()
+        await RpcServerSession(stream, self.dispatch, self.metrics, shared=self.shared).serve()
 
     def tagged(self, tag: bytes) -> Callable[[PushStream], Awaitable[None]]:
         """A handler that says which it is, then echoes."""

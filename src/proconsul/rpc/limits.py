@@ -9,16 +9,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import Protocol
 
 from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
-from proconsul.drivers.stream import PeerInfo
+from proconsul.drivers.http.limits import Unsent
+from proconsul.drivers.turns import SLICE_S, TurnTime
+from proconsul.drivers.unfinished import Holder, Unfinished
 from proconsul.rpc.table import Method
 from proconsul.util.address import host_port
 from proconsul.util.metrics import Metrics
 from proconsul.util.throttle import Bucket, Throttle
+
+log = logging.getLogger("proconsul.rpc")
 
 GATEWAY_FACTOR = 20
 """All servers of all other datacenters may connect from the address of one gateway."""
@@ -55,51 +59,62 @@ class ConnectionLimiter:
         return self._held.get(key, 0)
 
 
-log = logging.getLogger("proconsul.rpc")
-
-UNFINISHED_BYTES_MAX = 256 << 20
-
-
-class Holder(Protocol):
-    """A connection that keeps unfinished messages in memory."""
-
-    @property
-    def peer(self) -> PeerInfo: ...
-
-    def abort(self) -> None:
-        """Closes the connection and frees its memory."""
-        ...
+UNSENT_BYTES_MAX = 256 << 20
+WAITERS_PER_TURN = 16
 
 
-class Unfinished:
-    """The bytes of unfinished messages that all connections keep.
+class Pace:
+    """Limits how many requests begin in one turn of the event loop, whatever their outcome is.
 
-    Every connection has its own budget (`rpc.yamux_session`), but a client can open many connections. If they
-    exceed the common limit, the connection with the most bytes is closed, since it is probably the attacker.
+    `drivers.turns` only divides long work. Thousands of requests that fail at once would hold the loop, too.
     """
 
-    def __init__(self, bytes_max: int = UNFINISHED_BYTES_MAX) -> None:
-        self._bytes_max = bytes_max
-        self._held: dict[Holder, int] = {}
-        self.total = 0
+    def __init__(self, slice_s: float = SLICE_S) -> None:
+        self.is_left = TurnTime(slice_s).is_left
+        """Returns True if a request may begin without waiting for its `turn`."""
+        self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
 
-    def hold(self, holder: Holder, size: int) -> None:
-        """Sets how many bytes `holder` keeps now. May abort it, or another holder."""
-        self.total += size - self._held.get(holder, 0)
-        if size:
-            self._held[holder] = size
-        else:
-            self._held.pop(holder, None)
-        while self.total > self._bytes_max:
-            largest = max(self._held, key=self._held.__getitem__)
-            held = self._held.pop(largest)
-            self.total -= held
+    async def turn(self, host: str) -> None:
+        """Waits for a later turn of the loop. The hosts with waiting requests take turns."""
+        loop = asyncio.get_running_loop()
+        if not self._waiting:
+            loop.call_soon(self._continue)
+        mine: asyncio.Future[None] = loop.create_future()
+        self._waiting.setdefault(host, deque()).append(mine)
+        await mine
+
+    def _continue(self) -> None:
+        for _ in range(WAITERS_PER_TURN):
+            host = next(iter(self._waiting))
+            waiters = self._waiting.pop(host)
+            if not (first := waiters.popleft()).done():
+                first.set_result(None)
+            if waiters:
+                self._waiting[host] = waiters
+            elif not self._waiting:
+                return
+        asyncio.get_running_loop().call_soon(self._continue)
+
+
+class SharedLimits:
+    """The time and the memory that all RPC streams of a server share."""
+
+    def __init__(self) -> None:
+        self.pace = Pace()
+        self.unfinished = Unfinished()
+        self.unsent: Unsent[Holder] = Unsent()
+
+    def hold_answer(self, stream: Holder, body: object, size: int) -> None:
+        """Counts an answer until `unsent.release`. Beyond the limit, the slowest streams are closed."""
+        self.unsent.hold(stream, body, size)
+        while self.unsent.total > UNSENT_BYTES_MAX and len(self.unsent) > 1:
+            slowest = next(iter(self.unsent))
             log.error(
-                "closing the RPC connection that holds most of %d bytes of unfinished messages: "
-                "from=%s bytes=%d",
-                self.total + held, host_port(largest.peer.address), held,
+                "closing the slowest RPC stream, because %d bytes of answers are not read: from=%s",
+                self.unsent.total, host_port(slowest.peer.address),
             )  # fmt: skip
-            largest.abort()
+            self.unsent.release(slowest)
+            slowest.abort()
 
 
 rate_log = logging.getLogger("proconsul.rpc.rate_limit")

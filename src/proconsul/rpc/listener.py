@@ -15,6 +15,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from typing import TypeAlias
 
 from msgspec import Struct
@@ -30,7 +31,7 @@ from proconsul.drivers.tls_config import TlsContexts
 from proconsul.drivers.tls_errors import TlsError
 from proconsul.drivers.turns import Crowd, OnePerTurn
 from proconsul.rpc.dialer import TYPE_BYTE_TLS, TYPE_BYTE_TLS_INSECURE, Purpose
-from proconsul.rpc.limits import ConnectionLimiter, Unfinished
+from proconsul.rpc.limits import ConnectionLimiter, SharedLimits
 from proconsul.rpc.yamux_session import Budget, YamuxSession
 from proconsul.rpc.yamux_stream import YamuxStream
 from proconsul.util import defaults
@@ -46,6 +47,8 @@ _BY_TYPE_BYTE = {p.type_byte: p for p in Purpose if p.type_byte is not None}
 
 BUDGET = Budget(96 << 20, 96 << 20)
 """For one multiplexed connection: a few requests of the largest size, and many normal ones beside them."""
+STREAMS_PER_CONNECTION = 200
+"""A client may have this many streams for each connection that it may have, on any of its connections."""
 ENDING_S = 10.0
 """How long the streams of a closed connection may take to end one after the other."""
 
@@ -98,7 +101,9 @@ class RpcListener:
         self._config, self._handlers, self._metrics, self._tls = config, handlers, metrics, tls
         self.limiter = ConnectionLimiter(config.max_conns_per_client)
         """Assign `limiter.gateways` when the known gateways change."""
-        self.unfinished = Unfinished()
+        self.shared = SharedLimits()
+        self._streams = ConnectionLimiter(0)
+        """Counts multiplexed streams by the keys of `limiter`, on the main loop."""
         self._crowd = Crowd()
         self._handshakes = OnePerTurn()
         self._server = Server(self._handle, name="rpc", admit=self._admit)
@@ -241,7 +246,7 @@ class RpcListener:
             case Purpose.RPC_SINGLE:
                 await self._at_home(handlers.on_rpc, stream, connection)
             case Purpose.RPC_MULTI:
-                await self._at_home(self._multiplex, stream, connection)
+                await self._at_home(partial(self._multiplex, connection.key), stream, connection)
             case Purpose.RAFT:
                 self._metrics.incr("consul.rpc.raft_handoff")
                 await handlers.on_raft(stream)
@@ -272,21 +277,23 @@ class RpcListener:
             await connection.tcp.move_to(self._home)
         await self._home.run(serve())
 
-    async def _multiplex(self, stream: PushStream) -> None:
+    async def _multiplex(self, client: str, stream: PushStream) -> None:
         await (
             self._crowd.turn()
         )  # the session handles bytes that are already there as soon as it begins
         async with TaskScope("rpc-multi") as scope:
 
             def accepted(substream: YamuxStream) -> None:
-                _ = scope.spawn("stream", self._serve(substream))
+                self._admit_stream(client, stream.peer)
+                task = scope.spawn("stream", self._serve(substream))
+                task.add_done_callback(lambda _: self._streams.release(client))
 
             session = YamuxSession(
                 stream,
                 client=False,
                 on_stream=accepted,
                 budget=BUDGET,
-                everywhere=self.unfinished,
+                everywhere=self.shared.unfinished,
                 crowd=self._crowd,
             )
             try:
@@ -295,6 +302,17 @@ class RpcListener:
                 await scope.ended(ENDING_S)
             finally:
                 session.abort()
+
+    def _admit_stream(self, client: str, peer: PeerInfo) -> None:
+        """Counts a stream, since even an idle one needs memory. Raises `StreamError` beyond the limit."""
+        self._streams.limit = self.limiter.limit * STREAMS_PER_CONNECTION
+        self._streams.gateways = self.limiter.gateways
+        if not self._streams.acquire(client):
+            log.error(
+                "rejecting RPC stream because its client has too many, raise "
+                "rpc_max_conns_per_client to allow more: conn=%s", _from(peer),
+            )  # fmt: skip
+            raise StreamError("too many streams")
 
     async def _serve(self, stream: PushStream) -> None:
         try:
@@ -338,18 +356,18 @@ class _Connection:
 
     def __init__(self, tcp: TcpStream, limiter: ConnectionLimiter) -> None:
         self.tcp = tcp
-        self._limiter, self._key = limiter, tcp.peer.address[0]
+        self._limiter, self.key = limiter, tcp.peer.address[0]
 
     def become(self, key: str) -> bool:
         """Moves the slot to `key`. Returns False, and keeps the old slot, if `key` has none free."""
         if not self._limiter.acquire(key):
             return False
-        self._limiter.release(self._key)
-        self._key = key
+        self._limiter.release(self.key)
+        self.key = key
         return True
 
     def release(self) -> None:
-        self._limiter.release(self._key)
+        self._limiter.release(self.key)
 
 
 @contextlib.asynccontextmanager

@@ -14,7 +14,7 @@ from typing import TypeAlias
 from proconsul.drivers.buffer import StreamError
 from proconsul.drivers.stream import PeerInfo, PushStream
 from proconsul.rpc import methods
-from proconsul.rpc.limits import Unfinished
+from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
 from proconsul.rpc.yamux_stream import YamuxStream
 from proconsul.util.address import host_port
@@ -27,6 +27,10 @@ log = logging.getLogger("proconsul.rpc")
 REQUEST_BYTES_MAX = LARGE_REQUEST_BYTES_MAX
 MESSAGE_S = 60.0
 """How long one message may take to arrive. Callers give up much earlier."""
+ANSWER_BYTES_PER_MESSAGE_S = 4 << 20
+"""The peer has `MESSAGE_S` to read an answer, and as much again for each time this size."""
+COUNTED_ANSWER_BYTES = 8192
+"""Smaller answers that are not read need less memory than their streams, whose number is limited."""
 
 Dispatch: TypeAlias = Callable[[str, bytes, PeerInfo], Awaitable[list[bytes]]]
 """(method, body, caller) -> body of the answer, in parts. The text of a `ProconsulError` is sent as the
@@ -42,12 +46,12 @@ class RpcServerSession:
         dispatch: Dispatch,
         metrics: Metrics,
         request_bytes_max: int = REQUEST_BYTES_MAX,
-        unfinished: Unfinished | None = None,
+        shared: SharedLimits | None = None,
     ) -> None:
-        """`unfinished` counts the bytes that connections without multiplexing keep in memory."""
+        """Without `shared`, this stream has its limits to itself."""
         self._stream, self._dispatch, self._metrics = stream, dispatch, metrics
         self._decoder = request_decoder(request_bytes_max, methods.request_bytes_max)
-        self._unfinished = unfinished
+        self._shared = shared or SharedLimits()
         self._deadline: float | None = None
         """The time by which the current message must be complete."""
         self._task: asyncio.Task[object] | None = None
@@ -55,19 +59,15 @@ class RpcServerSession:
 
     async def serve(self) -> None:
         """Answers until the peer closes. Raises only if it is cancelled from outside."""
-        stream, decoder = self._stream, self._decoder
+        stream = self._stream
         self._task = asyncio.current_task()
         try:
-            while data := await self._read():
-                decoder.feed(data)
+            while await self._receive():
                 stream.on_end(self._peer_gone)
-                while (request := decoder.next()) is not None:
-                    self._hold(decoder.pending_bytes, len(request.body))
-                    for part in await self._answer(request.method, request.seq, request.body):
-                        await stream.write(part)
+                while not self._decoder.idle and await self._serve_next():
+                    pass
                 stream.on_end(None)
-                request = None  # frees its body while we wait for the next one
-                self._hold(decoder.pending_bytes, 0)
+                self._hold(self._decoder.held_bytes, 0)
         except TooLargeError as error:
             await self._refuse(error)
         except TimeoutError:
@@ -87,21 +87,67 @@ class RpcServerSession:
             self._hold(0, 0)
         await stream.aclose()
 
-    async def _read(self) -> bytes:
-        """Returns more bytes, or b"" at the end. Raises `TimeoutError` if a message takes too long."""
+    async def _receive(self) -> bool:
+        """Passes more bytes to the decoder. Returns False at the end of the stream.
+
+        Raises `TimeoutError` if a message takes too long.
+        """
         if self._decoder.idle:
             self._deadline = None
-            return await self._stream.read()
-        if self._deadline is None:
-            self._deadline = asyncio.get_running_loop().time() + MESSAGE_S
-        async with asyncio.timeout_at(self._deadline):
-            return await self._stream.read()
+            data = await self._stream.read()
+        else:
+            if self._deadline is None:
+                self._deadline = asyncio.get_running_loop().time() + MESSAGE_S
+            async with asyncio.timeout_at(self._deadline):
+                data = await self._stream.read()
+        self._decoder.feed(data)
+        return bool(data)
+
+    async def _serve_next(self) -> bool:
+        """Answers the next request. Returns False if it has not arrived completely."""
+        decoder, pace = self._decoder, self._shared.pace
+        if not pace.is_left():
+            self._hold(decoder.held_bytes, 0)
+            await pace.turn(self._stream.peer.address[0])
+        if (request := decoder.next()) is None:
+            return False
+        self._deadline = None
+        self._hold(decoder.held_bytes, len(request.body))
+        await self._send(await self._answer(request.method, request.seq, request.body))
+        return True
+
+    async def _send(self, parts: list[bytes]) -> None:
+        """Writes an answer. Raises `StreamError`, also if the peer does not read it in time."""
+        stream = self._stream
+        for written, part in enumerate(parts, 1):
+            stream.write_nowait(part)
+            if stream.write_paused:
+                await self._send_slowly(parts, written)
+                return
+
+    async def _send_slowly(self, parts: list[bytes], written: int) -> None:
+        """Writes the rest of an answer as the peer reads it, and counts its memory meanwhile."""
+        stream, size = self._stream, sum(map(len, parts))
+        if size >= COUNTED_ANSWER_BYTES:
+            # The parts in the middle are rows, which all callers with the same answer share.
+            self._shared.hold_answer(stream, parts[len(parts) // 2], size)
+        try:
+            async with asyncio.timeout(MESSAGE_S * (1 + size / ANSWER_BYTES_PER_MESSAGE_S)):
+                await stream.drain()
+                for part in parts[written:]:
+                    await stream.write(part)
+        except TimeoutError:
+            log.error("closing an RPC stream whose answer is not read: conn=%s", _from(stream.peer))
+            stream.abort()
+            raise StreamError("i/o timeout") from None
+        finally:
+            self._shared.unsent.release(stream)
 
     async def _refuse(self, error: TooLargeError) -> None:
         """Answers with the error and ends the stream, without reading the rest of the message."""
         self._metrics.incr("consul.rpc.request_error")
         try:
-            await self._stream.write(encode_response(error.method, error.seq, b"", str(error)))
+            await self._send([encode_response(error.method, error.seq, b"", str(error))])
         except StreamError:
             return
 
@@ -109,8 +155,8 @@ class RpcServerSession:
         """Reports how many bytes this stream keeps, of unfinished messages and of requests in progress."""
         if isinstance(self._stream, YamuxStream):
             self._stream.hold(unfinished, busy)
-        elif self._unfinished is not None:
-            self._unfinished.hold(self._stream, unfinished)
+        else:
+            self._shared.unfinished.hold(self._stream, unfinished)
 
     async def _answer(self, method: str, seq: int, body: bytes) -> list[bytes]:
         try:

@@ -28,7 +28,7 @@ from proconsul.core.yamux.session import (
 from proconsul.drivers.buffer import StreamError, WaiterSet
 from proconsul.drivers.stream import PeerInfo, PushStream
 from proconsul.drivers.turns import Crowd
-from proconsul.rpc.limits import Unfinished
+from proconsul.drivers.unfinished import Unfinished
 from proconsul.rpc.yamux_stream import YamuxStream
 from proconsul.util.address import host_port
 
@@ -148,13 +148,6 @@ class YamuxSession:
         events = self.core.receive(data, self._loop.time())
         if events:
             self._handle(events)
-        if self._budget is not None and self._unfinished > self._budget.unfinished:
-            log.error(
-                "closing an RPC connection that holds %d bytes of unfinished messages: from=%s",
-                self._unfinished, host_port(self.peer.address),
-            )  # fmt: skip
-            self.abort()
-            return
         if self.core.has_output:
             self.flush()
         if self.core.behind and not self._catching_up:
@@ -201,7 +194,13 @@ class YamuxSession:
             self._everywhere.hold(self, self._unfinished)
         if self._budget is None:
             return
-        if self._busy > self._budget.busy and not self._overloaded:
+        if self._unfinished > self._budget.unfinished:
+            log.error(
+                "closing an RPC connection that holds %d bytes of unfinished messages: from=%s",
+                self._unfinished, host_port(self.peer.address),
+            )  # fmt: skip
+            self.abort()
+        elif self._busy > self._budget.busy and not self._overloaded:
             self._overloaded = True
             self._pace()
         elif self._overloaded and self._busy <= self._budget.busy // 2:
@@ -262,7 +261,7 @@ class YamuxSession:
                     self._failed(reason)
 
     def _offer(self, stream_id: int) -> None:
-        if self._on_stream is None:
+        if self._on_stream is None or self.closed:
             self.core.reset(stream_id)
             return
         stream = YamuxStream(self, stream_id)

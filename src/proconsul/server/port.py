@@ -78,12 +78,14 @@ class ServerPort:
 
     async def _serve_rpc(self, stream: PushStream) -> None:
         await RpcServerSession(
-            stream, self._forwarder.dispatch, self._metrics, unfinished=self._listener.unfinished
+            stream, self._forwarder.dispatch, self._metrics, shared=self._listener.shared
         ).serve()
 
     async def _serve_insecure_rpc(self, stream: PushStream) -> None:
         dispatch = insecure.only_insecure(self._forwarder.dispatch)
-        await RpcServerSession(stream, dispatch, self._metrics, insecure.REQUEST_BYTES_MAX).serve()
+        await RpcServerSession(
+            stream, dispatch, self._metrics, insecure.REQUEST_BYTES_MAX, self._listener.shared
+        ).serve()
 
 
 async def _refuse(stream: PushStream) -> None:  # noqa: ASYNC124 - as all handlers

@@ -24,8 +24,12 @@ MESSAGE_BYTES_MAX = 64 * 1024 * 1024
 """A larger message (header and body) ends the stream. KV values have at most 512 KB."""
 HEADER_TEXT_BYTES_MAX = 256 * 1024
 """The error text is the only part of a header that can be long."""
+REQUEST_HEADER_BYTES_MAX = 1024
+"""A real one has less than 100 bytes. Errors repeat the name of the method."""
 _HEADER_FIELDS_MAX = 16
 READ_BYTES = 8192
+_UNPACKER_BYTES = 49 * 1024
+"""The memory of an unpacker with its first buffer."""
 
 EMPTY_BODY = b"\x80"
 """An empty struct. It is the body of a request without arguments, and of a response with an error."""
@@ -105,10 +109,11 @@ def _raw(data: bytes) -> bytes:
 class _Splitter:
     """Finds (header, body) pairs in a stream of msgpack values, and continues when more bytes arrive."""
 
-    def __init__(self, bytes_max: int, bytes_max_of: SizeOf | None) -> None:
+    def __init__(self, bytes_max: int, header_bytes_max: int, bytes_max_of: SizeOf | None) -> None:
         self._bytes_max, self._bytes_max_of = bytes_max, bytes_max_of
+        self._header_bytes_max = header_bytes_max
         self._unpacker: msgpack.Unpacker | None = None
-        """Exists only while there are bytes: it uses 27 KB, and a peer may open thousands of streams."""
+        """Exists only while an unfinished message needs it, because a peer may open thousands of streams."""
         self._pending = bytearray()
         self._base = 0
         """How many bytes the unpacker has used before the first byte in `_pending`."""
@@ -135,16 +140,19 @@ class _Splitter:
         return not self._pending and self._header is None
 
     @property
-    def pending_bytes(self) -> int:
-        return len(self._pending)
+    def held_bytes(self) -> int:
+        return len(self._pending) + (0 if self._unpacker is None else _UNPACKER_BYTES)
 
     def feed(self, data: bytes) -> None:
         if len(self._pending) + len(data) > self._bytes_max + 65536:
             raise WireError(f"RPC message is larger than {self._bytes_max} bytes")
         self._pending += data
-        if self._unpacker is None:
-            self._unpacker = self._new_unpacker()
-        self._unpacker.feed(data)
+        if self._unpacker is not None:
+            self._unpacker.feed(data)
+
+    def _check_header(self, end: int) -> None:
+        if end - self._base > self._header_bytes_max:
+            raise WireError(f"RPC header is larger than {self._header_bytes_max} bytes")
 
     def _check_body(self, header: Header, end: int) -> None:
         if self._bytes_max_of is not None and end - self._body_start > self._body_max:
@@ -152,8 +160,11 @@ class _Splitter:
 
     def next(self) -> tuple[Header, bytes] | None:
         """Returns the next pair; None if more bytes are needed."""
-        if (unpacker := self._unpacker) is None:
+        if not self._pending:
             return None
+        if (unpacker := self._unpacker) is None:
+            unpacker = self._unpacker = self._new_unpacker()
+            unpacker.feed(self._pending)
         try:
             if self._header is None:
                 header = unpacker.unpack()
@@ -161,11 +172,14 @@ class _Splitter:
                     raise WireError("RPC header is not a map")
                 self._header = header
                 self._body_start = unpacker.tell()
+                self._check_header(self._body_start)
                 if self._bytes_max_of is not None:
                     self._body_max = self._bytes_max_of(_text(header, "ServiceMethod"))
             unpacker.skip()
         except msgpack.OutOfData:
-            if self._header is not None:
+            if self._header is None:
+                self._check_header(self._base + len(self._pending))
+            else:
                 self._check_body(self._header, self._base + len(self._pending))
             return None
         except (ValueError, TypeError, OverflowError) as error:
@@ -192,10 +206,11 @@ class MessageDecoder(Generic[T]):
         self,
         build: Callable[[Header, bytes], T],
         bytes_max: int,
+        header_bytes_max: int,
         bytes_max_of: SizeOf | None = None,
     ) -> None:
         self._build = build
-        self._splitter = _Splitter(bytes_max, bytes_max_of)
+        self._splitter = _Splitter(bytes_max, header_bytes_max, bytes_max_of)
 
     @property
     def idle(self) -> bool:
@@ -203,9 +218,9 @@ class MessageDecoder(Generic[T]):
         return self._splitter.idle
 
     @property
-    def pending_bytes(self) -> int:
-        """The number of received bytes that `next` has not returned yet."""
-        return self._splitter.pending_bytes
+    def held_bytes(self) -> int:
+        """The received bytes that `next` has not returned yet, and the fixed memory for parsing them."""
+        return self._splitter.held_bytes
 
     def feed(self, data: bytes) -> None:
         """Adds received bytes."""
@@ -221,12 +236,12 @@ def request_decoder(
     bytes_max: int = MESSAGE_BYTES_MAX, bytes_max_of: SizeOf | None = None
 ) -> MessageDecoder[Request]:
     """Returns the decoder for the server's side. `bytes_max_of` limits the body depending on its method."""
-    return MessageDecoder(_request, bytes_max, bytes_max_of)
+    return MessageDecoder(_request, bytes_max, REQUEST_HEADER_BYTES_MAX, bytes_max_of)
 
 
 def response_decoder(bytes_max: int = MESSAGE_BYTES_MAX) -> MessageDecoder[Response]:
     """Returns the decoder for the client's side."""
-    return MessageDecoder(_response, bytes_max)
+    return MessageDecoder(_response, bytes_max, 2 * HEADER_TEXT_BYTES_MAX)
 
 
 def _request(header: Header, body: bytes) -> Request:

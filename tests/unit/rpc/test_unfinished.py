@@ -9,10 +9,10 @@ from rpc_support import Service, run, soon
 
 from proconsul.drivers.stream import PeerInfo, PushStream
 from proconsul.drivers.tcp import connect
+from proconsul.drivers.unfinished import Unfinished
 from proconsul.rpc import server_session
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.dialer import Purpose
-from proconsul.rpc.limits import Unfinished
 from proconsul.rpc.listener import RpcListener
 from proconsul.rpc.table import REQUEST_BYTES_MAX
 from proconsul.util.errors import RemoteError

@@ -21,6 +21,8 @@ FRAMES_MAX = 1000
 """Frames that one call of `receive` handles, in about 2 ms. A peer can send 20,000 at once."""
 NEW_STREAM_FRAMES = 50
 """A new stream costs as much time as this many other frames."""
+DATA_FRAMES = 8
+"""Data cost as much time as this many other frames, because they wake the reader of their stream."""
 
 
 class SessionClosedError(ProconsulError):
@@ -324,6 +326,7 @@ class Session:
                 if header.length > stream.receive_window:
                     raise WireError("yamux: recv window exceeded")
                 stream.receive_window -= header.length
+                self._frames += DATA_FRAMES
             elif header.length > self.config.window:
                 raise WireError("yamux: recv window exceeded")
             self._data_left, self._data_stream = header.length, header.stream_id
