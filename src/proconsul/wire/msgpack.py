@@ -21,6 +21,11 @@ _ITEMS_MAX = 1 << 16
 _ITEMS_TRUSTED = 256
 """Lists may announce this many items without having them, at every level of nesting: 2 MB at most."""
 _VALUE_BYTES_MAX = 32 << 20
+_LEVELS_MAX = 1024
+_HARMLESS_BYTES = 512
+"""A shorter value is decoded quickly, whatever it contains."""
+_CONTAINER_ITEMS = 8
+"""A list or map needs as much memory as this many of its items."""
 _FIRST_BUFFER_BYTES = 512
 """The buffer grows as needed. Allocating the default of 256 KB costs more than encoding a small value."""
 
@@ -63,6 +68,14 @@ def unpack_first(data: bytes, *, items_max: int = _ITEMS_MAX) -> tuple[Any, int]
     return _unpack_whole(memoryview(data)[:end], items_max), end
 
 
+def unpack_small(data: bytes, items_max: int) -> Any:
+    """Does the same as `unpack` for a message of gossip or Raft, which has few lists and maps."""
+    if items_max > _ITEMS_TRUSTED and _end_of_first(data) != len(data):
+        raise WireError("malformed msgpack: trailing bytes")
+    hooks = _Counter(items_max).hooks() if len(data) > _HARMLESS_BYTES else _NO_EXTENSIONS
+    return _unpack_whole(data, items_max, **hooks)
+
+
 def size_of_first(data: bytes | memoryview) -> int:
     """Returns how many bytes the first value in `data` has. Raises `WireError`."""
     return _end_of_first(data)
@@ -86,7 +99,9 @@ def _end_of_first(data: bytes | memoryview) -> int:
     return int(unpacker.tell())
 
 
-def _unpack_whole(data: bytes | memoryview, items_max: int, *, raw: bool = True) -> Any:
+def _unpack_whole(
+    data: bytes | memoryview, items_max: int, *, raw: bool = True, **hooks: Any
+) -> Any:
     try:
         return msgpack.unpackb(
             data,
@@ -95,50 +110,80 @@ def _unpack_whole(data: bytes | memoryview, items_max: int, *, raw: bool = True)
             strict_map_key=False,
             max_array_len=items_max,
             max_map_len=items_max,
+            **hooks,
         )
     except (ValueError, TypeError, OverflowError, RecursionError) as error:
         raise WireError(f"malformed msgpack: {_reason(error)}") from error
+
+
+def _refuse_extension(code: int, data: bytes) -> None:
+    raise ValueError(f"extension type {code}")
+
+
+_NO_EXTENSIONS: dict[str, Any] = {"ext_hook": _refuse_extension, "timestamp": 1}
+"""Extensions are slow to decode. Only times occur, in fields that we ignore, and they become floats."""
+
+
+class _Counter:
+    """Limits the items of one value at all levels together.
+
+    Each may be one byte on the wire and need 60 in memory. There is room for `items_max` small maps.
+    """
+
+    __slots__ = ("_most", "items")
+
+    def __init__(self, items_max: int) -> None:
+        self._most = 3 * _CONTAINER_ITEMS * items_max
+        self.items = 0
+
+    def hooks(self) -> dict[str, Any]:
+        """Returns the options for the unpacker."""
+        return {"list_hook": self._count, "object_hook": self._count, **_NO_EXTENSIONS}
+
+    def _count(self, container: Any) -> Any:
+        self.items += _CONTAINER_ITEMS + len(container)
+        if self.items > self._most:
+            raise ValueError("too many lists, maps and items in them")
+        return container
 
 
 class StreamDecoder:
     """Decodes the values in a byte stream that arrives in pieces.
 
     Between values, the owner may take raw bytes (`next_raw`), because in Go's protocols a header may announce
-    a blob. `value_bytes_max` limits the bytes that are fed and not used yet. Keep `items_max` at a few
-    thousand: 8 bytes for each are allocated at each of 1,024 levels. A value may have at most twice as many
-    lists and maps, because each of them is one byte in the stream, but needs at least 60 in memory.
+    a blob. `value_bytes_max` limits a value together with the bytes that are fed after it, and
+    `text_bytes_max` each text in it. Keep `items_max` at a few thousand: 8 bytes for each are allocated at
+    each of 1,024 levels.
     """
 
-    __slots__ = ("_containers", "_fed", "_limit", "_unpacker")
+    __slots__ = ("_begin", "_counter", "_fed", "_items_max", "_limit", "_unpacker")
 
     def __init__(
-        self, value_bytes_max: int = _VALUE_BYTES_MAX, items_max: int = _ITEMS_MAX
+        self,
+        value_bytes_max: int = _VALUE_BYTES_MAX,
+        items_max: int = _ITEMS_MAX,
+        text_bytes_max: int = _VALUE_BYTES_MAX,
     ) -> None:
-        self._limit = value_bytes_max
-        self._fed = 0
-        self._containers = containers = [0]
-        """The number of lists and maps in the present value."""
-
-        def counted(container: Any) -> Any:
-            containers[0] += 1
-            if containers[0] > 2 * items_max:
-                raise ValueError(f"more than {2 * items_max} lists and maps")
-            return container
-
+        self._limit, self._items_max = value_bytes_max, items_max
+        self._fed = self._begin = 0
+        """The offsets in the stream at which the fed bytes end and the present value begins."""
+        self._counter = _Counter(items_max)
         self._unpacker = msgpack.Unpacker(
             raw=True,
             strict_map_key=False,
             # The initial size of its buffer. The default of 1 MB would soon be used by every stream.
             read_size=min(_READ_BYTES, value_bytes_max),
-            max_buffer_size=value_bytes_max,
-            max_str_len=value_bytes_max,
-            max_bin_len=value_bytes_max,
+            max_buffer_size=min(text_bytes_max, value_bytes_max),
             max_array_len=items_max,
             max_map_len=items_max,
-            max_ext_len=value_bytes_max,
-            list_hook=counted,
-            object_hook=counted,
+            **self._counter.hooks(),
         )
+
+    @property
+    def held(self) -> int:
+        """The memory of the present value: its bytes so far, and the lists that these may have announced."""
+        size = self._fed - self._begin
+        return size + min(size // 3, _LEVELS_MAX) * 8 * self._items_max
 
     @property
     def consumed(self) -> int:
@@ -150,12 +195,14 @@ class StreamDecoder:
         """The number of bytes that are fed and not parsed yet."""
         return self._fed - self.consumed
 
-    def feed(self, data: bytes) -> None:
+    def feed(self, data: bytes | memoryview) -> None:
         """Adds bytes of the stream. Raises `WireError` if they exceed the limit."""
+        if self._fed - self._begin + len(data) > self._limit:
+            raise WireError(f"msgpack value larger than {self._limit} bytes")
         try:
             self._unpacker.feed(data)
         except msgpack.BufferFull as error:
-            raise WireError(f"msgpack value larger than {self._limit} bytes") from error
+            raise WireError("a text in a msgpack value is too long") from error
         self._fed += len(data)
 
     def next(self) -> tuple[bool, Any]:
@@ -166,7 +213,7 @@ class StreamDecoder:
             return False, None
         except (ValueError, TypeError, OverflowError, RecursionError) as error:
             raise WireError(f"malformed msgpack: {_reason(error)}") from error
-        self._containers[0] = 0
+        self._counter.items, self._begin = 0, self._unpacker.tell()
         return True, value
 
     def next_raw(self, size: int) -> bytes | None:
@@ -176,6 +223,7 @@ class StreamDecoder:
         if self.buffered < size:
             return None
         data: bytes = self._unpacker.read_bytes(size)
+        self._begin += size
         return data
 
 

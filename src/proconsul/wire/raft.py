@@ -19,16 +19,21 @@ from msgspec import Struct, field
 
 from proconsul.util.errors import WireError
 from proconsul.util.naming import go_name
-from proconsul.wire.msgpack import as_bytes, as_text, as_uint, pack, unpack
+from proconsul.wire.msgpack import as_bytes, as_text, as_uint, pack, unpack, unpack_small
 
 PROTOCOL_VERSION: Final = 3
 PROTOCOL_VERSION_MIN: Final = 0
 SNAPSHOT_VERSION: Final = 1
 SNAPSHOT_VERSION_MIN: Final = 0
 
-MESSAGE_BYTES_MAX: Final = 64 << 20
+MESSAGE_BYTES_MAX: Final = 256 << 20
 """The limit for one request. hashicorp/raft sends at most 64 entries, which Consul limits to about 512
-KiB."""
+KiB. It may also pass on larger entries that we wrote."""
+
+ENTRY_BYTES_MAX: Final = 16 << 20
+"""The limit for one entry, twice the size of our largest command."""
+
+_CONFIGURATION_BYTES_MAX: Final = 256 << 10
 
 ENTRIES_MAX: Final = 4096
 """The limit for one AppendEntries. hashicorp/raft refuses a setting above 1,024."""
@@ -299,7 +304,7 @@ def encode_configuration(configuration: Configuration) -> bytes:
 
 def decode_configuration(data: bytes) -> Configuration:
     """Decodes the result of `encode_configuration`. Raises `WireError`."""
-    servers = _fields(unpack(data, items_max=SERVERS_MAX)).get(b"Servers") or ()
+    servers = _fields(_members(data)).get(b"Servers") or ()
     if not isinstance(servers, list | tuple):
         raise WireError("raft configuration: Servers is not a list")
     return Configuration(tuple(_server(_fields(server)) for server in servers))
@@ -312,12 +317,19 @@ def encode_peers(configuration: Configuration) -> bytes:
 
 def decode_peers(data: bytes) -> Configuration:
     """Decodes the format of protocol version 0, in which the IDs are the addresses."""
-    peers = unpack(data, items_max=SERVERS_MAX) or ()
+    peers = _members(data) or ()
     if not isinstance(peers, list | tuple):
         raise WireError("raft peers: not a list")
     return Configuration(
         tuple(Server(Suffrage.VOTER, as_text(peer), as_text(peer)) for peer in peers)
     )
+
+
+def _members(data: bytes) -> Any:
+    """Decodes a list of members in either format."""
+    if len(data) > _CONFIGURATION_BYTES_MAX:
+        raise WireError(f"raft configuration is larger than {_CONFIGURATION_BYTES_MAX} bytes")
+    return unpack_small(data, SERVERS_MAX)
 
 
 def encode_entry(entry: Entry) -> bytes:
@@ -365,7 +377,8 @@ def _entry(value: Any) -> Entry:
     kind = f.get(b"Type", 0)
     log_type = _LOG_TYPES.get(kind) if type(kind) is int else None
     if log_type is None:
-        raise WireError(f"raft entry: unknown log type {kind!r:.40}")
+        shown = kind if type(kind) is int else type(kind).__name__
+        raise WireError(f"raft entry: unknown log type {shown}")
     return Entry(
         as_uint(f.get(b"Index")),
         as_uint(f.get(b"Term")),

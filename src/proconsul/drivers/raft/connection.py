@@ -6,17 +6,26 @@ import asyncio
 from collections.abc import AsyncIterator
 
 from proconsul.drivers.stream import EndOfStream, PushStream, StreamError
+from proconsul.drivers.unfinished import Unfinished
 from proconsul.util.errors import RemoteError
 from proconsul.wire.msgpack import StreamDecoder, as_text
-from proconsul.wire.raft import ENTRIES_MAX, MESSAGE_BYTES_MAX, Request, Response, decode_response
+from proconsul.wire.raft import (
+    ENTRIES_MAX,
+    ENTRY_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
+    Request,
+    Response,
+    decode_response,
+)
 
 
 class Connection:
     """A stream and its decoder, which keeps bytes that belong to the next message."""
 
-    def __init__(self, stream: PushStream) -> None:
-        self.stream = stream
-        self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, ENTRIES_MAX)
+    def __init__(self, stream: PushStream, unfinished: Unfinished | None = None) -> None:
+        """`unfinished` counts the bytes of values that arrive in several pieces."""
+        self.stream, self._unfinished = stream, unfinished
+        self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, ENTRIES_MAX, ENTRY_BYTES_MAX)
 
     async def _fill(self) -> None:
         data = await self.stream.read(256 * 1024)
@@ -36,10 +45,18 @@ class Connection:
 
     async def _rest_of_value(self) -> object:
         found, value = False, None
-        while not found:
-            await self._fill()
-            found, value = self._decoder.next()
+        try:
+            while not found:
+                self._hold(self._decoder.held)
+                await self._fill()
+                found, value = self._decoder.next()
+        finally:
+            self._hold(0)
         return value
+
+    def _hold(self, size: int) -> None:
+        if self._unfinished is not None:
+            self._unfinished.hold(self.stream, size)
 
     async def type_byte(self) -> int | None:
         """Returns the byte before a request; None if the peer has closed."""

@@ -283,9 +283,11 @@ class Snapshotter:
                 return None
             try:
                 replace = await engine.applier.load(reader)
-            except Exception as error:
+            except OSError as error:
                 engine.halt(error)
                 raise
+            except Exception as error:  # The state is untouched, whatever the peer has sent.
+                raise SnapshotError(f"failed to restore snapshot: {error}") from error
         try:
             self._check_wanted(meta, term)
             async with self._committed(sink) as snapshot:

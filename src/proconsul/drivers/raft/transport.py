@@ -16,6 +16,7 @@ from proconsul.drivers.raft.connection import Connection
 from proconsul.drivers.raft.pipeline import Encoder, Pipeline
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PushStream, StreamError
+from proconsul.drivers.unfinished import Unfinished
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
 from proconsul.wire.raft import (
@@ -73,6 +74,7 @@ class Transport:
         self._pipelines: dict[tuple[str, str], Pipeline] = {}
         self._encoder = Encoder()
         self._serving: set[PushStream] = set()
+        self._unfinished = Unfinished()
         self._closed = False
 
     def _deadline(self, factor: float = 1.0) -> float:
@@ -245,11 +247,12 @@ class Transport:
         self._serving.add(stream)
         waiting: asyncio.Queue[asyncio.Future[tuple[Response | None, str]]]
         waiting = asyncio.Queue(UNANSWERED_MAX)
+        connection = Connection(stream, self._unfinished)
         try:
             async with TaskScope("raft connection") as scope:
                 writer = scope.spawn("answers", _answer(stream, waiting))
                 reader = scope.spawn(
-                    "requests", _read(Connection(stream), waiting, handler, self._timeout_s)
+                    "requests", _read(connection, waiting, handler, self._timeout_s)
                 )
                 await asyncio.wait((reader, writer), return_when=asyncio.FIRST_COMPLETED)
         finally:

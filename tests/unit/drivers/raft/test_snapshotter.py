@@ -198,14 +198,13 @@ class _slow_commit:
         self._store.create = self._create  # type: ignore[method-assign]
 
 
-def test_a_snapshot_that_cannot_be_read_is_never_on_disk(tmp_path: Path) -> None:
+def test_a_snapshot_that_cannot_be_read_is_refused_and_the_server_goes_on(tmp_path: Path) -> None:
     async def run() -> None:
         node, _ = await _start(tmp_path)
         await _append(node, L, (0, 0), 1, 1)
         _, error = await _install(node, 6, b"bad")
         assert "not a state" in error
-        with pytest.raises(Halted):
-            await node.barrier(soon())
+        await _append(node, L, (2, 1), 1)
         await node.aclose()
         assert _on_disk(tmp_path) == []
         node, _ = await _start(tmp_path)

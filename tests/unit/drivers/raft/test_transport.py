@@ -18,6 +18,7 @@ from proconsul.drivers.raft.engine import Engine, Hooks
 from proconsul.drivers.raft.transport import Transport
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import MemoryStream, PeerInfo, PushStream, memory_pair
+from proconsul.drivers.unfinished import Unfinished
 from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError, WireError
 from proconsul.util.metrics import Metrics
@@ -314,5 +315,26 @@ def test_entries_leave_in_the_same_step_and_once_encoded(monkeypatch: pytest.Mon
                 stream.abort()
             await until(lambda: answers == [None] * 4)
             await scope.aclose()
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize(
+    "begun",
+    [b"\x9f" + (b"\xda\xff\xff" + bytes(0xFFFF)) * 14, b"\xdc\x10\x00" * 1000],
+    ids=["parsed texts", "announced lists"],
+)
+def test_unfinished_requests_are_limited_over_all_connections(begun: bytes) -> None:
+    async def run() -> None:
+        server, handler = Transport(_nowhere), _Handler()
+        server._unfinished = unfinished = Unfinished(bytes_max=70 << 20)
+        pairs = [memory_pair() for _ in range(5)]
+        serving = [asyncio.create_task(server.serve(theirs, handler)) for _, theirs in pairs]
+        for ours, _ in pairs:
+            ours.write_nowait(b"\x00" + begun)
+        await until(lambda: sum(task.done() for task in serving) == 3)
+        await server.aclose()
+        await asyncio.gather(*serving)
+        assert unfinished.total == 0
 
     asyncio.run(run())
