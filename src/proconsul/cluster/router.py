@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 
 from proconsul.cluster.server_meta import ServerMeta
@@ -32,7 +33,9 @@ class ServerList:
 
     def __init__(self, rng: Rng) -> None:
         self._rng = rng
-        self._servers: list[ServerMeta] = []
+        self._servers: OrderedDict[str, ServerMeta] = OrderedDict()
+        self._names: dict[tuple[str, tuple[str, int]], str] = {}
+        """The names by ID and address. A server with another address is a copy, or has moved."""
         self.offline = True
         """True if no server is known, or if none answered during the last shuffle."""
 
@@ -41,43 +44,41 @@ class ServerList:
 
     def add(self, server: ServerMeta) -> None:
         """Adds a server. Replaces an entry with the same name, or with the same ID and address."""
-        self._servers = [
-            known
-            for known in self._servers
-            if known.name == server.name
-            or not known.id
-            or known.id != server.id
-            or known.address != server.address  # a copy of the machine, or one that moved
-        ]
-        for index, known in enumerate(self._servers):
-            if known.name == server.name:
-                self._servers[index] = server
-                break
-        else:
-            self._servers.append(server)
+        former = self._names.get((server.id, server.address), server.name)
+        if former != server.name:
+            self.remove(former)
+        self._forget_place(server.name)
+        self._servers[server.name] = server
+        if server.id:
+            self._names[server.id, server.address] = server.name
         self.offline = False
 
     def remove(self, name: str) -> None:
         """Removes a server."""
-        self._servers = [server for server in self._servers if server.name != name]
+        self._forget_place(name)
+        self._servers.pop(name, None)
+
+    def _forget_place(self, name: str) -> None:
+        if (known := self._servers.get(name)) is not None:
+            self._names.pop((known.id, known.address), None)
 
     def fail(self, name: str) -> None:
         """Moves a server to the end if it is the one in use."""
-        if len(self._servers) > 1 and self._servers[0].name == name:
-            self._servers.append(self._servers.pop(0))
+        if len(self._servers) > 1 and next(iter(self._servers)) == name:
+            self._servers.move_to_end(name)
             log.debug("cycled away from server: server=%s", name)
 
     def first(self) -> ServerMeta | None:
         """Returns the server to use; None if none is known."""
-        return self._servers[0] if self._servers else None
+        return next(iter(self._servers.values()), None)
 
     def all(self) -> list[ServerMeta]:
         """Returns every server, the one in use first."""
-        return list(self._servers)
+        return list(self._servers.values())
 
     async def rebalance(self, ping: Ping) -> None:
         """Shuffles the order, and puts a server first that answers."""
-        order = list(self._servers)
+        order = self.all()
         self._rng.shuffle(order)
         leader: ServerMeta | None = None
         for server in order:
@@ -89,13 +90,12 @@ class ServerList:
             log.debug("No healthy servers during rebalance, aborting")
             return
         # Members may have changed during the pings.
-        known = {server.name: server for server in self._servers}
-        if leader.name not in known:
+        if leader.name not in self._servers:
             return
-        ahead = order[: order.index(leader)]
-        names = [server.name for server in order[len(ahead) :] + ahead]
-        shuffled = [known.pop(name) for name in names if name in known]
-        self._servers = [*shuffled, *known.values()]
+        place = order.index(leader)
+        for server in reversed(order[place:] + order[:place]):
+            if server.name in self._servers:
+                self._servers.move_to_end(server.name, last=False)
         log.debug(
             "Rebalanced servers, new active server: number_of_servers=%d active_server=%s",
             len(self._servers), leader.name,

@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
+from typing_extensions import override
 
 from proconsul.cluster.router import AREA_LAN, AREA_WAN, Router, rebalance_interval_s
 from proconsul.cluster.server_meta import ServerMeta, parse_server
@@ -157,3 +158,20 @@ def test_rebalance_interval_grows_with_the_cluster() -> None:
     assert 120 <= small <= 180
     assert rebalance_interval_s(5, 100_000, Random(1)) == pytest.approx(312.5)
     assert rebalance_interval_s(0, 1_000_000, Random(1)) > 1000
+
+
+def test_adding_and_removing_a_server_does_not_look_at_the_others() -> None:
+    looks: list[str] = []
+
+    class Watched(ServerMeta, frozen=True):
+        @override
+        def __getattribute__(self, name: str) -> object:
+            looks.append(name)
+            return super().__getattribute__(name)
+
+    router = Router("dc1", Random(1))
+    router.add_area(AREA_WAN, [Watched(f"w{n}", "w", "dc2", ("::1", n), "w") for n in range(50)])
+    looks.clear()
+    router.add_server(AREA_WAN, server("s1"))
+    router.remove_server(AREA_WAN, server("s1"))
+    assert looks == []

@@ -91,9 +91,9 @@ class Autopilot:
     # -- health
 
     async def look(self, config: AutopilotConfig) -> None:
-        """Asks all servers how long their logs are, and updates `health`."""
+        """Asks Raft's servers how long their logs are, and updates `health`."""
         raft, views, metrics = self._raft, self._views, self._context.metrics
-        members = self._members()
+        members = self._members({peer.id for peer in raft.configuration()[0].servers})
         # Read this first. Writes that come while the servers answer must not make them look late.
         last_index, last_term = raft.last_index, views.log_position().last_term
         stats = await self._ask([meta for member, meta in members.values() if _known(member)])
@@ -136,11 +136,18 @@ class Autopilot:
         )
         return decode(answer, RaftStats)
 
-    def _members(self) -> dict[str, tuple[Member, ServerMeta]]:
-        """Returns the servers in the LAN pool that have not left, by ID."""
+    def _members(self, ids: set[str] | None = None) -> dict[str, tuple[Member, ServerMeta]]:
+        """Returns the servers in the LAN pool that have not left, by ID; only those with `ids`, if given.
+
+        Gossip may name thousands of servers that are not in Raft.
+        """
+        members = self._gossip.lan.members()
+        if ids is not None:
+            wanted = {server_id.lower() for server_id in ids}
+            members = [member for member in members if member.tags.get("id", "").lower() in wanted]
         return {
             meta.id: (member, meta)
-            for member, meta in reconcile.servers_of(self._gossip.lan.members())
+            for member, meta in reconcile.servers_of(members)
             if member.status is not MemberStatus.LEFT
         }
 
@@ -157,7 +164,7 @@ class Autopilot:
         """Looks at the current members, so that a server that has left meanwhile does not come back."""
         configuration, index = self._raft.configuration()
         peer = next((peer for peer in configuration.servers if peer.id == server_id), None)
-        health, known = self.health.of(server_id), self._members().get(server_id)
+        health, known = self.health.of(server_id), self._members({server_id}).get(server_id)
         if peer is None or peer.suffrage is Suffrage.VOTER or known is None or known[1].non_voter:
             return False
         voters = sum(peer.suffrage is Suffrage.VOTER for peer in configuration.servers)

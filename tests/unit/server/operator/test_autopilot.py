@@ -113,6 +113,19 @@ def test_health_as_servers_tell_it() -> None:
     assert all(r.voter and r.serf_status == 1 and r.version == "1.8.7" for r in rows)
 
 
+def test_only_the_servers_of_raft_are_asked_for_their_health() -> None:
+    members = [_member(f"s{i}") for i in range(1, 6)]
+    cluster, asked = _Cluster(members, [_peer(m) for m in members[:2]]), list[str]()
+
+    async def rpc(to: Any, *_: Any) -> bytes:
+        asked.append(to.node)
+        return encode(RaftStats("10ms", 7, 1000))
+
+    cluster.pool.rpc = rpc
+    asyncio.run(_pilot(cluster).look(cluster.settings))
+    assert asked == ["s2"]
+
+
 def test_a_server_that_gossip_lost_is_unhealthy_and_nameless() -> None:
     members = [_member(f"s{i}") for i in (1, 2, 3)]
     cluster = _Cluster(members[:2], [_peer(m) for m in members])
