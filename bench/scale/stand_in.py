@@ -8,9 +8,11 @@ from proconsul.core.gossip.memberlist import OpenStream, Output, SendPacket, Wri
 from proconsul.core.gossip.memberlist.types import packed
 from proconsul.core.gossip.serf import SerfConfig
 from proconsul.util.address import Address
+from proconsul.util.steps import finished
 from proconsul.wire import memberlist, serf
 from proconsul.wire.memberlist_packet import unwrap_packet
 from proconsul.wire.memberlist_stream import encode_push_pull
+from proconsul.wire.serf_state import encode_state
 
 _COORDINATE = serf.encode_coordinate([0.001] * 8, 0.5, 0.0, 0.0001)
 
@@ -26,7 +28,7 @@ def encoded_table(members: Sequence[SerfConfig]) -> bytes:
             memberlist.NodeRow(member.node_name, packed(host), port, tags, 1, alive, versions)
         )
     state = serf.PushPull(2, {row.name: 1 for row in rows}, [], 1, [], 1)
-    return encode_push_pull(False, rows, serf.encode_push_pull(state))
+    return encode_push_pull(False, rows, finished(encode_state(state)))
 
 
 class StandIn:

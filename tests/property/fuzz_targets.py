@@ -65,6 +65,7 @@ from proconsul.wire import (
     raft,
     serf,
     serf_decode,
+    serf_state,
     yamux,
 )
 from proconsul.wire.memberlist_crypto import Keyring
@@ -222,6 +223,7 @@ def _serf() -> list[Target]:
     snapshot = b"alive: a 127.0.0.1:1\nclock: 5\nnot-alive: a\nevent-clock: 3\nleave\n"
     return [
         *found,
+        Target("serf state", lambda data: finished(serf_state.decode_state(data)), captured),
         Target("serf snapshot file", _text_of(lambda t: replay(t.splitlines())), [snapshot]),
         Target("serf address", _text_of(parse_address), [b"127.0.0.1:80", b"[::1]:80"]),
         Target(

@@ -19,13 +19,17 @@ from proconsul.domain.base import NIL, bytes_of, decode, raw_bytes
 from proconsul.domain.catalog import NodeService
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import USER_EVENT_PREFIX
-from proconsul.domain.regexps.regexps import RegexpError, matching, small_regexp
+from proconsul.domain.regexps.regexps import RegexpError, matching_in_steps, small_regexp
 from proconsul.domain.watches import event_index
+from proconsul.drivers.turns import Turns
 from proconsul.util.errors import WireError
+from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.agent")
 
 EVENTS_MAX = 256
+WAITING_MAX = 1024
+"""How many events may wait while the filters of an earlier one are applied."""
 VERSION_MAX = 1
 REMOTE_EXEC = "_rexec"
 
@@ -106,6 +110,9 @@ class UserEvents:
         self._node, self._services, self._remote_exec = node_name, services, remote_exec
         self._recent: deque[HeardEvent] = deque(maxlen=EVENTS_MAX)
         self._changed = asyncio.Event()
+        self._waiting: deque[HeardEvent] = deque()
+        """The filters of the first one are being applied."""
+        self._turns = Turns()
 
     def recent(self) -> list[HeardEvent]:
         """Oldest first."""
@@ -130,13 +137,33 @@ class UserEvents:
                 event.version,
                 event.name,
             )
-        try:
-            meant = self._meant(event)
-        except RegexpError as error:
-            log.error("Failed to parse filter for event: event=%s error=%s", event.name, error)
-            return
-        if not meant:
-            return
+        heard = HeardEvent(event, said.ltime)
+        if not (self._waiting or event.node_filter or event.service_filter):
+            self._accept(heard)
+        elif len(self._waiting) >= WAITING_MAX:
+            log.warning("dropping an event, because too many are waiting: event=%s", event.name)
+        else:
+            self._waiting.append(heard)
+            if len(self._waiting) == 1:
+                self._turns.slice_by_slice(self._filtered())
+
+    def _filtered(self) -> Steps[None]:
+        """Applies the filters of the waiting events in order. Their senders may have chosen slow ones."""
+        while self._waiting:
+            event = self._waiting[0].event
+            try:
+                if (yield from self._meant(event)):
+                    self._accept(self._waiting[0])
+            except RegexpError as error:
+                log.error("Failed to parse filter for event: event=%s error=%s", event.name, error)
+            except Exception:
+                log.exception("Failed to handle event: event=%s", event.name)
+            self._waiting.popleft()
+            if self._waiting:
+                yield
+
+    def _accept(self, heard: HeardEvent) -> None:
+        event = heard.event
         if event.name == REMOTE_EXEC:
             if self._remote_exec is None:
                 log.info("ignoring remote exec event, disabled.: event_id=%s", event.id)
@@ -144,21 +171,24 @@ class UserEvents:
                 self._remote_exec(event)
             return
         log.debug("new event: event_name=%s event_id=%s", event.name, event.id)
-        self._recent.append(HeardEvent(event, said.ltime))
+        self._recent.append(heard)
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
-    def _meant(self, event: UserEvent) -> bool:
+    def _meant(self, event: UserEvent) -> Steps[bool]:
         """Whether the filters match this agent. Raises `RegexpError` for an invalid filter."""
-        if event.node_filter and not matching(event.node_filter, (self._node,)):
+        if event.node_filter and not (
+            yield from matching_in_steps(event.node_filter, (self._node,))
+        ):
             return False
         if not event.service_filter:
             return True
         services = list(self._services())
-        names = matching(event.service_filter, {service.service for service in services})
+        names = yield from matching_in_steps(
+            event.service_filter, {service.service for service in services}
+        )
         services = [service for service in services if service.service in names]
         if not event.tag_filter:
             return bool(services)
-        return bool(
-            matching(event.tag_filter, {tag for service in services for tag in service.tags or ()})
-        )
+        tags = {tag for service in services for tag in service.tags or ()}
+        return bool((yield from matching_in_steps(event.tag_filter, tags)))

@@ -151,6 +151,7 @@ class WanTransport:
                     data = await stream.read_exactly(length)
                 if self._on_packet is not None:
                     self._on_packet(data, stream.peer.address)
+                await asyncio.sleep(0)  # Reading does not suspend while frames are buffered.
         except (StreamError, TimeoutError):
             # The sender opens a new connection, whatever the reason was
             return

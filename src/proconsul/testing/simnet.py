@@ -70,8 +70,9 @@ class RecordingDelegate:
         taken, self.broadcasts = self.broadcasts, []
         return taken
 
-    def local_state(self, join: bool) -> bytes:
+    def local_state(self, join: bool) -> Steps[bytes]:
         """Returns `state`."""
+        yield from ()
         return self.state
 
     def merge_remote_state(self, data: bytes, join: bool) -> Steps[None]:

@@ -8,6 +8,7 @@ of Go begin with a clear code, which only costs 9 bits.
 from __future__ import annotations
 
 from proconsul.util.errors import WireError
+from proconsul.util.steps import Steps, finished
 
 _CLEAR = 256
 _EOF = 257
@@ -15,47 +16,53 @@ _FIRST = 258
 _WIDTH_MIN = 9
 _WIDTH_MAX = 12
 _CODE_MAX = (1 << _WIDTH_MAX) - 1
+_STEP_BYTES = 8192
 _LITERALS = [bytes((i,)) for i in range(256)] + [b"", b""]
 
 
 def compress(data: bytes) -> bytes:
-    """Encodes `data`.
+    """Encodes `data` at once. It takes about 0.1 microseconds per byte."""
+    return finished(compress_steps(data))
 
-    It takes about 0.1 microseconds per byte, so do not use it for large inputs on a loop.
-    """
+
+def compress_steps(data: bytes) -> Steps[bytes]:
+    """Encodes `data` in steps."""
     out = bytearray()
     bits = n_bits = 0
     width, overflow, high = _WIDTH_MIN, 1 << _WIDTH_MIN, _EOF
     table: dict[int, int] = {}
     lookup = table.get
     code = -1
-    for literal in data:
-        if code < 0:
-            code = literal
-            continue
-        key = code << 8 | literal
-        found = lookup(key)
-        if found is not None:
-            code = found
-            continue
-        bits |= code << n_bits
-        n_bits += width
-        if n_bits >= 64:
-            out += (bits & 0xFFFFFFFFFFFFFFFF).to_bytes(8, "little")
-            bits >>= 64
-            n_bits -= 64
-        code = literal
-        high += 1
-        if high == overflow:
-            width += 1
-            overflow <<= 1
-        if high == _CODE_MAX:
-            bits |= _CLEAR << n_bits
+    for start in range(0, len(data), _STEP_BYTES):
+        if start:
+            yield
+        for literal in data[start : start + _STEP_BYTES]:
+            if code < 0:
+                code = literal
+                continue
+            key = code << 8 | literal
+            found = lookup(key)
+            if found is not None:
+                code = found
+                continue
+            bits |= code << n_bits
             n_bits += width
-            width, overflow, high = _WIDTH_MIN, 1 << _WIDTH_MIN, _EOF
-            table.clear()
-            continue
-        table[key] = high
+            if n_bits >= 64:
+                out += (bits & 0xFFFFFFFFFFFFFFFF).to_bytes(8, "little")
+                bits >>= 64
+                n_bits -= 64
+            code = literal
+            high += 1
+            if high == overflow:
+                width += 1
+                overflow <<= 1
+            if high == _CODE_MAX:
+                bits |= _CLEAR << n_bits
+                n_bits += width
+                width, overflow, high = _WIDTH_MIN, 1 << _WIDTH_MIN, _EOF
+                table.clear()
+                continue
+            table[key] = high
     if code >= 0:
         bits |= code << n_bits
         n_bits += width

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from proconsul.util.errors import WireError
-from proconsul.wire.msgpack import as_bytes, as_text, as_uint, raw, uint, unpack
+from proconsul.wire.msgpack import as_bytes, as_text, as_uint, raw, uint, unpack_small
 
 META_BYTES_MAX = 512
 NAME_BYTES_MAX = 1024
@@ -296,8 +296,9 @@ def encode_row(m: NodeRow) -> bytes:
 # --- decoding
 
 
-def _fields(body: bytes) -> dict[bytes, Any]:
-    value = unpack(body, items_max=MAP_ITEMS_MAX)
+def fields_of(body: bytes) -> dict[bytes, Any]:
+    """Decodes the map that follows the type byte of a message. Raises `WireError`."""
+    value = unpack_small(body, MAP_ITEMS_MAX)
     if type(value) is not dict:
         raise WireError("memberlist message is not a map")
     return value
@@ -345,7 +346,7 @@ def ping_of(fields: dict[bytes, Any]) -> Ping:
 
 def decode_indirect_ping(body: bytes) -> IndirectPing:
     """Decodes the message after its type byte. Raises `WireError`."""
-    get = _fields(body).get
+    get = fields_of(body).get
     return IndirectPing(
         as_uint(get(b"SeqNo"), 32),
         _addr(get(b"Target")),
@@ -360,7 +361,7 @@ def decode_indirect_ping(body: bytes) -> IndirectPing:
 
 def decode_ping(body: bytes) -> Ping:
     """Decodes the message after its type byte. Raises `WireError`."""
-    return ping_of(_fields(body))
+    return ping_of(fields_of(body))
 
 
 def ack_of(fields: dict[bytes, Any]) -> Ack:
@@ -370,12 +371,12 @@ def ack_of(fields: dict[bytes, Any]) -> Ack:
 
 def decode_ack(body: bytes) -> Ack:
     """Decodes the message after its type byte. Raises `WireError`."""
-    return ack_of(_fields(body))
+    return ack_of(fields_of(body))
 
 
 def decode_nack(body: bytes) -> Nack:
     """Decodes the message after its type byte. Raises `WireError`."""
-    return Nack(as_uint(_fields(body).get(b"SeqNo"), 32))
+    return Nack(as_uint(fields_of(body).get(b"SeqNo"), 32))
 
 
 # While a rumour spreads, the same bytes arrive about a dozen times. The results of the three decoders
@@ -385,21 +386,21 @@ def decode_nack(body: bytes) -> Nack:
 @lru_cache(maxsize=1024)
 def decode_suspect(body: bytes) -> Suspect:
     """Decodes the message after its type byte. Raises `WireError`."""
-    get = _fields(_bounded(body)).get
+    get = fields_of(_bounded(body)).get
     return Suspect(as_uint(get(b"Incarnation"), 32), _name(get(b"Node")), _name(get(b"From")))
 
 
 @lru_cache(maxsize=1024)
 def decode_dead(body: bytes) -> Dead:
     """Decodes the message after its type byte. Raises `WireError`."""
-    get = _fields(_bounded(body)).get
+    get = fields_of(_bounded(body)).get
     return Dead(as_uint(get(b"Incarnation"), 32), _name(get(b"Node")), _name(get(b"From")))
 
 
 @lru_cache(maxsize=1024)
 def decode_alive(body: bytes) -> Alive:
     """Decodes the message after its type byte. Raises `WireError`."""
-    get = _fields(_bounded(body)).get
+    get = fields_of(_bounded(body)).get
     return Alive(
         as_uint(get(b"Incarnation"), 32),
         _name(get(b"Node")),

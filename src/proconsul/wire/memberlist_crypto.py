@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from typing_extensions import override
 
 from proconsul.util.errors import ConfigError, WireError
+from proconsul.util.steps import Steps
 
 if TYPE_CHECKING:
     # Loaded only with the first key, since it takes 7 MiB and only encryption needs it.
@@ -23,6 +24,8 @@ _TAG_BYTES = 16
 _BLOCK_BYTES = 16
 _VERSION_MAX = 1
 _KEYS_MAX = 64
+_AT_ONCE_BYTES, _STEP_BYTES = 32 << 10, 256 << 10
+"""The size up to which all keys are tried in one step, and how much one key decrypts in a step."""
 NO_KEY_FITS = "No installed keys could decrypt the message"
 """The answer of a member with other keys. The text is memberlist's."""
 
@@ -107,13 +110,7 @@ class Keyring:
 
     def open(self, sealed: bytes, header: bytes = b"") -> bytes:
         """Decrypts with the first key that fits. Raises `WireError`, which reveals nothing else."""
-        if not sealed:
-            raise WireError("Cannot decrypt empty payload")
-        version = sealed[0]
-        if version > _VERSION_MAX:
-            raise WireError(f"Unsupported encryption version {version}")
-        if len(sealed) < sealed_bytes(version, 0):
-            raise WireError(f"Payload is too small to decrypt: {len(sealed)}")
+        version = _version_of(sealed)
         from cryptography.exceptions import InvalidTag
 
         nonce, ciphertext = sealed[1 : 1 + NONCE_BYTES], sealed[1 + NONCE_BYTES :]
@@ -122,7 +119,19 @@ class Keyring:
                 plain = cipher.decrypt(nonce, ciphertext, header or None)
             except InvalidTag:
                 continue
-            return _unpad(plain) if version == 0 else plain
+            return plain[: -_padding(plain)] if version == 0 else plain
+        raise WireError(NO_KEY_FITS)
+
+    def open_steps(self, sealed: memoryview, header: bytes) -> Steps[bytearray]:
+        """Does the same as `open` in steps, because anybody may send megabytes that no key fits."""
+        if len(sealed) <= _AT_ONCE_BYTES:
+            return bytearray(self.open(bytes(sealed), header))
+        version = _version_of(sealed)
+        for key in self.keys:
+            if (plain := (yield from _decrypted(key, sealed, header))) is not None:
+                if version == 0:
+                    del plain[-_padding(plain) :]
+                return plain
         raise WireError(NO_KEY_FITS)
 
     def _index(self, key: bytes) -> int | None:
@@ -132,8 +141,39 @@ class Keyring:
         return None
 
 
-def _unpad(plain: bytes) -> bytes:
+def _version_of(sealed: bytes | memoryview) -> int:
+    """Returns the version of encrypted bytes. Raises `WireError` if they cannot have it."""
+    if not sealed:
+        raise WireError("Cannot decrypt empty payload")
+    version = sealed[0]
+    if version > _VERSION_MAX:
+        raise WireError(f"Unsupported encryption version {version}")
+    if len(sealed) < sealed_bytes(version, 0):
+        raise WireError(f"Payload is too small to decrypt: {len(sealed)}")
+    return version
+
+
+def _decrypted(key: bytes, sealed: memoryview, header: bytes) -> Steps[bytearray | None]:
+    """Returns the plaintext once all of it is authenticated; None if the key does not fit."""
+    from cryptography.exceptions import InvalidTag
+    from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+
+    nonce, tag = bytes(sealed[1 : 1 + NONCE_BYTES]), bytes(sealed[-_TAG_BYTES:])
+    decryptor = Cipher(algorithms.AES(key), modes.GCM(nonce, tag)).decryptor()
+    decryptor.authenticate_additional_data(header)
+    ciphertext, plain = sealed[1 + NONCE_BYTES : -_TAG_BYTES], bytearray()
+    for start in range(0, len(ciphertext), _STEP_BYTES):
+        plain += decryptor.update(ciphertext[start : start + _STEP_BYTES])
+        yield
+    try:
+        plain += decryptor.finalize()
+    except InvalidTag:
+        return None
+    return plain
+
+
+def _padding(plain: bytes | bytearray) -> int:
     size = plain[-1] if plain else 0
     if not 1 <= size <= _BLOCK_BYTES or size > len(plain):
         raise WireError("malformed padding")
-    return plain[:-size]
+    return size

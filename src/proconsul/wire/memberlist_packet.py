@@ -8,15 +8,21 @@ from __future__ import annotations
 import struct
 import zlib
 
+from msgspec import Struct
+
 from proconsul.util.errors import WireError
 from proconsul.wire import lzw
-from proconsul.wire.memberlist import MAP_ITEMS_MAX, Cost, Kind, check_cost
-from proconsul.wire.msgpack import as_bytes, as_uint, raw, unpack
+from proconsul.wire.memberlist import Cost, Kind, check_cost, fields_of
+from proconsul.wire.msgpack import as_bytes, as_uint, raw
 
 PACKET_BYTES_MAX = 64 << 10
 """The size of the largest datagram."""
 PLAIN_PACKET_BYTES_MAX = 16 << 10
 """The limit for one datagram after decompression. Members fill 1,400 bytes before they compress."""
+MESSAGES_MAX = 255
+"""The limit for one compound, and for one datagram. Members do not nest compounds."""
+_WRAPPERS_MAX = 8
+"""The limit for compounds and compressed parts in one datagram. Members use one of each."""
 COMPOUND_HEADER_BYTES = 2
 COMPOUND_ENTRY_BYTES = 2
 CRC_BYTES = 5
@@ -31,7 +37,7 @@ _NESTS = (int(Kind.COMPOUND), int(Kind.COMPRESS))
 def make_compound(messages: list[bytes]) -> bytes:
     """Returns one compound of at most 255 messages, each smaller than 64 KiB."""
     count = len(messages)
-    if count > 255:
+    if count > MESSAGES_MAX:
         raise ValueError("a compound holds at most 255 messages")
     lengths = struct.pack(f">{count}H", *map(len, messages))
     return b"".join((bytes((Kind.COMPOUND, count)), lengths, *messages))
@@ -79,7 +85,7 @@ def unwrap_packet(packet: bytes) -> list[tuple[int, bytes]]:
 
     Checks the CRC, decompresses, and splits compounds. Messages that were cut off are ignored. Raises
     `WireError` if anything is malformed, too large for its cost class, nested in more than 4 levels, or
-    decompresses to more than `PLAIN_PACKET_BYTES_MAX`.
+    decompresses to more than `PLAIN_PACKET_BYTES_MAX`, or if there are more than `MESSAGES_MAX` messages.
     """
     if len(packet) > PACKET_BYTES_MAX:
         raise WireError(f"packet larger than {PACKET_BYTES_MAX} bytes")
@@ -88,32 +94,41 @@ def unwrap_packet(packet: bytes) -> list[tuple[int, bytes]]:
             raise WireError("invalid checksum for UDP packet")
         packet = packet[5:]
     messages: list[tuple[int, bytes]] = []
-    _unwrap(packet, messages, PLAIN_PACKET_BYTES_MAX, _NESTING_MAX)
+    _unwrap(packet, messages, _Room(), _NESTING_MAX)
+    if len(messages) > MESSAGES_MAX:
+        raise WireError(f"packet with more than {MESSAGES_MAX} messages")
     for kind, body in messages:
         if len(body) > _POINT_BYTES:  # Smaller messages fit every class.
             check_cost(kind, len(body))
     return messages
 
 
-def _unwrap(data: bytes, messages: list[tuple[int, bytes]], budget: int, depth: int) -> int:
-    """Appends the messages in `data`. Returns how many bytes may still be decompressed."""
+class _Room(Struct, gc=False):
+    """What is left of the limits of one datagram."""
+
+    plain_bytes: int = PLAIN_PACKET_BYTES_MAX
+    wrappers: int = _WRAPPERS_MAX
+
+
+def _unwrap(data: bytes, messages: list[tuple[int, bytes]], room: _Room, depth: int) -> None:
+    """Appends the messages in `data`."""
     if not data:
         raise WireError("empty message")
     kind = data[0]
-    if kind == Kind.COMPOUND:
-        if depth == 0:
-            raise WireError("packet nests too deeply")
-        for part in split_compound(data[1:])[0]:
-            # Nearly all parts are plain messages, and there are many of them.
-            if part and part[0] not in _NESTS:
-                messages.append((part[0], part[1:]))
-            else:
-                budget = _unwrap(part, messages, budget, depth - 1)
-    elif kind == Kind.COMPRESS:
-        if depth == 0:
-            raise WireError("packet nests too deeply")
-        plain = decompress_fields(unpack(data[1:], items_max=MAP_ITEMS_MAX), budget)
-        budget = _unwrap(plain, messages, budget - len(plain), depth - 1)
-    else:
+    if kind not in _NESTS:
         messages.append((kind, data[1:]))
-    return budget
+        return
+    room.wrappers -= 1
+    if depth == 0 or room.wrappers < 0:
+        raise WireError("packet nests too deeply")
+    if kind == Kind.COMPRESS:
+        plain = decompress_fields(fields_of(data[1:]), room.plain_bytes)
+        room.plain_bytes -= len(plain)
+        _unwrap(plain, messages, room, depth - 1)
+        return
+    for part in split_compound(data[1:])[0]:
+        # Nearly all parts are plain messages, and there are many of them.
+        if part and part[0] not in _NESTS:
+            messages.append((part[0], part[1:]))
+        else:
+            _unwrap(part, messages, room, depth - 1)

@@ -8,11 +8,12 @@ messages also have a blob, whose length is in the header.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from io import BytesIO
 
 import msgspec
 
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, finished
 from proconsul.wire import lzw
 from proconsul.wire.memberlist import (
     COSTS,
@@ -29,8 +30,8 @@ from proconsul.wire.memberlist import (
     row_of,
 )
 from proconsul.wire.memberlist_crypto import Keyring, sealed_bytes
-from proconsul.wire.memberlist_packet import COMPRESSED_HEAD, encode_compress
-from proconsul.wire.msgpack import StreamDecoder, as_text, as_uint, pack
+from proconsul.wire.memberlist_packet import COMPRESSED_HEAD
+from proconsul.wire.msgpack import StreamDecoder, as_text, as_uint, pack, raw
 
 STATE_BYTES_MAX = 20 << 20
 """The limit for a push/pull or user message on the wire (memberlist's own limit for encrypted ones)."""
@@ -38,8 +39,12 @@ PLAIN_BYTES_MAX = Cost.TABLE.value
 """The limit for the same after decompression."""
 NODES_MAX = 100_000
 _HEADER_BYTES = 5
-_PORTION_BYTES = 8192
-"""How much is decompressed in one call, in about 4 ms."""
+_PORTION_BYTES, _PACKED_PORTION_BYTES = 8192, 512
+"""How much is passed to the decoder at once, and to LZW, which may expand it thousands of times."""
+_STEP_BYTES, _PACKED_FACTOR = 64 << 10, 8
+"""How much is read in one step, and how many times a compressed byte counts."""
+_VALUE_BYTES_MAX = 64 << 10
+"""The limit for a header or a row."""
 _ROWS_PER_STEP = 512
 _ROW_BYTES = 512
 _SMALL_BYTES, _RATIO_MAX = 1 << 20, 32
@@ -71,8 +76,13 @@ StreamMessage = PushPull | UserMessage | ErrorReply | Ping | Ack
 
 def encode_push_pull(join: bool, rows: Sequence[NodeRow], user_state: bytes) -> bytes:
     """Returns a push/pull with its type byte, without compression or encryption."""
+    return join_push_pull(join, [encode_row(row) for row in rows], user_state)
+
+
+def join_push_pull(join: bool, rows: Sequence[bytes], user_state: bytes) -> bytes:
+    """Does the same as `encode_push_pull` for rows that are already encoded."""
     header = pack({"Join": join, "Nodes": len(rows), "UserStateLen": len(user_state)})
-    return b"".join((b"\x06", header, *map(encode_row, rows), user_state))
+    return b"".join((b"\x06", header, *rows, user_state))
 
 
 def encode_user_stream(data: bytes) -> bytes:
@@ -85,6 +95,11 @@ def encode_error(text: str) -> bytes:
     return b"\x0d" + pack({"Error": text})
 
 
+def compressed(message: bytes) -> Steps[bytes]:
+    """Returns `message` as an LZW compress message, in steps."""
+    return COMPRESSED_HEAD + raw((yield from lzw.compress_steps(message)))
+
+
 def wrap_stream(
     message: bytes,
     *,
@@ -95,7 +110,7 @@ def wrap_stream(
 ) -> bytes:
     """Returns `message` as it is written to a stream."""
     if compress:
-        message = encode_compress(message)
+        message = finished(compressed(message))
     if keyring is None:
         return message
     size = sealed_bytes(encryption_version, len(message))
@@ -112,7 +127,7 @@ class StreamReader:
 
     __slots__ = (
         "_buffer", "_decoded", "_decoder", "_expanded", "_keyring", "_kind", "_left", "_lzw",
-        "_received", "_require_encryption", "_rows", "_steps", "_whole", "busy",
+        "_plain", "_received", "_require_encryption", "_rows", "_step_bytes", "_steps", "_whole", "busy",
     )  # fmt: skip
 
     def __init__(self, keyring: Keyring | None = None, require_encryption: bool = True) -> None:
@@ -125,9 +140,11 @@ class StreamReader:
         self._lzw: lzw.Decompressor | None = None
         self._left = 0
         """How many compressed bytes are missing."""
-        self._decoder = StreamDecoder(PLAIN_BYTES_MAX, MAP_ITEMS_MAX)
+        self._plain = memoryview(b"")
+        """Decompressed bytes that the decoder has not got yet."""
+        self._decoder = StreamDecoder(_VALUE_BYTES_MAX, MAP_ITEMS_MAX)
         self._kind = -1
-        self._received = self._expanded = self._decoded = self._rows = 0
+        self._received = self._expanded = self._decoded = self._rows = self._step_bytes = 0
         self._steps = self._message()
         self.busy = False
 
@@ -204,8 +221,9 @@ class StreamReader:
         if size > STATE_BYTES_MAX:
             raise WireError(f"Remote node state is larger than limit ({size})")
         yield from self._need(_HEADER_BYTES + size)
-        sealed = bytes(self._buffer[_HEADER_BYTES : _HEADER_BYTES + size])
-        self._buffer = bytearray(self._keyring.open(sealed, header))
+        sealed = memoryview(self._buffer)[_HEADER_BYTES : _HEADER_BYTES + size]
+        self._buffer = bytearray()  # The old one cannot grow while it has a view.
+        self._buffer = yield from self._keyring.open_steps(sealed, header)
         self._whole = True
         yield from self._need(1)
 
@@ -229,19 +247,30 @@ class StreamReader:
 
     def _refill(self) -> Steps[None]:
         """Passes more of the message to the decoder."""
-        yield from self._need(1)
-        portion = bytes(self._buffer[:_PORTION_BYTES])
-        del self._buffer[:_PORTION_BYTES]
-        if self._lzw is not None:
-            portion = self._decompressed(self._lzw, portion[: self._left])
-            if self._buffer:
-                yield
+        if self._step_bytes >= _STEP_BYTES:
+            self._step_bytes = 0
+            yield
+        if not self._plain:
+            yield from self._need(1)
+            self._plain = memoryview(self._take())
+        portion, self._plain = self._plain[:_PORTION_BYTES], self._plain[_PORTION_BYTES:]
+        self._step_bytes += len(portion)
         if self._kind < 0 and portion:
             self._kind, portion = portion[0], portion[1:]
         self._decoded += len(portion)
         if self._kind in COSTS:  # All other kinds are refused with memberlist's own error.
             check_cost(self._kind, self._decoded)
         self._decoder.feed(portion)
+
+    def _take(self) -> bytes:
+        """Removes a portion from the buffer, and returns it without compression."""
+        size = _PORTION_BYTES if self._lzw is None else _PACKED_PORTION_BYTES
+        portion = bytes(self._buffer[:size])
+        del self._buffer[:size]
+        if self._lzw is None:
+            return portion
+        self._step_bytes += _PACKED_FACTOR * len(portion)
+        return self._decompressed(self._lzw, portion[: self._left])
 
     def _decompressed(self, stream: lzw.Decompressor, data: bytes) -> bytes:
         self._left -= len(data)
@@ -263,9 +292,12 @@ class StreamReader:
             yield from self._refill()
 
     def _raw(self, size: int) -> Steps[bytes]:
-        while (data := self._decoder.next_raw(size)) is None:
+        blob, decoder = BytesIO(), self._decoder
+        while True:
+            size -= blob.write(decoder.next_raw(min(size, decoder.buffered)) or b"")
+            if not size:
+                return blob.getvalue()
             yield from self._refill()
-        return data
 
     def _push_pull(self, head: dict[bytes, object]) -> Steps[PushPull]:
         nodes = as_uint(head.get(b"Nodes"), 32)

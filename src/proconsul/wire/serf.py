@@ -199,28 +199,6 @@ def encode_user_event(message: UserEventMessage) -> bytes:
     )
 
 
-def encode_push_pull(message: PushPull) -> bytes:
-    """Returns the type byte and the message."""
-    events = [
-        {
-            "Events": [{"Name": name, "Payload": payload} for name, payload in at.events],
-            "LTime": at.ltime,
-        }
-        for at in message.events
-    ]
-    return _message(
-        MessageType.PUSH_PULL,
-        {
-            "EventLTime": message.event_ltime,
-            "Events": events,
-            "LTime": message.ltime,
-            "LeftMembers": message.left_members,
-            "QueryLTime": message.query_ltime,
-            "StatusLTimes": message.status_ltimes,
-        },
-    )
-
-
 def encode_query(message: Query) -> bytes:
     """Returns the type byte and the message."""
     return _message(

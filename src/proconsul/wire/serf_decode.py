@@ -2,52 +2,42 @@
 
 As in Go, trailing bytes and unknown keys are ignored, and missing keys have zero values. Different versions
 can therefore work together. For all other errors, the decoders raise `WireError`. `data` always includes the
-type byte.
+type byte. `wire.serf_state` decodes the state in a push/pull.
 """
 
 from __future__ import annotations
 
 from ipaddress import ip_address
-from typing import Any, Literal
-
-import msgpack
+from typing import Any
 
 from proconsul.util.address import Address
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps, finished
-from proconsul.wire.msgpack import as_bytes, as_text, as_uint, unpack_first
+from proconsul.wire.msgpack import as_bytes, as_text, as_uint, size_of_first, unpack_small
 from proconsul.wire.serf import (
     FILTERS_MAX,
     MESSAGE_BYTES_MAX,
     PING_VERSION,
-    STATE_BYTES_MAX,
     TAG_MAGIC_BYTE,
     Join,
     KeyResponse,
     Leave,
     MessageType,
     NodeFilter,
-    PushPull,
     Query,
     QueryResponse,
-    RecentEvents,
     Relay,
     TagFilter,
     UserEventMessage,
 )
 
-_ITEMS_MAX = 1 << 20
-_AT_ONCE = 1000
-"""How many names are decoded in one step."""
-_ITEM_LIMITS = {"max_array_len": 1000, "max_map_len": 64, "max_str_len": MESSAGE_BYTES_MAX}
-"""Limits for each item in a push/pull's state. The largest has all events of one Lamport time."""
-_MALFORMED = (msgpack.OutOfData, ValueError, TypeError, OverflowError, RecursionError)
+_ITEMS_MAX = 256
+"""The limit for a list in a message. The longest are the names in a filter, which must fit a datagram."""
 
 
 def _unpack(data: bytes, limit: int) -> Any:
     if len(data) > limit:
         raise WireError(f"serf message of {len(data)} bytes exceeds {limit}")
-    return unpack_first(data, items_max=_ITEMS_MAX)[0]
+    return unpack_small(data[: size_of_first(data)], _ITEMS_MAX)
 
 
 def _map(data: bytes, limit: int = MESSAGE_BYTES_MAX) -> dict[Any, Any]:
@@ -133,95 +123,6 @@ def decode_user_event(data: bytes) -> UserEventMessage:
     )
 
 
-def decode_push_pull(data: bytes) -> PushPull:
-    """Decodes the state and checks its type byte. Raises `WireError`."""
-    return finished(push_pull_steps(data))
-
-
-def push_pull_steps(data: bytes) -> Steps[PushPull]:
-    """Decodes the state in steps, because a peer may send hundreds of thousands of names."""
-    if message_type(data) is not MessageType.PUSH_PULL:
-        raise WireError(f"remote serf state has the bad type prefix {data[0]}")
-    if len(data) > STATE_BYTES_MAX:
-        raise WireError(f"serf message of {len(data)} bytes exceeds {STATE_BYTES_MAX}")
-    items = _Items(data)
-    clocks = dict.fromkeys((b"LTime", b"EventLTime", b"QueryLTime"), 0)
-    times, left, events = dict[str, int](), list[str](), list[RecentEvents]()
-    for _ in range(items.count("map")):
-        match items.next():
-            case b"StatusLTimes":
-                for at in range(1, items.count("map") + 1):
-                    name = as_text(items.next())
-                    times[name] = as_uint(items.next())
-                    if at % _AT_ONCE == 0:
-                        yield
-            case b"LeftMembers":
-                for at in range(1, items.count("array") + 1):
-                    left.append(as_text(items.next()))
-                    if at % _AT_ONCE == 0:
-                        yield
-            case b"Events":
-                count = 0
-                for _ in range(items.count("array")):
-                    if (entry := items.next()) is None:
-                        continue
-                    events.append(_recent_events(_as_map(entry)))
-                    count += 1 + len(events[-1].events)
-                    if count >= _AT_ONCE:
-                        count = 0
-                        yield
-            case bytes() as key if key in clocks:
-                clocks[key] = as_uint(items.next())
-            case _:
-                items.skip()
-    return PushPull(
-        clocks[b"LTime"], times, left, clocks[b"EventLTime"], events, clocks[b"QueryLTime"]
-    )
-
-
-def _recent_events(fields: dict[Any, Any]) -> RecentEvents:
-    events = (_as_map(event) for event in _as_list(fields.get(b"Events")))
-    return RecentEvents(
-        as_uint(fields.get(b"LTime")),
-        tuple((as_text(event.get(b"Name")), as_bytes(event.get(b"Payload"))) for event in events),
-    )
-
-
-class _Items:
-    """Reads the values of a message one after the other. Raises `WireError`."""
-
-    def __init__(self, data: bytes) -> None:
-        self._data = data
-        self._unpacker = msgpack.Unpacker(
-            raw=True, strict_map_key=False, max_buffer_size=len(data), **_ITEM_LIMITS
-        )
-        self._unpacker.feed(memoryview(data)[1:])
-
-    def count(self, kind: Literal["map", "array"]) -> int:
-        """Returns the number of items in the map or list that begins here; 0 for Go's nil."""
-        try:
-            if self._data[(at := 1 + self._unpacker.tell()) : at + 1] == b"\xc0":
-                self._unpacker.skip()
-                return 0
-            return int(getattr(self._unpacker, f"read_{kind}_header")())
-        except _MALFORMED as error:
-            raise WireError(f"serf: a {kind} was expected") from error
-
-    def skip(self) -> None:
-        """Skips a value that a newer peer may have added."""
-        try:
-            self._unpacker.skip()
-        except _MALFORMED as error:
-            raise WireError(f"malformed msgpack: {error or type(error).__name__}") from error
-
-    def next(self) -> Any:
-        """Decodes the next value."""
-        try:
-            return self._unpacker.unpack()
-        except _MALFORMED as error:
-            raise WireError(f"malformed msgpack: {error or type(error).__name__}") from error
-
-
 def decode_query(data: bytes) -> Query:
     """Decodes the message, which may have at most `FILTERS_MAX` filters. Raises `WireError`."""
     fields = _map(data[1:])
@@ -258,8 +159,7 @@ def decode_relay(data: bytes) -> Relay:
     """Decodes the header. The rest is the message to pass on. Raises `WireError`."""
     if len(data) > MESSAGE_BYTES_MAX:
         raise WireError(f"serf relay of {len(data)} bytes")
-    header, size = unpack_first(data[1:], items_max=_ITEMS_MAX)
-    fields = _as_map(header)
+    size, fields = size_of_first(data[1:]), _map(data[1:])
     to = _as_map(fields.get(b"DestAddr"))
     return Relay(
         _address(to.get(b"IP"), to.get(b"Port")),

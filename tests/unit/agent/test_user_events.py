@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import NamedTuple
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from proconsul.agent.events import (
     EVENTS_MAX,
     REMOTE_EXEC,
+    WAITING_MAX,
     UserEvent,
     UserEvents,
     check_event,
@@ -18,6 +20,8 @@ from proconsul.agent.events import (
 from proconsul.core.gossip.serf import UserEvent as GossipEvent
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.errors import DomainError
+from proconsul.drivers.turns import Turns
+from proconsul.testing.waiting import until
 from proconsul.util.errors import WireError
 
 ID = "b54fe110-7af5-cafc-d1fb-afc8ba432b1c"
@@ -69,8 +73,29 @@ def test_filters_choose_agents(filters: dict[str, str], meant: bool) -> None:
     services = [Service("db"), Service("web", ["v1", "x"])]
     events = UserEvents("n1", lambda: services, None)
     changed = events.changed()
-    events.heard(said(event(**filters)))
+
+    async def hear() -> None:
+        events.heard(said(event(**filters)))
+        await until(lambda: not events._waiting)
+
+    asyncio.run(hear())
     assert bool(events.recent()) is changed.is_set() is meant
+
+
+def test_filters_are_applied_in_steps_and_events_keep_their_order() -> None:
+    async def test() -> None:
+        events = UserEvents("n1", list, None)
+        events._turns = Turns(slice_s=0.0)
+        for ltime in range(20):
+            events.heard(said(event(node_filter="" if ltime % 2 else "(.?){120}$"), ltime))
+        assert not events.recent()
+        await until(lambda: len(events.recent()) == 20)
+        assert [heard.ltime for heard in events.recent()] == list(range(20))
+        for _ in range(2 * WAITING_MAX):
+            events.heard(said(event(node_filter="n")))
+        assert len(events._waiting) == WAITING_MAX
+
+    asyncio.run(test())
 
 
 def test_only_users_events_are_kept_and_only_the_last() -> None:

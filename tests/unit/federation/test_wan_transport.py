@@ -318,3 +318,18 @@ def test_a_retired_datacenter_gets_new_connections_and_loses_no_packet() -> None
         assert await packet(it.dialer.far[1]) == b"stays too"
 
     with_transport(test)
+
+
+def test_buffered_packets_are_handled_one_in_each_turn_of_the_loop() -> None:
+    async def test(it: Fixture) -> None:
+        near, far = memory_pair()
+        near.write_nowait((struct.pack(">I", 1) + b"x") * 100)
+        await near.write_eof()
+        serving = asyncio.create_task(it.transport.ingest_packets(far))
+        for _ in range(10):
+            await asyncio.sleep(0)
+        assert len(it.packets) <= 10
+        await serving
+        assert len(it.packets) == 100
+
+    with_transport(test)

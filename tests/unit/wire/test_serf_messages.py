@@ -10,8 +10,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proconsul.util.errors import WireError
+from proconsul.util.steps import finished
 from proconsul.wire import serf as wire
 from proconsul.wire import serf_decode as decode
+from proconsul.wire.serf_state import decode_state, encode_state
+
+
+def _decode_state(data: bytes) -> wire.PushPull:
+    return finished(decode_state(data))
+
 
 GOLDEN_FILE = Path(__file__).parents[2] / "golden" / "serf" / "messages.txt"
 GOLDEN = {
@@ -24,7 +31,7 @@ DECODERS = [
     decode.decode_join,
     decode.decode_leave,
     decode.decode_user_event,
-    decode.decode_push_pull,
+    _decode_state,
     decode.decode_query,
     decode.decode_query_response,
     decode.decode_relay,
@@ -95,7 +102,7 @@ def test_a_state_with_many_names_is_decoded_in_steps():
     names = [f"n{number}" for number in range(50_000)]
     moments = [wire.RecentEvents(at, (("e", b""),) * 500) for at in range(50)]
     state = wire.PushPull(1, dict.fromkeys(names, 1), names, 1, moments, 1)
-    steps, count = decode.push_pull_steps(wire.encode_push_pull(state)), 0
+    steps, count = decode_state(finished(encode_state(state))), 0
     while (found := next(steps, state)) is None:
         count += 1
     assert found is state
@@ -103,7 +110,7 @@ def test_a_state_with_many_names_is_decoded_in_steps():
 
 
 def test_golden_push_pull_with_its_mostly_nil_event_buffer():
-    state = decode.decode_push_pull(GOLDEN["push-pull"])
+    state = _decode_state(GOLDEN["push-pull"])
     assert state == wire.PushPull(
         ltime=2,
         status_ltimes={"theirs": 0, "ours": 1},
@@ -112,7 +119,7 @@ def test_golden_push_pull_with_its_mostly_nil_event_buffer():
         events=[wire.RecentEvents(1, (("deploy", b"now"),))],
         query_ltime=7,
     )
-    assert decode.decode_push_pull(wire.encode_push_pull(state)) == state
+    assert _decode_state(finished(encode_state(state))) == state
 
 
 def test_role_is_the_whole_meta_before_protocol_3():

@@ -21,6 +21,8 @@ PROGRAM_MAX = 2_000
 """The limit for instructions. Repetitions are expanded."""
 SMALL_PROGRAM_MAX, SMALL_EFFORT_MAX = 500, 40_000
 """The limits for filters of events and queries, which all members of a pool apply at once: about 3 ms."""
+_COMPILING_UNITS = 8
+"""The cost of parsing a character, and of adding an instruction."""
 
 
 class RegexpError(DomainError):
@@ -53,13 +55,23 @@ def small_regexp(source: str) -> Regexp:
     return finished(regexp_in_steps(source, SMALL_PROGRAM_MAX))
 
 
-def matching(source: str, texts: Iterable[str]) -> set[str]:
+def matching(source: str, texts: Iterable[str], effort: Effort | None = None) -> set[str]:
     """Returns those of `texts` that contain a match of a `small_regexp`.
 
-    Raises `RegexpError`, also if that takes too long.
+    Raises `RegexpError`, also if that takes too long. Several calls may share an `effort`.
     """
-    regexp = small_regexp(source)
+    return finished(matching_in_steps(source, texts, effort))
+
+
+def matching_in_steps(
+    source: str, texts: Iterable[str], effort: Effort | None = None
+) -> Steps[set[str]]:
+    """Does the same as `matching`, in steps."""
+    effort = effort or Effort(SMALL_EFFORT_MAX)
     try:
-        return finished(regexp.matching(texts, Effort(SMALL_EFFORT_MAX)))
+        effort.spend(_COMPILING_UNITS * min(len(source), EXPRESSION_CHARS_MAX))
+        regexp = yield from regexp_in_steps(source, SMALL_PROGRAM_MAX)
+        effort.spend(_COMPILING_UNITS * len(regexp))
+        return (yield from regexp.matching(texts, effort))
     except TooCostlyError:
         raise RegexpError("expression takes too long", source) from None

@@ -35,8 +35,11 @@ from proconsul.core.gossip.serf import (
     SnapshotAppend,
     UserEvent,
 )
-from proconsul.core.gossip.serf.events import SerfOutput
+from proconsul.core.gossip.serf.events import KeysChanged, SerfOutput
+from proconsul.drivers.gossip.key_saver import KeySaver
 from proconsul.drivers.gossip.pump import Pump
+from proconsul.drivers.gossip.relay import EventRelay
+from proconsul.drivers.gossip.relay import PoolEvent as PoolEvent  # noqa: PLC0414 - users of the pool need it
 from proconsul.drivers.gossip.snapshot_file import SnapshotFile
 from proconsul.drivers.gossip.targets import (
     JoinError,
@@ -51,11 +54,7 @@ from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import Stream
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
-from proconsul.util.errors import ProconsulError
 from proconsul.util.metrics import Labels, Metrics
-
-PoolEvent = MemberEvent | UserEvent | QueryEvent
-"""The events for `on_event`, which is called synchronously and in order, and must not block."""
 
 JOINS_AT_ONCE = 8
 
@@ -86,7 +85,7 @@ class GossipPool:
     ) -> None:
         """`own` is the event loop of the machine and the transport. The default is the running loop.
 
-        `keep_keyring` is called once, on that loop, when another member has accepted the keys. A mistyped key
+        `keep_keyring` is called once, on a thread, when another member has accepted the keys. A mistyped key
         must not be saved, because it would have priority over the corrected one. `newer_key` replaces all
         keys if members refuse them, but accept the newer one.
 
@@ -97,10 +96,11 @@ class GossipPool:
         self._own = own if own is not None else self._home
         self._metrics = metrics if metrics is not None else Metrics()
         self._labels: Labels = (("network", config.log_name.rpartition(".")[2]),)
-        self._config, self._transport, self._on_event = config, transport, on_event
+        self._config, self._transport = config, transport
         self._default_port = default_port
         self._rng: Rng = rng if rng is not None else random.Random()
         self._log = logging.getLogger(f"proconsul.{config.log_name}")
+        self._relay = EventRelay(on_event, self._log) if on_event is not None else None
         self._file: SnapshotFile | None = None
         if snapshot_path is not None:
             self._file = SnapshotFile(snapshot_path, rejoin_after_leave=config.rejoin_after_leave)
@@ -111,6 +111,7 @@ class GossipPool:
         self._leaving: asyncio.Future[None] | None = None
         self._queries: dict[int, tuple[asyncio.Future[None], Callable[[QueryReply], None]]] = {}
         self._keep_keyring, self._newer_key = keep_keyring, newer_key
+        self._keys = KeySaver(self._scope, self._respond)
         self._newer_key_turn = asyncio.Lock()
         self.left = False
 
@@ -122,6 +123,7 @@ class GossipPool:
         Raises `TransportError`, `ConfigError` or `SerfError`.
         """
         await self._own.run(self._start())
+        await self._caught_up()
 
     async def _start(self) -> None:
         previous = await self._file.load() if self._file is not None else None
@@ -192,6 +194,7 @@ class GossipPool:
             if not done.done():
                 done.set_result(None)
         await self._transport.aclose()
+        await self._keys.saved()
         await self._scope.aclose()
         if self._file is not None:
             file, self._file = self._file, None
@@ -205,7 +208,9 @@ class GossipPool:
         Targets are `host`, `host:port`, `name/host:port` or `[v6]:port`. With `ignore_old`, earlier user
         events are not delivered. Raises `JoinError` if there were targets and none could be joined.
         """
-        return await self._own.run(self._join(targets, ignore_old))
+        joined = await self._own.run(self._join(targets, ignore_old))
+        await self._caught_up()
+        return joined
 
     async def _join(self, targets: Sequence[str], ignore_old: bool) -> int:
         failures: list[tuple[str, str]] = []
@@ -220,6 +225,7 @@ class GossipPool:
         joined, refusals = await self._join_all(places, ignore_old)
         if not joined and any(is_of_other_keys(reason) for _, reason in refusals):
             joined, refusals = await self._join_by_newer_key(places, ignore_old, refusals)
+        await self._keys.saved()
         failures += refusals
         if joined == 0 and failures:
             raise JoinError(failures)
@@ -271,11 +277,7 @@ class GossipPool:
             self._log.warning(
                 "the gossip keys were rotated in the meantime: using the key in encrypt"
             )
-            if (save := self._config.save_keyring) is not None:
-                try:
-                    save(keyring.keys)
-                except ProconsulError as error:
-                    self._log.error("gossip keys could not be saved: %s", error)
+            self._save_keys()
             return joined, []
 
     async def _join_one(self, node: str, address: Address, ignore_old: bool) -> str | None:
@@ -368,6 +370,12 @@ class GossipPool:
             self._run()
 
         await self._own.run(asked())
+        await self._caught_up()
+
+    async def _caught_up(self) -> None:
+        """Lets `on_event` get the events of a request before its caller continues."""
+        if self._relay is not None:
+            await self._relay.caught_up()
 
     # --- state, which the machine's loop replaces as a whole --------------------------------------
 
@@ -445,6 +453,8 @@ class GossipPool:
             case QueryDone(query_id):
                 if (query := self._queries.get(query_id)) is not None and not query[0].done():
                     query[0].set_result(None)
+            case KeysChanged(key_query):
+                self._save_keys(key_query)
             case MemberEvent() | UserEvent() | QueryEvent():
                 if self._keep_keyring is not None and isinstance(output, MemberEvent):
                     self._keep_keys(output)
@@ -455,7 +465,11 @@ class GossipPool:
         joined = event.kind is MemberEventKind.JOIN and any(m.name != own for m in event.members)
         if joined and keyring is not None and keep is not None:
             self._keep_keyring = self._newer_key = None
-            keep(keyring.keys)
+            self._keys.save(keep, keyring)
+
+    def _save_keys(self, query: QueryEvent | None = None) -> None:
+        if (save := self._config.save_keyring) is not None and self.keyring is not None:
+            self._keys.save(save, self.keyring, query)
 
     def measure(self) -> None:
         """Updates the metrics that describe a state. Call it every few seconds."""
@@ -484,12 +498,5 @@ class GossipPool:
 
     def _tell(self, event: PoolEvent) -> None:
         self._count(event)
-        if self._on_event is not None:
-            self._home.post(self._heard, event)
-
-    def _heard(self, event: PoolEvent) -> None:
-        assert self._on_event is not None
-        try:
-            self._on_event(event)
-        except Exception:  # noqa: BLE001 - gossip must continue after an error in the handler
-            self._log.exception("handler of gossip events failed")
+        if self._relay is not None:
+            self._relay.put(event)

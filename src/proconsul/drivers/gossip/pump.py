@@ -7,6 +7,7 @@ due.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable
 
 from proconsul.core.gossip.memberlist import (
@@ -24,12 +25,18 @@ from proconsul.drivers.gossip.streams import GossipStream
 from proconsul.drivers.gossip.transport import GossipTransport
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import Stream, StreamError
-from proconsul.util.address import Address
+from proconsul.drivers.turns import BusyError, Turns, client
+from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.util.metrics import Labels, Metrics
+from proconsul.util.steps import Steps
+
+log = logging.getLogger("proconsul.memberlist")
 
 STREAM_GRACE_S = 5.0
 """The machine has time limits for its streams. This much later, the driver closes those that did not end."""
+WAITING_PACKET_BYTES_MAX = 2048
+"""Members send at most 1,400 bytes. Larger datagrams are dropped while others wait for their turn."""
 
 
 class Pump:
@@ -54,6 +61,7 @@ class Pump:
         """Kept here, because uvloop returns no `when()` for a timer that is already due."""
         self._streams: dict[int, GossipStream] = {}
         self._accepted_sid = 1
+        self._turns = Turns()
 
     def start(self) -> None:
         """Runs the machine's first step."""
@@ -72,7 +80,10 @@ class Pump:
         if self.closed:
             return
         for output in self.serf.take_outputs():
-            self._do(output)
+            try:
+                self._do(output)
+            except Exception:
+                log.exception("gossip failed to execute %s", type(output).__name__)
         at = self.serf.get_timer()
         timer = self._timer
         if at is None or self.closed or (timer is not None and self._timer_at <= at):
@@ -86,10 +97,11 @@ class Pump:
         self._timer = None
         if self.closed:
             return
-        self.serf.handle_timer(
-            self._loop.time()
-        )  # does nothing if the machine's timer is now later
-        self.run()
+        try:
+            self.serf.handle_timer(self._loop.time())  # does nothing if its timer is now later
+        except Exception:
+            log.exception("a timer of gossip failed")
+        self.run()  # also after an error, because gossip would stop without its timer
 
     def _do(self, output: Output) -> None:
         match output:
@@ -110,11 +122,31 @@ class Pump:
                 self._on_output(output)
 
     def packet(self, data: bytes, source: Address) -> None:
-        """Handles a datagram."""
-        if not self.closed:
-            self._metrics.incr("consul.memberlist.udp.received", len(data), self._labels)
-            self.serf.handle_packet(data, source, self._loop.time())
-            self.run()
+        """Handles a datagram. If there is too much work for one turn of the loop, the senders take turns."""
+        if self.closed:
+            return
+        self._metrics.incr("consul.memberlist.udp.received", len(data), self._labels)
+        if len(self._turns) and len(data) > WAITING_PACKET_BYTES_MAX:
+            return
+        before = client.set(source[0])
+        try:
+            _ = self._turns.begin(self._handled(data, source))
+        except BusyError:
+            return  # It is lost, as it would be in a full socket buffer.
+        finally:
+            client.reset(before)
+
+    def _handled(self, data: bytes, source: Address) -> Steps[None]:
+        try:
+            for _ in self.serf.packet_steps(data, source, self._loop.time()):
+                yield
+                if self.closed:
+                    return
+        except Exception:
+            log.exception("gossip failed to handle a packet: from=%s", host_port(source))
+        before = client.set("")  # Tasks that the outputs start are the agent's own work.
+        self.run()
+        client.reset(before)
 
     async def accept(self, stream: Stream) -> None:
         """Serves a stream that a peer opened, until it ends."""
@@ -166,7 +198,7 @@ class Pump:
                 self.serf.stream_eof(sid, self._loop.time())
                 self.run()
 
-        stream = self._streams[sid] = GossipStream(data, eof)
+        stream = self._streams[sid] = GossipStream(data, eof, self._turns.one_by_one)
         return stream
 
     def _stream_failed(self, sid: int, reason: str) -> None:

@@ -73,6 +73,8 @@ def test_large_streams_are_not_compressed(size: int, compressed: bool) -> None:
     delegate.state = b"a" * size
     sid = machine.join("x", OTHER, 101.0)
     machine.stream_connected(sid, 101.0)
+    for step in range(1, 20):
+        machine.handle_timer(101.0 + step / 100)
     (written,) = (o for o in machine.take_outputs() if isinstance(o, WriteStream))
     assert (written.data[0] == ml.Kind.COMPRESS) is compressed
     assert (len(written.data) < size) is compressed

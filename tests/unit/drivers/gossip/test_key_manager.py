@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from base64 import b64encode
 from collections.abc import Sequence
 
@@ -10,11 +11,13 @@ import pytest
 from gossip_in_memory import MemoryNetwork, MemoryTransport
 
 from proconsul.core.gossip.memberlist import Keyring, MemberlistConfig
-from proconsul.core.gossip.serf import SerfConfig
+from proconsul.core.gossip.serf import QueryEvent, SerfConfig
 from proconsul.drivers.gossip.key_manager import KeyManager, KeyOutcome
+from proconsul.drivers.gossip.key_saver import KeySaver
 from proconsul.drivers.gossip.keyring_file import KeyringFileError
 from proconsul.drivers.gossip.pool import GossipPool
 from proconsul.drivers.gossip.targets import JoinError
+from proconsul.drivers.scope import TaskScope
 from proconsul.testing import virtual_time
 
 OLD, NEW = b"o" * 16, b"n" * 32
@@ -160,6 +163,31 @@ def test_a_key_that_cannot_be_kept_is_a_failure() -> None:
     (outcome,) = virtual_time.run(pair.run(("install", told(NEW))))
     assert outcome.error == "1/2 nodes reported failure"
     assert outcome.messages == {"b": "Failed to write keyring file: disk full"}
+
+
+def test_keys_are_saved_on_a_thread_and_waiting_queries_share_one_write() -> None:
+    writes: list[tuple[bool, list[bytes]]] = []
+    answered: list[int] = []
+
+    def save(keys: Sequence[bytes]) -> None:
+        writes.append((threading.current_thread() is threading.main_thread(), list(keys)))
+
+    async def test() -> None:
+        async with TaskScope("test") as scope:
+            saver, keyring = (
+                KeySaver(scope, lambda query, _: answered.append(query.id)),
+                Keyring(OLD),
+            )
+            for number in range(20):
+                if number == 19:
+                    keyring.add(NEW)
+                saver.save(save, keyring, QueryEvent(1, number, "", b"", "", ("", 0), 0, 0.0))
+            assert answered == []
+            await saver.saved()
+
+    virtual_time.run(test())
+    assert writes == [(False, [OLD, NEW])]
+    assert answered == list(range(20))
 
 
 def test_a_silent_member_is_missed() -> None:

@@ -80,6 +80,7 @@ class BroadcastQueue:
         "_by_name",
         "_cluster_size",
         "_limit",
+        "_message_bytes_max",
         "_mult",
         "_serial",
         "_shortest",
@@ -87,9 +88,14 @@ class BroadcastQueue:
         "_tiers",
     )
 
-    def __init__(self, cluster_size: Callable[[], int], retransmit_mult: int) -> None:
-        """`cluster_size` returns the number of nodes."""
-        self._cluster_size = cluster_size
+    def __init__(
+        self,
+        cluster_size: Callable[[], int],
+        retransmit_mult: int,
+        message_bytes_max: int = 1 << 16,
+    ) -> None:
+        """`cluster_size` returns the number of nodes. No packet has room beyond `message_bytes_max`."""
+        self._cluster_size, self._message_bytes_max = cluster_size, message_bytes_max
         self._mult = retransmit_mult
         # Tier t contains the broadcasts that were sent t times.
         self._tiers: list[_Tier] = []
@@ -106,11 +112,15 @@ class BroadcastQueue:
     def queue(
         self, message: bytes, name: str = "", finished: Callable[[], None] | None = None
     ) -> None:
-        """Adds a message. Without a name, it replaces nothing."""
+        """Adds a message. Without a name, it replaces nothing. One that could never be sent is dropped."""
         if name:
             old = self._by_name.get(name)
             if old is not None:
                 self._remove(old)
+        if len(message) > self._message_bytes_max:
+            if finished is not None:
+                finished()
+            return
         self._serial += 1
         broadcast = Broadcast(name, message, finished, self._serial)
         if name:

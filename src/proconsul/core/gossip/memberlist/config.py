@@ -68,7 +68,7 @@ class MemberlistConfig(Struct, frozen=True, kw_only=True):
     compress_min_bytes: int = 128
     """Smaller packets are not compressed, because LZW's 9-bit codes and the wrapper would cost more."""
     compress_max_bytes: int = 128 << 10
-    """Larger push/pulls are not compressed: LZW would block the loop for about 0.1 microseconds per byte."""
+    """Larger push/pulls are not compressed: LZW takes about 0.1 microseconds per byte."""
     udp_buffer_bytes: int = 1400
     require_node_names: bool = False
     """Refuses to send to an address whose node name is unknown, as in a WAN through gateways."""
@@ -103,6 +103,11 @@ class MemberlistConfig(Struct, frozen=True, kw_only=True):
                 self.delegate_version,
             )
         )
+
+    @property
+    def rumour_bytes_max(self) -> int:
+        """The size of the largest rumour that fits into a packet, with all headers and any encryption."""
+        return self.udp_buffer_bytes - 50
 
     @property
     def encryption_version(self) -> int:

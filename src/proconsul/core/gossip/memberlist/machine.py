@@ -21,6 +21,7 @@ from proconsul.core.gossip.memberlist.types import Delegate, JoinDone, LeaveDone
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
 from proconsul.util.errors import WireError
+from proconsul.util.steps import Steps, finished
 from proconsul.util.throttle import Throttle
 from proconsul.wire.memberlist import (
     Kind,
@@ -37,6 +38,9 @@ from proconsul.wire.memberlist_crypto import Keyring
 from proconsul.wire.memberlist_packet import unwrap_packet
 
 _SCALE_THRESHOLD = 32
+PINGS_PER_PACKET_MAX = 4
+"""Members send one. Each is answered by a larger packet, to an address that the sender chooses."""
+_PINGS = (int(Kind.PING), int(Kind.INDIRECT_PING))
 
 
 _Handler = Callable[[bytes, Address, float], None]
@@ -189,6 +193,10 @@ class Memberlist:
 
     def handle_packet(self, data: bytes, source: Address, now: float) -> None:
         """Handles a datagram. Never raises: malformed packets are counted and dropped."""
+        finished(self.packet_steps(data, source, now))
+
+    def packet_steps(self, data: bytes, source: Address, now: float) -> Steps[None]:
+        """Does the same as `handle_packet`, one message in each step. Other inputs may come in between."""
         self._now = now
         counters = self.counters
         keyring = self.config.keyring
@@ -200,9 +208,13 @@ class Memberlist:
             counters.packets_malformed += 1
             self._log_dropped(f"dropped packet: {error}", source, now)
             return
-        handlers = self._handlers
+        handlers, pings = self._handlers, 0
         for kind, body in messages:
+            yield
+            pings += kind in _PINGS
             try:
+                if pings > PINGS_PER_PACKET_MAX:
+                    raise WireError(f"more than {PINGS_PER_PACKET_MAX} pings in a packet")
                 handlers[kind](body, source, now)
             except WireError as error:
                 counters.messages_malformed += 1
@@ -223,7 +235,7 @@ class Memberlist:
     def stream_connected(self, sid: int, now: float) -> None:
         """Reports that `OpenStream` succeeded."""
         self._now = now
-        self._streams.connected(sid)
+        self._streams.connected(sid, now)
 
     def stream_data(self, sid: int, data: bytes, now: float) -> None:
         """Handles bytes from a stream."""

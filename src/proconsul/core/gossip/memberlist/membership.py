@@ -11,7 +11,7 @@ to refute a rumour.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from proconsul.core.gossip.memberlist.broadcast import BroadcastQueue
 from proconsul.core.gossip.memberlist.config import MemberlistConfig
@@ -65,6 +65,8 @@ class Membership:
         self._ring: list[Node] = []
         """The same nodes in the order in which they are probed."""
         self._ring_index = 0
+        self._names: dict[Address, str] = {}
+        """The name of the node that was last alive at each address."""
         self._suspicions: dict[str, tuple[Suspicion, Timer]] = {}
         self._incarnation = 0
         self._outlive_at = float("-inf")
@@ -78,7 +80,9 @@ class Membership:
         self.on_left: Callable[[Node, bytes], None] = lambda node, rumour: None
         """Called with another node that is said to have left, and with that rumour."""
         self.awareness = Awareness(config.awareness_max_multiplier)
-        self.broadcasts = BroadcastQueue(lambda: len(self.nodes), config.retransmit_mult)
+        self.broadcasts = BroadcastQueue(
+            lambda: len(self.nodes), config.retransmit_mult, config.rumour_bytes_max
+        )
 
     # --- the local node ------------------------------------------------------------------------
 
@@ -123,7 +127,11 @@ class Membership:
 
     def name_at(self, address: Address) -> str:
         """Returns the name of the node at `address`, or "". Peers older than Consul 1.8 do not send it."""
-        return next((node.name for node in self._ring if node.address == address), "")
+        return self._names.get(address, "")
+
+    def _forget_address(self, node: Node) -> None:
+        if self._names.get(node.address) == node.name:
+            del self._names[node.address]
 
     # --- rumours -------------------------------------------------------------------------------
 
@@ -172,7 +180,9 @@ class Membership:
         node.incarnation, node.meta = m.incarnation, m.meta
         if m.versions:
             node.versions = m.versions
+        self._forget_address(node)
         node.set_address(m.addr, m.port)
+        self._names[node.address] = node.name
         if old_state is not _ALIVE:
             node.state, node.state_change = _ALIVE, now
         if old_state >= _DEAD:
@@ -419,6 +429,7 @@ class Membership:
             aged = node.gone and now - node.state_change > keep_s
             if aged and node.name != self._config.name:
                 del self.nodes[node.name]
+                self._forget_address(node)
                 self._claims.pop(node.name, None)
             else:
                 kept.append(node)
@@ -438,12 +449,12 @@ class Membership:
                     break
         return found
 
-    def rows(self) -> list[NodeRow]:
-        """Returns the whole table for a push/pull."""
-        return [
+    def rows(self) -> Iterator[NodeRow]:
+        """Returns the whole table for a push/pull. Each row shows its node at the time when it is taken."""
+        return (
             NodeRow(n.name, n.addr, n.port, n.meta, n.incarnation, n.state, n.versions)
-            for n in self._ring
-        ]
+            for n in self._ring.copy()
+        )
 
     def incompatible(self, rows: Sequence[NodeRow]) -> str | None:
         """Returns why `rows` cannot be merged, or None: a node uses a version that not all others support.

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 
 from proconsul.core.gossip.memberlist.config import MemberlistConfig
 from proconsul.core.gossip.memberlist.membership import Membership
 from proconsul.core.gossip.memberlist.packets import Sealer
+from proconsul.core.gossip.memberlist.tables import Tables
 from proconsul.core.gossip.memberlist.timers import Timer, TimerHeap
 from proconsul.core.gossip.memberlist.types import (
     CloseStream,
@@ -20,16 +21,16 @@ from proconsul.core.gossip.memberlist.types import (
 )
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps
-from proconsul.wire.memberlist import Ack, NodeRow, Ping, encode_ack, encode_ping
+from proconsul.util.steps import Steps, finished
+from proconsul.wire.memberlist import Ack, Ping, encode_ack, encode_ping
 from proconsul.wire.memberlist_stream import (
     ErrorReply,
     PushPull,
     StreamMessage,
     StreamReader,
     UserMessage,
+    compressed,
     encode_error,
-    encode_push_pull,
     encode_user_stream,
     wrap_stream,
 )
@@ -40,9 +41,8 @@ _BUFFERED_BYTES_MAX = 64 << 20
 """The limit for all accepted streams together."""
 _PAUSE_S = 0.008
 """The pause between two portions of reading, which take about 4 ms each."""
-_ROWS_AT_ONCE, _JUDGED_AT_ONCE = 100, 2000
-"""Rows of a peer's table per step. New nodes cost 0.1 ms each. The owner checks larger portions, since it
-may compare nodes with each other."""
+_WRITING_PAUSE_S = 0.001
+"""The pause between two steps of encoding our table. Many members may wait for it when they join."""
 _NAMES_REQUIRED = "memberlist: node names are required by configuration but one was not provided"
 
 Done = Callable[[str | None], None]
@@ -53,7 +53,8 @@ class _Session:
     """One open stream."""
 
     __slots__ = (
-        "done", "ended", "held", "join", "merging", "on_message", "peer", "reader", "request", "timer",
+        "done", "ended", "held", "join", "on_message", "peer", "reader", "request", "timer", "work",
+        "writing",
     )  # fmt: skip
 
     def __init__(
@@ -61,7 +62,7 @@ class _Session:
         peer: str,
         reader: StreamReader,
         timer: Timer,
-        request: Callable[[], bytes] | None = None,
+        request: bytes | None = None,
         on_message: OnMessage | None = None,
         done: Done | None = None,
         join: bool | None = None,
@@ -70,7 +71,7 @@ class _Session:
         self.reader = reader
         self.timer = timer
         self.request = request
-        """Returns the bytes to write once connected; None for an accepted stream."""
+        """The message to write once connected; b"" for a push/pull, and None for an accepted stream."""
         self.on_message = on_message
         """Checks the answer and returns an error text or None. None if no answer is expected."""
         self.done = done
@@ -78,8 +79,10 @@ class _Session:
         """True if the peer has closed its side."""
         self.join = join
         """For an outgoing push/pull: True if it is for a join. None for all other streams."""
-        self.merging: Steps[str | None] | None = None
-        """The merging of a peer's table, while it lasts."""
+        self.work: Steps[None] | None = None
+        """The encoding of our table or the merging of the peer's, while it lasts."""
+        self.writing = False
+        """True while `work` encodes our table."""
         self.held = 0
         """This stream's part of `Streams._buffered`."""
 
@@ -106,20 +109,18 @@ class Streams:
         self._log = log
         self._sessions: dict[int, _Session] = {}
         self._last_sid = 0
-        self._now = 0.0
-        """The time of the present step of merging."""
+        self._tables = Tables(delegate, membership)
         self._accepted = 0
         self._buffered = 0
         self._unread: deque[int] = deque()
-        """Streams whose messages have arrived, but are not read yet."""
+        """Streams whose messages have arrived, but are not read yet, or that have other `work`."""
+        self._is_scheduled = False
+        """True if there is a timer for `_continue`."""
 
     # --- requests ------------------------------------------------------------------------------
 
     def push_pull(self, node: str, address: Address, join: bool, now: float, done: Done) -> int:
         """Exchanges the whole state. `done` gets an error text or None. Returns the sid."""
-
-        def request() -> bytes:
-            return self._local_state(join)
 
         def refuse(message: StreamMessage) -> str | None:
             if isinstance(message, ErrorReply):
@@ -127,7 +128,7 @@ class Streams:
             return f"expected a push/pull, received {type(message).__name__}"
 
         deadline = now + self._config.tcp_timeout_s
-        return self._open(node, address, deadline, request, refuse, done, join)
+        return self._open(node, address, deadline, b"", refuse, done, join)
 
     def ping(self, node: Node, ping: Ping, deadline: float, ok: Callable[[], None]) -> None:
         """Pings over a stream. `ok` is called if the answer arrives before `deadline`."""
@@ -138,12 +139,12 @@ class Streams:
             ok()
             return None
 
-        self._open(node.name, node.address, deadline, lambda: encode_ping(ping), answer, _quiet)
+        self._open(node.name, node.address, deadline, encode_ping(ping), answer, _quiet)
 
     def user_message(self, node: str, address: Address, data: bytes, now: float, done: Done) -> int:
         """Sends a user message of any size. `done` is called when it is written."""
         deadline = now + self._config.tcp_timeout_s
-        return self._open(node, address, deadline, lambda: encode_user_stream(data), None, done)
+        return self._open(node, address, deadline, encode_user_stream(data), None, done)
 
     # --- inputs --------------------------------------------------------------------------------
 
@@ -159,12 +160,16 @@ class Streams:
         )
         self._sessions[sid] = _Session(host_port(source), self._reader(), timer)
 
-    def connected(self, sid: int) -> None:
+    def connected(self, sid: int, now: float) -> None:
         """Sends the request, because the stream is now connected."""
         session = self._sessions.get(sid)
         if session is None or session.request is None:
             return
-        self._write(sid, session.request())
+        if session.join is not None:
+            session.work = self._table_written(sid, session, session.join)
+            self._work(sid, session, session.work, now)
+            return
+        self._write(sid, session.request)
         if session.on_message is None:
             self._end(sid, None)
 
@@ -175,23 +180,33 @@ class Streams:
             return
         self._read(sid, session, lambda: session.reader.feed(data), now)
 
-    def _continue_later(self, sid: int, now: float) -> None:
-        """Schedules the next portion of a message that takes long to read."""
-        if not self._unread:
-            self._timers.add(now + _PAUSE_S, self._continue)
-        if sid not in self._unread:
+    def _continue_later(self, sid: int, now: float, *, first: bool = False) -> None:
+        """Schedules the next portion of a stream's work, after that of all others unless `first`."""
+        if first:
+            if sid in self._unread:
+                self._unread.remove(sid)
+            self._unread.appendleft(sid)
+        elif sid not in self._unread:
             self._unread.append(sid)
+        self._schedule(now + (_WRITING_PAUSE_S if first else _PAUSE_S))
+
+    def _schedule(self, when: float) -> None:
+        if self._unread and not self._is_scheduled:
+            self._is_scheduled = True
+            self._timers.add(when, self._continue)
 
     def _continue(self, now: float) -> None:
-        """Reads the next portion of one message, and leaves time for other work afterwards."""
+        """Does the next portion of one stream's work, and leaves time for other work afterwards."""
+        self._is_scheduled = False
         sid = self._unread.popleft()
-        if self._unread:
-            self._timers.add(now + _PAUSE_S, self._continue)
         session = self._sessions.get(sid)
-        if session is not None and session.merging is not None:
-            self._continue_merging(sid, session, session.merging, now)
-        elif session is not None:
-            self._read(sid, session, session.reader.work, now)
+        try:
+            if session is not None and session.work is not None:
+                self._work(sid, session, session.work, now)
+            elif session is not None:
+                self._read(sid, session, session.reader.work, now)
+        finally:
+            self._schedule(now + _PAUSE_S)
 
     def _read(
         self, sid: int, session: _Session, read: Callable[[], StreamMessage | None], now: float
@@ -218,33 +233,31 @@ class Streams:
             return
         if isinstance(message, PushPull) and (incoming or session.join is not None):
             join = message.join if session.join is None else session.join
-            session.merging = self._exchanged(sid, message, join, incoming=incoming)
+            session.work = self._exchanged(sid, session, message, join)
             others = incoming and bool(self._unread)
             if incoming:  # even if it ends at once, so that the next one waits
                 self._continue_later(sid, now)
             if not others:
-                self._continue_merging(sid, session, session.merging, now)
+                self._work(sid, session, session.work, now)
         elif incoming:
             self._end(sid, self._answer(sid, message))
         else:
             self._end(sid, session.on_message(message) if session.on_message else None)
 
-    def _continue_merging(
-        self, sid: int, session: _Session, merging: Steps[str | None], now: float
-    ) -> None:
-        """Merges the next part of a peer's table."""
-        self._now = now
+    def _work(self, sid: int, session: _Session, work: Steps[None], now: float) -> None:
+        """Runs the next step of `work`. Our table is encoded for one peer after the other."""
+        self._tables.now = now
         try:
-            next(merging)
-        except StopIteration as finished:
-            self._end(sid, finished.value)
+            next(work)
+        except StopIteration:
+            session.work = None
         else:
-            self._continue_later(sid, now)
+            self._continue_later(sid, now, first=session.writing)
 
     def eof(self, sid: int) -> None:
         """Handles the end of the peer's data."""
         session = self._sessions.get(sid)
-        if session is not None and (session.reader.busy or session.merging is not None):
+        if session is not None and (session.reader.busy or session.work is not None):
             session.ended = True  # the message may be complete, but not read yet
             return
         self._end(sid, "unexpected EOF")
@@ -260,7 +273,7 @@ class Streams:
         node: str,
         address: Address,
         deadline: float,
-        request: Callable[[], bytes],
+        request: bytes,
         on_message: OnMessage | None,
         done: Done,
         join: bool | None = None,
@@ -298,10 +311,15 @@ class Streams:
         return StreamReader(self._config.keyring, self._config.verify_incoming)
 
     def _write(self, sid: int, message: bytes) -> None:
+        finished(self._written(sid, message))
+
+    def _written(self, sid: int, message: bytes) -> Steps[None]:
         config = self._config
+        if config.compress and len(message) <= config.compress_max_bytes:
+            message = yield from compressed(message)
         data = wrap_stream(
             message,
-            compress=config.compress and len(message) <= config.compress_max_bytes,
+            compress=False,
             keyring=self._sealer.keyring,
             encryption_version=config.encryption_version,
             nonce=self._sealer.nonce(),
@@ -322,44 +340,18 @@ class Streams:
             return None
         return f"unexpected {type(message).__name__}"
 
-    def _local_state(self, join: bool) -> bytes:
-        return encode_push_pull(join, self._membership.rows(), self._delegate.local_state(join))
+    def _table_written(self, sid: int, session: _Session, join: bool) -> Steps[None]:
+        session.writing = True
+        yield from self._written(sid, (yield from self._tables.encoded(join)))
+        session.writing = False
 
-    def _exchanged(
-        self, sid: int, message: PushPull, join: bool, *, incoming: bool
-    ) -> Steps[str | None]:
-        """Merges a peer's table. If the peer asked for the exchange, it first gets our table."""
+    def _exchanged(self, sid: int, session: _Session, message: PushPull, join: bool) -> Steps[None]:
+        """Merges a peer's table and ends the stream. A peer that asked for the exchange first gets ours."""
+        incoming = session.request is None
+        session.writing = False
         if incoming:
-            self._write(sid, self._local_state(message.join))
-        return (yield from self._merged(message, join, asked=not incoming))
-
-    def _merged(self, message: PushPull, join: bool, *, asked: bool) -> Steps[str | None]:
-        """Merges a peer's table in steps. Returns why it is refused, or None."""
-        error = self._membership.incompatible(message.rows)
-        if error is not None:
-            return error
-        for portion in _portions(message.rows, _JUDGED_AT_ONCE) if join else ():
-            error = self._delegate.notify_merge(
-                [
-                    Node(r.name, r.addr, r.port, r.meta, r.versions, r.state, r.incarnation)
-                    for r in portion
-                ]
-            )
-            if error is not None:
-                return error
-            if len(portion) == _JUDGED_AT_ONCE:
-                yield
-        for portion in _portions(message.rows, _ROWS_AT_ONCE):
-            self._membership.merge(portion, self._now, asked=asked)
-            if len(portion) == _ROWS_AT_ONCE:
-                yield
-        if message.user_state is not None:
-            yield from self._delegate.merge_remote_state(message.user_state, join)
-        return None
-
-
-def _portions(rows: Sequence[NodeRow], size: int) -> Iterator[Sequence[NodeRow]]:
-    return (rows[at : at + size] for at in range(0, len(rows), size))
+            yield from self._table_written(sid, session, join)
+        self._end(sid, (yield from self._tables.merged(message, join, asked=not incoming)))
 
 
 def _quiet(error: str | None) -> None:

@@ -15,6 +15,8 @@ PROTOCOL_MIN: Final = 2
 PROTOCOL_MAX: Final = 5
 USER_EVENT_BYTES_MAX: Final = 9 * 1024
 """No configuration may exceed this limit, because an event must fit into one packet."""
+RECEIVED_BYTES_MAX: Final = USER_EVENT_BYTES_MAX + 1024
+"""The limit for every received message. Events are the largest."""
 
 MergeHook = Callable[[Sequence[Member]], str | None]
 """Checks nodes that want to join, or that we want to join. Returns a reason to refuse, or None."""
@@ -44,6 +46,8 @@ class SerfConfig(Struct, frozen=True, kw_only=True):
     reconnect_interval_s: float = 30.0
     reconnect_timeout_s: float = 3 * 24 * 3600.0
     tombstone_timeout_s: float = 24 * 3600.0
+    gone_max: int = 30_000
+    """Failed members and those that left, together. Beyond this, the oldest are forgotten early."""
     recent_intent_timeout_s: float = 300.0
     queue_check_interval_s: float = 30.0
     queue_depth_min: int = 4096
@@ -64,7 +68,7 @@ class SerfConfig(Struct, frozen=True, kw_only=True):
 
     merge: MergeHook | None = None
     save_keyring: SaveKeyring | None = None
-    """Called before a key query is answered. None keeps keys only in memory."""
+    """The driver calls it for `KeysChanged`. None keeps keys only in memory."""
 
     def __post_init__(self) -> None:
         if not PROTOCOL_MIN <= self.protocol_version <= PROTOCOL_MAX:

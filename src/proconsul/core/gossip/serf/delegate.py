@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from proconsul.core.gossip.memberlist.types import Node
+from proconsul.core.gossip.serf.config import RECEIVED_BYTES_MAX
 from proconsul.core.gossip.serf.coordinate import Coordinate, CoordinateError
 from proconsul.core.gossip.serf.member import Member, MemberStatus
 from proconsul.core.gossip.serf.roster import Seen
@@ -14,6 +15,7 @@ from proconsul.util.steps import Steps
 from proconsul.wire import serf as wire
 from proconsul.wire import serf_decode as decode
 from proconsul.wire.memberlist import NodeState
+from proconsul.wire.serf_state import decode_state, encode_state
 
 if TYPE_CHECKING:
     from proconsul.core.gossip.memberlist.broadcast import BroadcastQueue
@@ -45,8 +47,9 @@ def _seen(node: Node) -> Seen:
 
 
 _GONE = {NodeState.LEFT: MemberStatus.LEFT, NodeState.DEAD: MemberStatus.FAILED}
-_AT_ONCE = 500
-"""Names in a peer's state that are handled per step."""
+_AT_ONCE, _EVENTS_AT_ONCE = 500, 100
+"""How many names and events of a peer's state are handled in one step."""
+_LTIME_MAX = 2**64 - 1
 
 
 class SerfDelegate:
@@ -72,10 +75,10 @@ class SerfDelegate:
             messages += taken
         return messages
 
-    def local_state(self, join: bool) -> bytes:
+    def local_state(self, join: bool) -> Steps[bytes]:
         """Returns clocks, status times, nodes that left, and recent events."""
         serf = self._serf
-        return wire.encode_push_pull(
+        return encode_state(
             wire.PushPull(
                 ltime=serf.clock.time,
                 status_ltimes=serf.roster.status_ltimes(),
@@ -93,7 +96,7 @@ class SerfDelegate:
         """Merges the peer's `local_state`."""
         serf = self._serf
         try:
-            state = yield from decode.push_pull_steps(data)
+            state = yield from decode_state(data)
         except WireError as error:
             serf.log.error("remote state: %s", error)
             return
@@ -101,10 +104,12 @@ class SerfDelegate:
         serf.clock.witness(state.ltime - 1)
         serf.event_clock.witness(state.event_ltime - 1)
         serf.queries.clock.witness(state.query_ltime - 1)
-        left = set(state.left_members)
-        for at, name in enumerate(left, 1):
+        left: set[str] = set()
+        for at, name in enumerate(state.left_members, 1):
+            left.add(name)
             # We know only that the node left after its last known status.
-            serf.hear_leave(wire.Leave(state.status_ltimes.get(name, 0) + 1, name))
+            ltime = min(state.status_ltimes.get(name, 0) + 1, _LTIME_MAX)
+            serf.hear_leave(wire.Leave(ltime, name))
             if at % _AT_ONCE == 0:
                 yield
         for at, (name, ltime) in enumerate(state.status_ltimes.items(), 1):
@@ -118,7 +123,7 @@ class SerfDelegate:
         heard = ((group.ltime, *event) for group in state.events for event in group.events)
         for at, (ltime, name, payload) in enumerate(heard, 1):
             serf.hear_user_event(wire.UserEventMessage(ltime, name, payload))
-            if at % _AT_ONCE == 0:
+            if at % _EVENTS_AT_ONCE == 0:
                 yield
 
     # --- messages -------------------------------------------------------------------------------
@@ -131,6 +136,8 @@ class SerfDelegate:
             self._serf.log.warning("serf message dropped: %s", error)
 
     def _dispatch(self, data: bytes) -> None:
+        if len(data) > RECEIVED_BYTES_MAX:
+            raise WireError(f"serf message of {len(data)} bytes exceeds {RECEIVED_BYTES_MAX}")
         serf = self._serf
         queue: BroadcastQueue = serf.intent_broadcasts
         news = False
@@ -155,6 +162,7 @@ class SerfDelegate:
                 raise WireError(f"unexpected serf message {other.name}")
         if news:
             queue.queue(bytes(data))
+            queue.prune(serf.queue_depth)
 
     # --- members --------------------------------------------------------------------------------
 

@@ -73,4 +73,12 @@ class SnapshotAppend(msgspec.Struct, frozen=True):
     durable: bool
 
 
-SerfOutput = MemberEvent | UserEvent | QueryEvent | QueryReply | QueryDone | SnapshotAppend
+class KeysChanged(msgspec.Struct, frozen=True):
+    """A key query has changed the keyring. Save it, and then answer `query` with a `KeyResponse`."""
+
+    query: QueryEvent
+
+
+SerfOutput = (
+    MemberEvent | UserEvent | QueryEvent | QueryReply | QueryDone | SnapshotAppend | KeysChanged
+)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from proconsul.core.gossip.serf.config import SerfError
-from proconsul.core.gossip.serf.events import QueryEvent
+from proconsul.core.gossip.serf.events import KeysChanged, QueryEvent
 from proconsul.core.gossip.serf.queries import Queries
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.wire import serf as wire
@@ -52,7 +52,7 @@ class InternalQueries:
             return
         member = self._node.roster.get(node)
         answer = None
-        if member is not None:
+        if member is not None and member.address[0]:
             answer = wire.WireMember(
                 name=member.name,
                 address=member.address,
@@ -72,8 +72,6 @@ class InternalQueries:
         change = {"install-key": keyring.add, "use-key": keyring.use}.get(operation, keyring.remove)
         try:
             change(decode_key_request(event.payload))
-            if (save := self._node.config.save_keyring) is not None:
-                save(keyring.keys)
         except WireError as error:
             self._node.log.error("malformed key request: %s", error)
             self._answer(event, wire.KeyResponse(False))
@@ -81,7 +79,10 @@ class InternalQueries:
             self._node.log.error("failed to %s: %s", operation, error)
             self._answer(event, wire.KeyResponse(False, str(error)))
         else:
-            self._answer(event, wire.KeyResponse(True))
+            if self._node.config.save_keyring is None:
+                self._answer(event, wire.KeyResponse(True))
+            else:
+                self._node.emit(KeysChanged(event))
 
     def _list_keys(self, event: QueryEvent) -> None:
         if self._keyring is None:

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Generic, TypeVar
 
+from msgspec import Struct
+
 _TIME_MAX = 2**63
 """Higher times are ignored, because accepting one would make it impossible to order later messages."""
 
@@ -32,6 +34,18 @@ T = TypeVar("T")
 
 _PER_TIME_MAX = 1024
 """Different items with the same Lamport time. Normal clusters have a few; more is a flood."""
+RING_BYTES_MAX = 4 << 20
+"""Beyond this, the oldest times are forgotten early. 512 of Consul's largest events need a tenth of it."""
+_ITEM_BYTES = 200
+"""The memory of an item without its content."""
+
+
+class _Slot(Struct, Generic[T]):
+    """The items of one Lamport time, and the memory that they need."""
+
+    ltime: int
+    items: list[T]
+    size: int = 0
 
 
 class RecentRing(Generic[T]):
@@ -39,24 +53,31 @@ class RecentRing(Generic[T]):
 
     def __init__(self, size: int) -> None:
         self._size = size
-        self._slots: list[tuple[int, list[T]] | None] = [None] * size
+        self._slots: dict[int, _Slot[T]] = {}
+        self._bytes = 0
         self.min_time = 0
-        """Earlier items are ignored, because they were delivered before a restart, or are not wanted."""
+        """Earlier items are ignored, because they may have been delivered already, or are not wanted."""
 
-    def add(self, ltime: int, item: T, current: int) -> bool:
-        """Returns True if `item` is new. `current` is the clock after it received `ltime`."""
-        if ltime < self.min_time or (current > self._size and ltime < current - self._size):
+    def add(self, ltime: int, item: T, current: int, size: int = 0) -> bool:
+        """Returns True if `item` of `size` bytes is new. `current` is the clock after it received `ltime`."""
+        if not max(self.min_time, current - self._size) <= ltime <= current:
             return False
         index = ltime % self._size
-        slot = self._slots[index]
-        if slot is None or slot[0] != ltime:
-            self._slots[index] = (ltime, [item])
-            return True
-        if item in slot[1] or len(slot[1]) >= _PER_TIME_MAX:
+        slot = self._slots.get(index)
+        if slot is None or slot.ltime != ltime:
+            self._bytes -= slot.size if slot is not None else 0
+            slot = self._slots[index] = _Slot(ltime, [])
+        if item in slot.items or len(slot.items) >= _PER_TIME_MAX:
             return False
-        slot[1].append(item)
+        slot.items.append(item)
+        slot.size += size + _ITEM_BYTES
+        self._bytes += size + _ITEM_BYTES
+        while self._bytes > RING_BYTES_MAX:
+            oldest = self._slots.pop(min(slot.ltime for slot in self._slots.values()) % self._size)
+            self._bytes -= oldest.size
+            self.min_time = max(self.min_time, oldest.ltime + 1)
         return True
 
     def entries(self) -> list[tuple[int, list[T]]]:
         """Returns all remembered items as (Lamport time, items)."""
-        return [slot for slot in self._slots if slot is not None]
+        return [(slot.ltime, slot.items) for _, slot in sorted(self._slots.items())]

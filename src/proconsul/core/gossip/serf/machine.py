@@ -19,6 +19,7 @@ from proconsul.core.gossip.serf.queries import QueryParams
 from proconsul.core.gossip.serf.rejoin import Rejoiner
 from proconsul.core.gossip.serf.snapshot import Snapshot
 from proconsul.util.clock import Rng
+from proconsul.util.steps import Steps
 from proconsul.wire import serf as wire
 
 Output = MemberlistOutput | SerfOutput
@@ -52,6 +53,11 @@ class Serf:
         """Handles a datagram."""
         self.node.now = now
         self.memberlist.handle_packet(data, source, now)
+
+    def packet_steps(self, data: bytes, source: tuple[str, int], now: float) -> Steps[None]:
+        """Does the same as `handle_packet` in steps. Other inputs may come in between."""
+        self.node.now = now
+        return self.memberlist.packet_steps(data, source, now)
 
     def stream_accepted(self, sid: int, source: tuple[str, int], now: float) -> None:
         """Handles a stream that a peer opened."""

@@ -14,7 +14,13 @@ from msgspec.structs import replace
 
 from proconsul.core.gossip.memberlist import LeaveDone, Memberlist
 from proconsul.core.gossip.memberlist.broadcast import BroadcastQueue
-from proconsul.core.gossip.serf.config import PROTOCOL_MAX, PROTOCOL_MIN, SerfConfig, SerfError
+from proconsul.core.gossip.serf.config import (
+    PROTOCOL_MAX,
+    PROTOCOL_MIN,
+    USER_EVENT_BYTES_MAX,
+    SerfConfig,
+    SerfError,
+)
 from proconsul.core.gossip.serf.coordinate import Coordinate, CoordinateClient
 from proconsul.core.gossip.serf.delegate import SerfDelegate
 from proconsul.core.gossip.serf.events import (
@@ -61,10 +67,10 @@ class SerfNode:
         self.coordinates = CoordinateClient(rng) if config.coordinates else None
         self.positions: dict[str, Coordinate] = {}
         """The last known coordinates by node name, including this node's."""
-        mult = config.memberlist.retransmit_mult
-        self.intent_broadcasts = BroadcastQueue(self.roster.__len__, mult)
-        self.event_broadcasts = BroadcastQueue(self.roster.__len__, mult)
-        self.query_broadcasts = BroadcastQueue(self.roster.__len__, mult)
+        mult, room = config.memberlist.retransmit_mult, config.memberlist.rumour_bytes_max
+        self.intent_broadcasts = BroadcastQueue(self.roster.__len__, mult, room)
+        self.event_broadcasts = BroadcastQueue(self.roster.__len__, mult, room)
+        self.query_broadcasts = BroadcastQueue(self.roster.__len__, mult, room)
         self.joins_ignoring_old: set[int] = set()
         self.queries = Queries(self)
         self.snapshot = previous
@@ -196,9 +202,12 @@ class SerfNode:
 
     def hear_user_event(self, message: wire.UserEventMessage) -> bool:
         """Handles a user event. Returns True if it must be passed on."""
+        size = len(message.name.encode("utf-8", "surrogateescape")) + len(message.payload)
+        if size > USER_EVENT_BYTES_MAX:
+            return False
         self.event_clock.witness(message.ltime)
         item = (message.name, message.payload)
-        if not self.recent_events.add(message.ltime, item, self.event_clock.time):
+        if not self.recent_events.add(message.ltime, item, self.event_clock.time, size):
             return False
         self.emit(UserEvent(message.ltime, message.name, message.payload, message.coalesce))
         return True
@@ -212,9 +221,14 @@ class SerfNode:
         else:
             self.emit(event)
 
+    @property
+    def queue_depth(self) -> int:
+        """How many messages each broadcast queue may hold."""
+        return max(self.config.queue_depth_min, 2 * len(self.roster))
+
     def trim_broadcasts(self) -> None:
-        """Shortens queues that are too long."""
-        depth = max(self.config.queue_depth_min, 2 * len(self.roster))
+        """Shortens queues that are too long. Received messages never make them so."""
+        depth = self.queue_depth
         queues = (self.intent_broadcasts, self.event_broadcasts, self.query_broadcasts)
         for queue in queues:
             if len(queue) > depth:

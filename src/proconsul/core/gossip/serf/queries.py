@@ -14,6 +14,7 @@ from proconsul.core.gossip.serf.lamport import LamportClock, RecentRing
 from proconsul.core.gossip.serf.member import MemberStatus
 from proconsul.domain.regexps.regexps import RegexpError, matching
 from proconsul.util.errors import WireError
+from proconsul.util.steps import Effort
 from proconsul.wire import serf as wire
 from proconsul.wire.serf_decode import decode_filter
 
@@ -22,6 +23,10 @@ if TYPE_CHECKING:
 
 _NS: Final = 1_000_000_000
 _TIMEOUT_S_MAX: Final = 3600.0
+_RELAY_FACTOR_MAX: Final = 5
+"""The highest value that Consul allows. Each relay costs this node a packet."""
+_FILTER_UNITS_MAX: Final = 12_000
+"""The `Effort` of all filters of one query together."""
 
 
 class QueryParams(Struct, frozen=True, kw_only=True):
@@ -187,7 +192,7 @@ class Queries:
 
     def _relay(self, event: QueryEvent, raw: bytes) -> None:
         """Sends copies through `relay_factor` other members, if there are enough."""
-        node, factor = self._node, event.relay_factor
+        node, factor = self._node, min(event.relay_factor, _RELAY_FACTOR_MAX)
         if factor == 0 or len(node.roster) < factor + 1:
             return
         message = wire.encode_relay(wire.Relay(event.address, event.source, raw))
@@ -205,6 +210,7 @@ class Queries:
             node.send(member.name, member.address, message)
 
     def _wanted(self, filters: tuple[bytes, ...]) -> bool:
+        effort = Effort(_FILTER_UNITS_MAX)
         for raw in filters:
             try:
                 condition = decode_filter(raw)
@@ -216,13 +222,13 @@ class Queries:
                     if self._config.node_name not in names:
                         return False
                 case wire.TagFilter(tag, expression):
-                    if not self._tag_matches(tag, expression):
+                    if not self._tag_matches(tag, expression, effort):
                         return False
         return True
 
-    def _tag_matches(self, tag: str, expression: str) -> bool:
+    def _tag_matches(self, tag: str, expression: str, effort: Effort) -> bool:
         try:
-            return bool(matching(expression, (self._node.tags.get(tag, ""),)))
+            return bool(matching(expression, (self._node.tags.get(tag, ""),), effort))
         except RegexpError as error:
             self._node.log.warning("failed to compile filter regex: %s", error)
             return False

@@ -172,6 +172,9 @@ class Roster:
                 return
         state.gone_at = now
         self._emit(kind, state.member)
+        if len(self._failed) + len(self._left) > self._config.gone_max:
+            # Failed members may return, so those that left are forgotten first.
+            self._erase(*next(iter((self._left or self._failed).items())))
 
     def updated(self, name: str, seen: Seen) -> None:
         """Handles a new address, new tags or versions."""
@@ -235,7 +238,9 @@ class Roster:
 
     def next_prune(self) -> float | None:
         """Returns when `handle_prunes` must be called; None if there is nothing to prune."""
-        return min(self._prunes.values()) if self._prunes else None
+        return next(
+            iter(self._prunes.values()), None
+        )  # They are added in the order of their times.
 
     def handle_prunes(self, now: float) -> None:
         """Forgets pruned members after their leave has had time to spread."""

@@ -1,0 +1,81 @@
+"""Encodes this node's table for a push/pull, and merges the table of a peer, both in steps.
+
+`streams` carries the tables, and decides when the next step runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+
+from proconsul.core.gossip.memberlist.membership import Membership
+from proconsul.core.gossip.memberlist.types import Delegate, Node
+from proconsul.util.steps import Steps
+from proconsul.wire.memberlist import NodeRow, NodeState, encode_row
+from proconsul.wire.memberlist_stream import PushPull, join_push_pull
+
+_ENCODED_AT_ONCE, _COMPARED_AT_ONCE, _JUDGED_AT_ONCE, _MERGED_AT_ONCE = 250, 5000, 250, 100
+"""How many rows are handled in one step. Merging a new node takes 0.1 ms."""
+_VERSIONS_MAX = 1000
+"""How many different versions the nodes of a table may have. Real clusters have two or three."""
+
+
+class Tables:
+    """The two halves of a push/pull."""
+
+    def __init__(self, delegate: Delegate, membership: Membership) -> None:
+        self._delegate, self._membership = delegate, membership
+        self.now = 0.0
+        """The time of the present step."""
+
+    def encoded(self, join: bool) -> Steps[bytes]:
+        """Returns our push/pull, without compression or encryption."""
+        rows, encoded = self._membership.rows(), list[bytes]()
+        while batch := [encode_row(row) for row in islice(rows, _ENCODED_AT_ONCE)]:
+            encoded += batch
+            if len(batch) == _ENCODED_AT_ONCE:
+                yield
+        return join_push_pull(join, encoded, (yield from self._delegate.local_state(join)))
+
+    def merged(self, message: PushPull, join: bool, *, asked: bool) -> Steps[str | None]:
+        """Merges a peer's table. `asked`: we requested it. Returns why it is refused, or None."""
+        error = yield from self._incompatible(message.rows)
+        if error is None and join:
+            error = yield from self._refusal(message.rows)
+        if error is not None:
+            return error
+        for portion in _portions(message.rows, _MERGED_AT_ONCE):
+            self._membership.merge(portion, self.now, asked=asked)
+            if len(portion) == _MERGED_AT_ONCE:
+                yield
+        if message.user_state is not None:
+            yield from self._delegate.merge_remote_state(message.user_state, join)
+        return None
+
+    def _incompatible(self, rows: Sequence[NodeRow]) -> Steps[str | None]:
+        """Compares the versions. One row stands for all that have the same."""
+        different: dict[tuple[bytes, NodeState], NodeRow] = {}
+        for portion in _portions(rows, _COMPARED_AT_ONCE):
+            different.update(((row.versions, row.state), row) for row in portion)
+            if len(different) > _VERSIONS_MAX:
+                return f"the nodes have more than {_VERSIONS_MAX} different versions"
+            if len(portion) == _COMPARED_AT_ONCE:
+                yield
+        return self._membership.incompatible(list(different.values()))
+
+    def _refusal(self, rows: Sequence[NodeRow]) -> Steps[str | None]:
+        """Asks the owner whether these nodes may join."""
+        for portion in _portions(rows, _JUDGED_AT_ONCE):
+            nodes = [
+                Node(r.name, r.addr, r.port, r.meta, r.versions, r.state, r.incarnation)
+                for r in portion
+            ]
+            if (error := self._delegate.notify_merge(nodes)) is not None:
+                return error
+            if len(portion) == _JUDGED_AT_ONCE:
+                yield
+        return None
+
+
+def _portions(rows: Sequence[NodeRow], size: int) -> Iterator[Sequence[NodeRow]]:
+    return (rows[at : at + size] for at in range(0, len(rows), size))

@@ -1,0 +1,110 @@
+"""Floods of datagrams and events: what waits is bounded, and other work goes on."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+import pytest
+from test_gossip_pool import World, eventually, run
+
+from proconsul.core.gossip.serf import Member, MemberEvent, MemberStatus, UserEvent
+from proconsul.core.gossip.serf import MemberEventKind as Kind
+from proconsul.drivers.gossip import relay
+from proconsul.drivers.gossip.relay import EventRelay, PoolEvent
+from proconsul.drivers.turns import Turns, client
+from proconsul.wire import serf as wire
+from proconsul.wire.memberlist_packet import make_compound
+
+
+def changed(kind: Kind, name: str, version: int = 0) -> MemberEvent:
+    return MemberEvent(kind, (Member(name, ("10.0.0.1", version), {}, MemberStatus.ALIVE),))
+
+
+def relayed(events: list[PoolEvent]) -> list[PoolEvent]:
+    """Returns what arrives if the receiver has time for one event in each turn of its loop."""
+    heard: list[PoolEvent] = []
+
+    async def test() -> None:
+        events_relay = EventRelay(heard.append, logging.getLogger("test"), slice_s=0.0)
+        for event in events:
+            events_relay.put(event)
+        await asyncio.sleep(0)
+        assert len(heard) == 2
+        await events_relay.caught_up()
+
+    asyncio.run(test())
+    return heard
+
+
+def test_ordinary_events_all_arrive_in_order() -> None:
+    events: list[PoolEvent] = []
+    for number in range(100):
+        events += (
+            changed(Kind.JOIN, "a"),
+            UserEvent(number, "e", b"", False),
+            changed(Kind.FAILED, "a"),
+        )
+    assert relayed(events) == events
+
+
+def test_in_a_flood_the_last_event_of_each_kind_arrives_for_each_member(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(relay, "EXACT_MAX", 2)
+    early: list[PoolEvent] = [changed(Kind.JOIN, name) for name in "abcd"]
+    flapping = [changed(kind, "x", n) for n in range(100) for kind in (Kind.JOIN, Kind.FAILED)]
+    last = changed(Kind.JOIN, "x", 100)
+    assert relayed([*early, *flapping, last]) == [*early, flapping[-1], last]
+
+
+def test_user_events_beyond_the_limit_are_dropped_but_no_member_event(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(relay, "WAITING_BYTES_MAX", 3 * 1201)
+    events: list[PoolEvent] = [UserEvent(number, "e", bytes(1000), False) for number in range(10)]
+    events.append(changed(Kind.FAILED, "a"))
+    assert relayed(events) == [*events[:4], events[-1]]
+
+
+def test_a_sender_of_many_datagrams_delays_only_itself() -> None:
+    def packet(name: str, count: int) -> bytes:
+        events = (wire.UserEventMessage(5, name, b"%d" % number) for number in range(count))
+        return make_compound([b"\x08" + wire.encode_user_event(event) for event in events])
+
+    async def scenario(world: World) -> None:
+        pool = await world.pool("a")
+        pump, ticks = pool._pump, iter(range(10**9))
+        assert pump is not None
+        pump._turns = Turns(slice_s=5, clock=lambda: next(ticks))
+        for number in range(20):
+            pump.packet(packet(f"flood{number}", 20), ("10.0.0.66", 1))
+        pump.packet(packet("honest", 1), ("10.0.0.2", 1))
+        assert client.get() == ""
+
+        def names() -> list[str]:
+            return [event.name for event in world.events[pool] if isinstance(event, UserEvent)]
+
+        assert names() == []
+        await eventually(lambda: len(names()) == 401, "all events")
+        assert names().index("honest") < 40
+
+    run(scenario)
+
+
+def test_gossip_goes_on_after_an_error_in_a_timer(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario(world: World) -> None:
+        pool = await world.pool("a")
+        calls: list[float] = []
+
+        def failing(now: float) -> None:
+            calls.append(now)
+            raise OverflowError
+
+        monkeypatch.setattr(pool._machine().memberlist._prober, "tick", failing)
+        await eventually(lambda: len(calls) >= 3, "further probes")
+
+    run(scenario)
+    assert "a timer of gossip failed" in caplog.text
