@@ -24,6 +24,7 @@ from pathlib import Path
 from bench.hold.cluster import Cluster, running
 from bench.hold.dns_questions import DNS_QUESTIONS
 from bench.hold.gossip_messages import GOSSIP_MESSAGES
+from bench.hold.hostile_peers import HOSTILE_PEERS
 from bench.hold.http_bodies import HTTP_BODIES
 from bench.hold.http_connections import HTTP_CONNECTIONS
 from bench.hold.http_reads import HTTP_READS
@@ -41,8 +42,8 @@ ROOT = Path(__file__).parents[2]
 OURS = (sys.executable, "-m", "proconsul.cli.main")
 CONSUL = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))
 SCENARIOS = (
-    *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *DNS_QUESTIONS, *GOSSIP_MESSAGES,
-    *TLS_HANDSHAKES, *XDS_REQUESTS, *LARGE_COMMANDS,
+    *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *DNS_QUESTIONS, *HOSTILE_PEERS,
+    *GOSSIP_MESSAGES, *TLS_HANDSHAKES, *XDS_REQUESTS, *LARGE_COMMANDS,
 )  # fmt: skip
 
 

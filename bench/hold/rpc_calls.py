@@ -89,7 +89,7 @@ def _noise(target: Target) -> str:
     return hold(target.leader, [bytes((kind,)) + noise for kind in range(9)], RPC_PORT)
 
 
-def _frame(kind: int, flags: int, stream: int, length: int, data: bytes = b"") -> bytes:
+def frame(kind: int, flags: int, stream: int, length: int, data: bytes = b"") -> bytes:
     """A frame of yamux."""
     return struct.pack(">BBHII", 0, kind, flags, stream, length) + data
 
@@ -103,7 +103,7 @@ def _multiplexed(frames: bytes) -> Send:
 
 _LIST_KEYS = _call("KVS.List")
 _STREAMS = b"".join(
-    _frame(1, 1, 2 * n + 1, 0) + _frame(0, 0, 2 * n + 1, len(_LIST_KEYS), _LIST_KEYS)
+    frame(1, 1, 2 * n + 1, 0) + frame(0, 0, 2 * n + 1, len(_LIST_KEYS), _LIST_KEYS)
     for n in range(500)
 )
 _NIL, _EMPTY_MAP = b"\xc0", b"\x80"
@@ -122,8 +122,8 @@ RPC_CALLS = (
     Scenario("RPC: 20 messages without their last byte", NOBODY, _unfinished(20, 32_000_000)),
     Scenario("RPC: noise of all kinds", NOBODY, _noise),
     Scenario("RPC: all keys on 500 streams", NOBODY, _multiplexed(_STREAMS)),
-    Scenario("RPC: a million pings of yamux", NOBODY, _multiplexed(_frame(2, 1, 0, 7) * 1_000_000)),
+    Scenario("RPC: a million pings of yamux", NOBODY, _multiplexed(frame(2, 1, 0, 7) * 1_000_000)),
     Scenario("RPC: a million streams opened and reset", NOBODY, _multiplexed(b"".join(
-        _frame(1, 1, 2 * n + 1, 0) + _frame(1, 8, 2 * n + 1, 0) for n in range(500_000))), short=True),
+        frame(1, 1, 2 * n + 1, 0) + frame(1, 8, 2 * n + 1, 0) for n in range(500_000))), short=True),
     Scenario("RPC: 5 x all keys", READER, _calls(5, "KVS.List", who=READER)),
 )  # fmt: skip
