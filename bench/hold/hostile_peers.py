@@ -21,7 +21,9 @@ from proconsul.wire.memberlist_stream import encode_push_pull
 from proconsul.wire.msgpack import pack
 from proconsul.wire.netrpc import encode_request
 
-_RAFT, _MULTIPLEX, _USER = b"\x01", b"\x04", b"\x08"
+_MULTIPLEX, _USER = b"\x04", b"\x08"
+_ENTRIES = b"\x01\x00\x81\xa7Entries"
+"""A connection for Raft, up to the entries of its first request."""
 _DATA, _WINDOW, _SYN = 0, 1, 1
 _SLOW = "(.?){120}$"
 _LTIME = 400
@@ -90,7 +92,7 @@ def _events(number: int) -> bytes:
 
 
 def _endless_entries() -> bytes:
-    return _RAFT + b"\x00\xdc\x10\x00" + pack(bytes(1 << 20)) * 60
+    return _ENTRIES + b"\xdc\x10\x00" + pack(bytes(1 << 20)) * 60
 
 
 HOSTILE_PEERS = (
@@ -114,5 +116,5 @@ HOSTILE_PEERS = (
     Scenario("peer: 20 Raft requests that never end", NOBODY,
              _held(RPC_PORT, 20, _endless_entries)),
     Scenario("peer: 90 Raft requests that announce nested lists", NOBODY,
-             _held(RPC_PORT, 90, lambda: _RAFT + b"\x00" + b"\xdc\x10\x00" * 1000)),
+             _held(RPC_PORT, 90, lambda: _ENTRIES + b"\xdc\x10\x00" * 1000)),
 )  # fmt: skip

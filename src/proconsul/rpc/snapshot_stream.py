@@ -18,7 +18,7 @@ from proconsul.drivers.stream import Stream, StreamError
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import TransportError
 from proconsul.util.errors import ProconsulError, WireError
-from proconsul.wire.msgpack import StreamSplitter
+from proconsul.wire.msgpack_stream import StreamSplitter
 
 HEADER_BYTES_MAX = 64 * 1024
 HEADER_S = 30.0

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import islice
 from typing import NamedTuple
 
 from proconsul.core.yamux.session import (
@@ -36,6 +37,7 @@ log = logging.getLogger("proconsul.rpc")
 
 CONTROL_BACKLOG_BYTES = 4 * 1024 * 1024
 """If a peer reads nothing but makes us answer (pings, resets), it is disconnected beyond this."""
+ENDED_AT_ONCE = 16
 
 
 class Budget(NamedTuple):
@@ -284,16 +286,19 @@ class YamuxSession:
         if self._everywhere is not None:
             self._everywhere.hold(self, 0)
         streams, self._streams = self._streams, {}
-        for stream in streams.values():
-            lose = partial(stream.lose, StreamError(f"session shutdown: {reason}"))
-            if self._crowd is not None:
-                self._crowd.later(lose)
-            else:
-                lose()
+        self._lose(iter(streams.values()), StreamError(f"session shutdown: {reason}"))
         self._can_open.wake()
         self._over.wake()
         if reason == "keepalive timeout":
             self.lower.abort()
+
+    def _lose(self, streams: Iterator[YamuxStream], error: StreamError) -> None:
+        """Reports the end of the session to its streams. With a crowd, they end a few at a time."""
+        few = list(islice(streams, None if self._crowd is None else ENDED_AT_ONCE))
+        if few and self._crowd is not None:
+            self._crowd.later(partial(self._lose, streams, error))
+        for stream in few:
+            stream.lose(error)
 
     def _arm(self) -> None:
         """Schedules `_on_timer` for the core's next timer. An early timer does no harm."""

@@ -24,8 +24,8 @@ _TAG_BYTES = 16
 _BLOCK_BYTES = 16
 _VERSION_MAX = 1
 _KEYS_MAX = 64
-_AT_ONCE_BYTES, _STEP_BYTES = 32 << 10, 256 << 10
-"""The size up to which all keys are tried in one step, and how much one key decrypts in a step."""
+_AT_ONCE_BYTES = 32 << 10
+"""Up to this size, all keys are tried in one step."""
 NO_KEY_FITS = "No installed keys could decrypt the message"
 """The answer of a member with other keys. The text is memberlist's."""
 
@@ -119,18 +119,21 @@ class Keyring:
                 plain = cipher.decrypt(nonce, ciphertext, header or None)
             except InvalidTag:
                 continue
-            return plain[: -_padding(plain)] if version == 0 else plain
+            return _unpad(plain) if version == 0 else plain
         raise WireError(NO_KEY_FITS)
 
-    def open_steps(self, sealed: memoryview, header: bytes) -> Steps[bytearray]:
-        """Does the same as `open` in steps, because anybody may send megabytes that no key fits."""
-        if len(sealed) <= _AT_ONCE_BYTES:
-            return bytearray(self.open(bytes(sealed), header))
-        version = _version_of(sealed)
+    def open_steps(self, sealed: Sequence[bytes], header: bytes) -> Steps[list[bytes]]:
+        """Does the same as `open`, one piece in each step, because anybody may send megabytes of noise.
+
+        If there are several pieces, each must be longer than the nonce, the padding and the tag together.
+        """
+        if len(sealed) == 1 and len(sealed[0]) <= _AT_ONCE_BYTES:
+            return [self.open(sealed[0], header)]
+        version = _version_of(sealed[0])
         for key in self.keys:
             if (plain := (yield from _decrypted(key, sealed, header))) is not None:
                 if version == 0:
-                    del plain[-_padding(plain) :]
+                    plain[-1] = _unpad(plain[-1])
                 return plain
         raise WireError(NO_KEY_FITS)
 
@@ -141,7 +144,7 @@ class Keyring:
         return None
 
 
-def _version_of(sealed: bytes | memoryview) -> int:
+def _version_of(sealed: bytes) -> int:
     """Returns the version of encrypted bytes. Raises `WireError` if they cannot have it."""
     if not sealed:
         raise WireError("Cannot decrypt empty payload")
@@ -153,27 +156,29 @@ def _version_of(sealed: bytes | memoryview) -> int:
     return version
 
 
-def _decrypted(key: bytes, sealed: memoryview, header: bytes) -> Steps[bytearray | None]:
+def _decrypted(key: bytes, sealed: Sequence[bytes], header: bytes) -> Steps[list[bytes] | None]:
     """Returns the plaintext once all of it is authenticated; None if the key does not fit."""
     from cryptography.exceptions import InvalidTag
     from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
-    nonce, tag = bytes(sealed[1 : 1 + NONCE_BYTES]), bytes(sealed[-_TAG_BYTES:])
+    nonce, tag = sealed[0][1 : 1 + NONCE_BYTES], sealed[-1][-_TAG_BYTES:]
     decryptor = Cipher(algorithms.AES(key), modes.GCM(nonce, tag)).decryptor()
     decryptor.authenticate_additional_data(header)
-    ciphertext, plain = sealed[1 + NONCE_BYTES : -_TAG_BYTES], bytearray()
-    for start in range(0, len(ciphertext), _STEP_BYTES):
-        plain += decryptor.update(ciphertext[start : start + _STEP_BYTES])
+    pieces, plain = list(sealed), list[bytes]()
+    pieces[0] = pieces[0][1 + NONCE_BYTES :]
+    pieces[-1] = pieces[-1][:-_TAG_BYTES]
+    for piece in pieces:
+        plain.append(decryptor.update(piece))
         yield
     try:
-        plain += decryptor.finalize()
+        decryptor.finalize()  # It returns no bytes in this mode.
     except InvalidTag:
         return None
     return plain
 
 
-def _padding(plain: bytes | bytearray) -> int:
+def _unpad(plain: bytes) -> bytes:
     size = plain[-1] if plain else 0
     if not 1 <= size <= _BLOCK_BYTES or size > len(plain):
         raise WireError("malformed padding")
-    return size
+    return plain[:-size]

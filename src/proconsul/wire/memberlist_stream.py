@@ -7,6 +7,7 @@ messages also have a blob, whose length is in the header.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from io import BytesIO
 
@@ -31,7 +32,8 @@ from proconsul.wire.memberlist import (
 )
 from proconsul.wire.memberlist_crypto import Keyring, sealed_bytes
 from proconsul.wire.memberlist_packet import COMPRESSED_HEAD
-from proconsul.wire.msgpack import StreamDecoder, as_text, as_uint, pack, raw
+from proconsul.wire.msgpack import as_text, as_uint, pack, raw
+from proconsul.wire.msgpack_stream import StreamDecoder
 
 STATE_BYTES_MAX = 20 << 20
 """The limit for a push/pull or user message on the wire (memberlist's own limit for encrypted ones)."""
@@ -43,6 +45,7 @@ _PORTION_BYTES, _PACKED_PORTION_BYTES = 8192, 512
 """How much is passed to the decoder at once, and to LZW, which may expand it thousands of times."""
 _STEP_BYTES, _PACKED_FACTOR = 64 << 10, 8
 """How much is read in one step, and how many times a compressed byte counts."""
+_SEALED_PIECE_BYTES = 256 << 10
 _VALUE_BYTES_MAX = 64 << 10
 """The limit for a header or a row."""
 _ROWS_PER_STEP = 512
@@ -126,7 +129,7 @@ class StreamReader:
     """
 
     __slots__ = (
-        "_buffer", "_decoded", "_decoder", "_expanded", "_keyring", "_kind", "_left", "_lzw",
+        "_buffer", "_decoded", "_decoder", "_expanded", "_keyring", "_kind", "_left", "_lzw", "_pieces",
         "_plain", "_received", "_require_encryption", "_rows", "_step_bytes", "_steps", "_whole", "busy",
     )  # fmt: skip
 
@@ -134,9 +137,10 @@ class StreamReader:
         self._keyring = keyring
         self._require_encryption = require_encryption and keyring is not None
         self._buffer = bytearray()
-        """Received bytes that are not used yet."""
+        self._pieces: deque[bytes] = deque()
+        """Received bytes after those in `_buffer`. One growing buffer would be copied again and again."""
         self._whole = False
-        """True if `_buffer` is complete."""
+        """True if no more bytes are expected."""
         self._lzw: lzw.Decompressor | None = None
         self._left = 0
         """How many compressed bytes are missing."""
@@ -158,7 +162,8 @@ class StreamReader:
         self._received += len(data)
         if self._received > STATE_BYTES_MAX + 64:
             raise WireError(f"Remote node state is larger than limit ({STATE_BYTES_MAX})")
-        self._buffer += data
+        if not self._whole:
+            self._pieces.append(data)
         return None if self.busy else self.work()
 
     def work(self) -> StreamMessage | None:
@@ -174,10 +179,13 @@ class StreamReader:
     def _need(self, size: int) -> Steps[None]:
         """Waits until `size` bytes are there."""
         while len(self._buffer) < size:
-            if self._whole:
+            if self._pieces:
+                self._buffer += self._pieces.popleft()
+            elif self._whole:
                 raise WireError("truncated message")
-            self.busy = False
-            yield
+            else:
+                self.busy = False
+                yield
 
     def _message(self) -> Steps[StreamMessage]:
         yield from self._need(1)
@@ -220,10 +228,17 @@ class StreamReader:
         size = int.from_bytes(header[1:], "big")
         if size > STATE_BYTES_MAX:
             raise WireError(f"Remote node state is larger than limit ({size})")
-        yield from self._need(_HEADER_BYTES + size)
-        sealed = memoryview(self._buffer)[_HEADER_BYTES : _HEADER_BYTES + size]
-        self._buffer = bytearray()  # The old one cannot grow while it has a view.
-        self._buffer = yield from self._keyring.open_steps(sealed, header)
+        del self._buffer[:_HEADER_BYTES]
+        sealed: list[bytes] = []
+        while size or not sealed:
+            piece = size if size < 2 * _SEALED_PIECE_BYTES else _SEALED_PIECE_BYTES
+            yield from self._need(piece)
+            sealed.append(bytes(self._buffer[:piece]))
+            del self._buffer[:piece]
+            size -= piece
+        self._pieces = deque((yield from self._keyring.open_steps(sealed, header)))
+        self._buffer.clear()
+        del sealed
         self._whole = True
         yield from self._need(1)
 
@@ -279,6 +294,7 @@ class StreamReader:
         self._expanded += len(plain)
         if stream.ended:
             self._buffer.clear()
+            self._pieces.clear()
             self._whole = True
         elif not self._left:
             raise WireError("lzw: truncated")

@@ -16,12 +16,9 @@ import msgpack
 
 from proconsul.util.errors import WireError
 
-_READ_BYTES = 8192
 _ITEMS_MAX = 1 << 16
 _ITEMS_TRUSTED = 256
 """Lists may announce this many items without having them, at every level of nesting: 2 MB at most."""
-_VALUE_BYTES_MAX = 32 << 20
-_LEVELS_MAX = 1024
 _HARMLESS_BYTES = 512
 """A shorter value is decoded quickly, whatever it contains."""
 _CONTAINER_ITEMS = 8
@@ -72,7 +69,7 @@ def unpack_small(data: bytes, items_max: int) -> Any:
     """Does the same as `unpack` for a message of gossip or Raft, which has few lists and maps."""
     if items_max > _ITEMS_TRUSTED and _end_of_first(data) != len(data):
         raise WireError("malformed msgpack: trailing bytes")
-    hooks = _Counter(items_max).hooks() if len(data) > _HARMLESS_BYTES else _NO_EXTENSIONS
+    hooks = ItemCounter(items_max).hooks() if len(data) > _HARMLESS_BYTES else _NO_EXTENSIONS
     return _unpack_whole(data, items_max, **hooks)
 
 
@@ -95,7 +92,7 @@ def _end_of_first(data: bytes | memoryview) -> int:
     except msgpack.OutOfData:
         raise WireError("malformed msgpack: truncated") from None
     except (ValueError, TypeError, OverflowError, RecursionError) as error:
-        raise WireError(f"malformed msgpack: {_reason(error)}") from error
+        raise WireError(f"malformed msgpack: {reason_of(error)}") from error
     return int(unpacker.tell())
 
 
@@ -113,7 +110,7 @@ def _unpack_whole(
             **hooks,
         )
     except (ValueError, TypeError, OverflowError, RecursionError) as error:
-        raise WireError(f"malformed msgpack: {_reason(error)}") from error
+        raise WireError(f"malformed msgpack: {reason_of(error)}") from error
 
 
 def _refuse_extension(code: int, data: bytes) -> None:
@@ -124,7 +121,7 @@ _NO_EXTENSIONS: dict[str, Any] = {"ext_hook": _refuse_extension, "timestamp": 1}
 """Extensions are slow to decode. Only times occur, in fields that we ignore, and they become floats."""
 
 
-class _Counter:
+class ItemCounter:
     """Limits the items of one value at all levels together.
 
     Each may be one byte on the wire and need 60 in memory. There is room for `items_max` small maps.
@@ -145,150 +142,6 @@ class _Counter:
         if self.items > self._most:
             raise ValueError("too many lists, maps and items in them")
         return container
-
-
-class StreamDecoder:
-    """Decodes the values in a byte stream that arrives in pieces.
-
-    Between values, the owner may take raw bytes (`next_raw`), because in Go's protocols a header may announce
-    a blob. `value_bytes_max` limits a value together with the bytes that are fed after it, and
-    `text_bytes_max` each text in it. Keep `items_max` at a few thousand: 8 bytes for each are allocated at
-    each of 1,024 levels.
-    """
-
-    __slots__ = ("_begin", "_counter", "_fed", "_items_max", "_limit", "_unpacker")
-
-    def __init__(
-        self,
-        value_bytes_max: int = _VALUE_BYTES_MAX,
-        items_max: int = _ITEMS_MAX,
-        text_bytes_max: int = _VALUE_BYTES_MAX,
-    ) -> None:
-        self._limit, self._items_max = value_bytes_max, items_max
-        self._fed = self._begin = 0
-        """The offsets in the stream at which the fed bytes end and the present value begins."""
-        self._counter = _Counter(items_max)
-        self._unpacker = msgpack.Unpacker(
-            raw=True,
-            strict_map_key=False,
-            # The initial size of its buffer. The default of 1 MB would soon be used by every stream.
-            read_size=min(_READ_BYTES, value_bytes_max),
-            max_buffer_size=min(text_bytes_max, value_bytes_max),
-            max_array_len=items_max,
-            max_map_len=items_max,
-            **self._counter.hooks(),
-        )
-
-    @property
-    def held(self) -> int:
-        """The memory of the present value: its bytes so far, and the lists that these may have announced."""
-        size = self._fed - self._begin
-        return size + min(size // 3, _LEVELS_MAX) * 8 * self._items_max
-
-    @property
-    def consumed(self) -> int:
-        """The number of bytes used from the start of the stream. It is exact only between values."""
-        return int(self._unpacker.tell())
-
-    @property
-    def buffered(self) -> int:
-        """The number of bytes that are fed and not parsed yet."""
-        return self._fed - self.consumed
-
-    def feed(self, data: bytes | memoryview) -> None:
-        """Adds bytes of the stream. Raises `WireError` if they exceed the limit."""
-        if self._fed - self._begin + len(data) > self._limit:
-            raise WireError(f"msgpack value larger than {self._limit} bytes")
-        try:
-            self._unpacker.feed(data)
-        except msgpack.BufferFull as error:
-            raise WireError("a text in a msgpack value is too long") from error
-        self._fed += len(data)
-
-    def next(self) -> tuple[bool, Any]:
-        """Returns `(True, value)`, or `(False, None)` if more bytes are needed."""
-        try:
-            value = self._unpacker.unpack()
-        except msgpack.OutOfData:
-            return False, None
-        except (ValueError, TypeError, OverflowError, RecursionError) as error:
-            raise WireError(f"malformed msgpack: {_reason(error)}") from error
-        self._counter.items, self._begin = 0, self._unpacker.tell()
-        return True, value
-
-    def next_raw(self, size: int) -> bytes | None:
-        """Returns exactly `size` raw bytes, or None if more are needed. Call it only between values."""
-        if size > self._limit:
-            raise WireError(f"raw bytes larger than {self._limit} bytes")
-        if self.buffered < size:
-            return None
-        data: bytes = self._unpacker.read_bytes(size)
-        self._begin += size
-        return data
-
-
-class StreamSplitter:
-    """Splits a byte stream into msgpack values without decoding them.
-
-    It is for typed decoders (`msgspec.msgpack.Decoder`), which need the bytes of exactly one value. Every
-    byte is examined only once, however small the pieces are.
-    """
-
-    __slots__ = ("_buffer", "_limit", "_start", "_unpacker")
-
-    def __init__(self, value_bytes_max: int = _VALUE_BYTES_MAX, items_max: int = 1 << 24) -> None:
-        self._limit = value_bytes_max
-        self._buffer = bytearray()
-        self._start = 0
-        self._unpacker = msgpack.Unpacker(
-            raw=True,
-            strict_map_key=False,
-            max_buffer_size=value_bytes_max,
-            max_str_len=value_bytes_max,
-            max_bin_len=value_bytes_max,
-            max_array_len=items_max,
-            max_map_len=items_max,
-            max_ext_len=value_bytes_max,
-        )
-
-    @property
-    def buffered(self) -> int:
-        """The number of bytes that are fed and not taken yet."""
-        return len(self._buffer)
-
-    def feed(self, data: bytes) -> None:
-        """Adds bytes of the stream. Raises `WireError` if they exceed the limit."""
-        if len(self._buffer) + len(data) > self._limit:
-            raise WireError(f"msgpack value larger than {self._limit} bytes")
-        self._buffer += data
-        self._unpacker.feed(data)
-
-    def next(self) -> bytes | None:
-        """Returns the bytes of the next value, or None if more are needed."""
-        if not self._buffer:
-            return None
-        try:
-            self._unpacker.skip()
-        except msgpack.OutOfData:
-            return None
-        except (ValueError, TypeError, OverflowError, RecursionError) as error:
-            raise WireError(f"malformed msgpack: {_reason(error)}") from error
-        return self._cut(int(self._unpacker.tell()) - self._start)
-
-    def next_raw(self, size: int) -> bytes | None:
-        """Returns exactly `size` raw bytes, or None if more are needed. Call it only between values."""
-        if size > self._limit:
-            raise WireError(f"raw bytes larger than {self._limit} bytes")
-        if len(self._buffer) < size:
-            return None
-        self._unpacker.read_bytes(size)
-        return self._cut(size)
-
-    def _cut(self, size: int) -> bytes:
-        value = bytes(self._buffer[:size])
-        del self._buffer[:size]
-        self._start += size
-        return value
 
 
 def uint(value: int) -> bytes:
@@ -348,5 +201,6 @@ def as_uint(value: object, bits: int = 64) -> int:
     raise WireError(f"expected an unsigned {bits}-bit integer")
 
 
-def _reason(error: Exception) -> str:
+def reason_of(error: Exception) -> str:
+    """Returns a short text for an error of the unpacker."""
     return str(error)[:120] or type(error).__name__

@@ -8,6 +8,7 @@ import pytest
 
 from proconsul.util.errors import WireError
 from proconsul.wire import msgpack
+from proconsul.wire.msgpack_stream import StreamDecoder
 
 _NESTED_ANNOUNCEMENTS = b"\xdd\x00\x00\xff\xff" * 1000
 
@@ -41,7 +42,7 @@ def test_trailing_bytes_and_too_many_items_are_refused() -> None:
 
 
 def test_a_value_of_a_stream_has_few_lists_and_maps_however_small_they_are() -> None:
-    decoder = msgpack.StreamDecoder(items_max=1000)
+    decoder = StreamDecoder(items_max=1000)
     decoder.feed(msgpack.pack([[[]] * 900] * 900))
     tracemalloc.start()
     try:
@@ -53,14 +54,14 @@ def test_a_value_of_a_stream_has_few_lists_and_maps_however_small_they_are() -> 
 
 
 def test_lists_and_maps_are_counted_for_each_value() -> None:
-    decoder = msgpack.StreamDecoder(items_max=10)
+    decoder = StreamDecoder(items_max=10)
     for _ in range(100):
         decoder.feed(msgpack.pack([{}] * 10))
         assert decoder.next() == (True, [{}] * 10)
 
 
 def test_the_limit_of_a_value_includes_the_parts_that_are_already_parsed() -> None:
-    decoder = msgpack.StreamDecoder(10_000, 100)
+    decoder = StreamDecoder(10_000, 100)
     text = msgpack.pack(bytes(3000))
     decoder.feed(b"\x9f")
     for _ in range(3):
@@ -78,7 +79,7 @@ def test_the_limit_of_a_value_includes_the_parts_that_are_already_parsed() -> No
 def test_a_message_has_few_items_and_no_extensions(value: bytes) -> None:
     with pytest.raises(WireError):
         msgpack.unpack_small(value, 64)
-    decoder = msgpack.StreamDecoder(items_max=64)
+    decoder = StreamDecoder(items_max=64)
     decoder.feed(value)
     with pytest.raises(WireError):
         decoder.next()
@@ -87,3 +88,24 @@ def test_a_message_has_few_items_and_no_extensions(value: bytes) -> None:
 def test_a_time_in_a_field_of_a_newer_peer_is_accepted() -> None:
     value = b"\x81\xaaAppendedAt\xd6\xff\x00\x00\x00\x07"
     assert msgpack.unpack_small(value, 64) == {b"AppendedAt": 7.0}
+
+
+@pytest.mark.parametrize("entries", [None, [], [{b"Index": 1}] * 100])
+def test_a_map_with_its_long_list_may_arrive_byte_by_byte(entries: object) -> None:
+    value = {b"A": [1], b"Entries": entries, b"Term": 300}
+    decoder = StreamDecoder(items_max=4, long_list=(b"Entries", 100))
+    results = []
+    for byte in msgpack.pack(value) * 2:
+        decoder.feed(bytes((byte,)))
+        results.append(decoder.next_map())
+    assert [found for is_found, found in results if is_found] == [value, value]
+
+
+@pytest.mark.parametrize(
+    "start", [b"\xa7Entries\xdc\x00\x65", b"\xa7Entries\x91\x95", b"\xa1A\x95"]
+)
+def test_no_other_list_may_be_announced_as_long(start: bytes) -> None:
+    decoder = StreamDecoder(items_max=4, long_list=(b"Entries", 100))
+    decoder.feed(b"\x81" + start)
+    with pytest.raises(WireError):
+        decoder.next_map()

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 
 from proconsul.drivers.stream import EndOfStream, PushStream, StreamError
 from proconsul.drivers.unfinished import Unfinished
 from proconsul.util.errors import RemoteError
-from proconsul.wire.msgpack import StreamDecoder, as_text
+from proconsul.wire.msgpack import as_text
+from proconsul.wire.msgpack_stream import StreamDecoder
 from proconsul.wire.raft import (
     ENTRIES_MAX,
     ENTRY_BYTES_MAX,
@@ -18,6 +19,9 @@ from proconsul.wire.raft import (
     decode_response,
 )
 
+_ITEMS_MAX = 32
+"""The limit for all maps and lists except the entries. Messages have about ten fields."""
+
 
 class Connection:
     """A stream and its decoder, which keeps bytes that belong to the next message."""
@@ -25,7 +29,9 @@ class Connection:
     def __init__(self, stream: PushStream, unfinished: Unfinished | None = None) -> None:
         """`unfinished` counts the bytes of values that arrive in several pieces."""
         self.stream, self._unfinished = stream, unfinished
-        self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, ENTRIES_MAX, ENTRY_BYTES_MAX)
+        self._decoder = StreamDecoder(
+            MESSAGE_BYTES_MAX, _ITEMS_MAX, ENTRY_BYTES_MAX, (b"Entries", ENTRIES_MAX)
+        )
 
     async def _fill(self) -> None:
         data = await self.stream.read(256 * 1024)
@@ -33,23 +39,26 @@ class Connection:
             raise EndOfStream("raft connection closed by peer")
         self._decoder.feed(data)
 
-    async def value(self, timeout_s: float | None = None) -> object:
-        """Returns the next msgpack value. Raises TimeoutError if it is not complete after `timeout_s`."""
-        found, value = self._decoder.next()
+    async def request(self, timeout_s: float) -> object:
+        """Returns the body of a request. Raises TimeoutError if it is not complete after `timeout_s`."""
+        found, value = self._decoder.next_map()
         if found:
             return value
-        if timeout_s is None:
-            return await self._rest_of_value()
         async with asyncio.timeout(timeout_s):
-            return await self._rest_of_value()
+            return await self._rest(self._decoder.next_map)
 
-    async def _rest_of_value(self) -> object:
+    async def value(self) -> object:
+        """Returns the next msgpack value."""
+        found, value = self._decoder.next()
+        return value if found else await self._rest(self._decoder.next)
+
+    async def _rest(self, decode: Callable[[], tuple[bool, object]]) -> object:
         found, value = False, None
         try:
             while not found:
                 self._hold(self._decoder.held)
                 await self._fill()
-                found, value = self._decoder.next()
+                found, value = decode()
         finally:
             self._hold(0)
         return value

@@ -280,7 +280,7 @@ async def _read(
     leader = b""
     try:
         while (kind := await connection.type_byte()) is not None:
-            request = decode_request(kind, await connection.value(REQUEST_S))
+            request = decode_request(kind, await connection.request(REQUEST_S))
             if isinstance(request, AppendEntriesRequest):
                 leader = request.leader
             if isinstance(request, InstallSnapshotRequest):

@@ -319,15 +319,12 @@ def test_entries_leave_in_the_same_step_and_once_encoded(monkeypatch: pytest.Mon
     asyncio.run(run())
 
 
-@pytest.mark.parametrize(
-    "begun",
-    [b"\x9f" + (b"\xda\xff\xff" + bytes(0xFFFF)) * 14, b"\xdc\x10\x00" * 1000],
-    ids=["parsed texts", "announced lists"],
-)
-def test_unfinished_requests_are_limited_over_all_connections(begun: bytes) -> None:
+def test_unfinished_requests_are_limited_over_all_connections() -> None:
+    begun = b"\x81\xa7Entries\xdc\x10\x00" + (b"\xda\xff\xff" + bytes(0xFFFF)) * 28
+
     async def run() -> None:
         server, handler = Transport(_nowhere), _Handler()
-        server._unfinished = unfinished = Unfinished(bytes_max=70 << 20)
+        server._unfinished = unfinished = Unfinished(bytes_max=9 << 19)
         pairs = [memory_pair() for _ in range(5)]
         serving = [asyncio.create_task(server.serve(theirs, handler)) for _, theirs in pairs]
         for ours, _ in pairs:
