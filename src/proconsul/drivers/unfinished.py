@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Protocol
 
+from proconsul.drivers.http.limits import Held
 from proconsul.drivers.stream import PeerInfo
 from proconsul.util.address import host_port
 
@@ -34,23 +35,23 @@ class Unfinished:
 
     def __init__(self, bytes_max: int = UNFINISHED_BYTES_MAX) -> None:
         self._bytes_max = bytes_max
-        self._held: dict[Holder, int] = {}
-        self.total = 0
+        self._held: Held[Holder] = Held()
+
+    @property
+    def total(self) -> int:
+        """The bytes of all holders together."""
+        return self._held.total
 
     def hold(self, holder: Holder, size: int) -> None:
         """Sets how many bytes `holder` keeps now. May abort it, or another holder."""
-        self.total += size - self._held.get(holder, 0)
-        if size:
-            self._held[holder] = size
-        else:
-            self._held.pop(holder, None)
-        while self.total > self._bytes_max:
-            largest = max(self._held, key=self._held.__getitem__)
-            held = self._held.pop(largest)
-            self.total -= held
+        held = self._held
+        held.set(holder, size)
+        while (total := held.total) > self._bytes_max:
+            largest = held.largest()
+            held.set(largest, 0)
             log.error(
                 "closing the RPC connection that holds most of %d bytes of unfinished messages: "
                 "from=%s bytes=%d",
-                self.total + held, host_port(largest.peer.address), held,
+                total, host_port(largest.peer.address), total - held.total,
             )  # fmt: skip
             largest.abort()

@@ -60,7 +60,7 @@ class ConnectionLimiter:
 
 
 UNSENT_BYTES_MAX = 256 << 20
-WAITERS_PER_TURN = 16
+WAITERS_PER_TURN = 32
 
 
 class Pace:

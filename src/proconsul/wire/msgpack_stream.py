@@ -143,7 +143,7 @@ def _map_with_list(unpacker: msgpack.Unpacker, long_key: bytes, items_max: int) 
             continue
         if length > items_max or key in fields:
             raise ValueError(f"the list {key!r} is too long, or appears twice")
-        fields[key] = items = []
+        fields[key] = items = list[Any]()
         while len(items) < length:
             items.append((yield from _arrived(unpacker.unpack)))
     return fields
