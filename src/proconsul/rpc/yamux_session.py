@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import islice
 from typing import NamedTuple
 
 from proconsul.core.yamux.session import (
@@ -28,7 +29,7 @@ from proconsul.core.yamux.session import (
 from proconsul.drivers.buffer import StreamError, WaiterSet
 from proconsul.drivers.stream import PeerInfo, PushStream
 from proconsul.drivers.turns import Crowd
-from proconsul.rpc.limits import Unfinished
+from proconsul.drivers.unfinished import Unfinished
 from proconsul.rpc.yamux_stream import YamuxStream
 from proconsul.util.address import host_port
 
@@ -36,6 +37,7 @@ log = logging.getLogger("proconsul.rpc")
 
 CONTROL_BACKLOG_BYTES = 4 * 1024 * 1024
 """If a peer reads nothing but makes us answer (pings, resets), it is disconnected beyond this."""
+ENDED_AT_ONCE = 16
 
 
 class Budget(NamedTuple):
@@ -148,13 +150,6 @@ class YamuxSession:
         events = self.core.receive(data, self._loop.time())
         if events:
             self._handle(events)
-        if self._budget is not None and self._unfinished > self._budget.unfinished:
-            log.error(
-                "closing an RPC connection that holds %d bytes of unfinished messages: from=%s",
-                self._unfinished, host_port(self.peer.address),
-            )  # fmt: skip
-            self.abort()
-            return
         if self.core.has_output:
             self.flush()
         if self.core.behind and not self._catching_up:
@@ -201,7 +196,13 @@ class YamuxSession:
             self._everywhere.hold(self, self._unfinished)
         if self._budget is None:
             return
-        if self._busy > self._budget.busy and not self._overloaded:
+        if self._unfinished > self._budget.unfinished:
+            log.error(
+                "closing an RPC connection that holds %d bytes of unfinished messages: from=%s",
+                self._unfinished, host_port(self.peer.address),
+            )  # fmt: skip
+            self.abort()
+        elif self._busy > self._budget.busy and not self._overloaded:
             self._overloaded = True
             self._pace()
         elif self._overloaded and self._busy <= self._budget.busy // 2:
@@ -262,7 +263,7 @@ class YamuxSession:
                     self._failed(reason)
 
     def _offer(self, stream_id: int) -> None:
-        if self._on_stream is None:
+        if self._on_stream is None or self.closed:
             self.core.reset(stream_id)
             return
         stream = YamuxStream(self, stream_id)
@@ -285,16 +286,19 @@ class YamuxSession:
         if self._everywhere is not None:
             self._everywhere.hold(self, 0)
         streams, self._streams = self._streams, {}
-        for stream in streams.values():
-            lose = partial(stream.lose, StreamError(f"session shutdown: {reason}"))
-            if self._crowd is not None:
-                self._crowd.later(lose)
-            else:
-                lose()
+        self._lose(iter(streams.values()), StreamError(f"session shutdown: {reason}"))
         self._can_open.wake()
         self._over.wake()
         if reason == "keepalive timeout":
             self.lower.abort()
+
+    def _lose(self, streams: Iterator[YamuxStream], error: StreamError) -> None:
+        """Reports the end of the session to its streams. With a crowd, they end a few at a time."""
+        few = list(islice(streams, None if self._crowd is None else ENDED_AT_ONCE))
+        if few and self._crowd is not None:
+            self._crowd.later(partial(self._lose, streams, error))
+        for stream in few:
+            stream.lose(error)
 
     def _arm(self) -> None:
         """Schedules `_on_timer` for the core's next timer. An early timer does no harm."""

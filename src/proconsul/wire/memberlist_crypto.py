@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from typing_extensions import override
 
 from proconsul.util.errors import ConfigError, WireError
+from proconsul.util.steps import Steps
 
 if TYPE_CHECKING:
     # Loaded only with the first key, since it takes 7 MiB and only encryption needs it.
@@ -23,6 +24,8 @@ _TAG_BYTES = 16
 _BLOCK_BYTES = 16
 _VERSION_MAX = 1
 _KEYS_MAX = 64
+_AT_ONCE_BYTES = 32 << 10
+"""Up to this size, all keys are tried in one step."""
 NO_KEY_FITS = "No installed keys could decrypt the message"
 """The answer of a member with other keys. The text is memberlist's."""
 
@@ -107,13 +110,7 @@ class Keyring:
 
     def open(self, sealed: bytes, header: bytes = b"") -> bytes:
         """Decrypts with the first key that fits. Raises `WireError`, which reveals nothing else."""
-        if not sealed:
-            raise WireError("Cannot decrypt empty payload")
-        version = sealed[0]
-        if version > _VERSION_MAX:
-            raise WireError(f"Unsupported encryption version {version}")
-        if len(sealed) < sealed_bytes(version, 0):
-            raise WireError(f"Payload is too small to decrypt: {len(sealed)}")
+        version = _version_of(sealed)
         from cryptography.exceptions import InvalidTag
 
         nonce, ciphertext = sealed[1 : 1 + NONCE_BYTES], sealed[1 + NONCE_BYTES :]
@@ -125,11 +122,59 @@ class Keyring:
             return _unpad(plain) if version == 0 else plain
         raise WireError(NO_KEY_FITS)
 
+    def open_steps(self, sealed: Sequence[bytes], header: bytes) -> Steps[list[bytes]]:
+        """Does the same as `open`, one piece in each step, because anybody may send megabytes of noise.
+
+        If there are several pieces, each must be longer than the nonce, the padding and the tag together.
+        """
+        if len(sealed) == 1 and len(sealed[0]) <= _AT_ONCE_BYTES:
+            return [self.open(sealed[0], header)]
+        version = _version_of(sealed[0])
+        for key in self.keys:
+            if (plain := (yield from _decrypted(key, sealed, header))) is not None:
+                if version == 0:
+                    plain[-1] = _unpad(plain[-1])
+                return plain
+        raise WireError(NO_KEY_FITS)
+
     def _index(self, key: bytes) -> int | None:
         for index, (known, _) in enumerate(self._ring):
             if hmac.compare_digest(known, key):
                 return index
         return None
+
+
+def _version_of(sealed: bytes) -> int:
+    """Returns the version of encrypted bytes. Raises `WireError` if they cannot have it."""
+    if not sealed:
+        raise WireError("Cannot decrypt empty payload")
+    version = sealed[0]
+    if version > _VERSION_MAX:
+        raise WireError(f"Unsupported encryption version {version}")
+    if len(sealed) < sealed_bytes(version, 0):
+        raise WireError(f"Payload is too small to decrypt: {len(sealed)}")
+    return version
+
+
+def _decrypted(key: bytes, sealed: Sequence[bytes], header: bytes) -> Steps[list[bytes] | None]:
+    """Returns the plaintext once all of it is authenticated; None if the key does not fit."""
+    from cryptography.exceptions import InvalidTag
+    from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+
+    nonce, tag = sealed[0][1 : 1 + NONCE_BYTES], sealed[-1][-_TAG_BYTES:]
+    decryptor = Cipher(algorithms.AES(key), modes.GCM(nonce, tag)).decryptor()
+    decryptor.authenticate_additional_data(header)
+    pieces, plain = list(sealed), list[bytes]()
+    pieces[0] = pieces[0][1 + NONCE_BYTES :]
+    pieces[-1] = pieces[-1][:-_TAG_BYTES]
+    for piece in pieces:
+        plain.append(decryptor.update(piece))
+        yield
+    try:
+        decryptor.finalize()  # It returns no bytes in this mode.
+    except InvalidTag:
+        return None
+    return plain
 
 
 def _unpad(plain: bytes) -> bytes:
