@@ -185,7 +185,10 @@ class Forwarder:
         self._server.request_limits.admit(endpoint.method, peer.address)
         client.set((host,))
         request = await self._server.turns.run(decode_steps(body, endpoint.method.request))
-        client.set(caller(host, getattr(request, "token", ""), acls=self._config.acls))
+        acls, token = self._config.acls, getattr(request, "token", "")
+        if acls and token and self._rights(request) is None:
+            token = ""  # otherwise every invented token would get a share of its own
+        client.set(caller(host, token, acls=acls))
         request, body = self._prepared(endpoint, request, body)
         answer, value = await self._answer(endpoint, request, lambda: body, peer.address)
         return await self._encodings.encoded(value) if answer is None else [answer]

@@ -19,7 +19,7 @@ from proconsul.domain.base import decode, encode
 from proconsul.drivers.raft.errors import ApplyTimeout, Halted
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PeerInfo
-from proconsul.drivers.turns import Turns, budget_s, client
+from proconsul.drivers.turns import ANONYMOUS, Turns, budget_s, client
 from proconsul.rpc import forward, outages
 from proconsul.rpc.dialer import Destination, Hop, HopError
 from proconsul.rpc.forward import ForwardConfig, Forwarder
@@ -177,6 +177,21 @@ def test_computations_are_held_to_the_time_of_the_endpoints_cost() -> None:
 
     _call(_forwarder(_Server(is_leader=True), on_apply=on_apply), "KVS.Apply", kv.KVSRequest())
     assert budgets == [Cost.WRITE.computing_s]
+
+
+def test_invented_tokens_share_the_time_of_callers_without_a_token() -> None:
+    async def get(_request: Any, _call: Call) -> Any:
+        clients.append(client.get())
+        return ANSWER
+
+    clients: list[object] = []
+    table = EndpointTable([Endpoint(METHODS["KVS.Get"], Cost.POINT, get, needs_token=False)])
+    server = _Server(is_leader=True, rights={"real": EVERYTHING})
+    config = ForwardConfig("dc1", "dc1", acls=True)
+    forwarder = Forwarder(config, server, table, Metrics(), random.Random(0))
+    for token in ("real", "invented"):
+        virtual_time.run(forwarder.dispatch("KVS.Get", encode(kv.KeyRequest(token=token)), PEER))
+    assert clients == [("192.0.2.1", "real"), ANONYMOUS]
 
 
 def test_the_leader_answers_itself_from_process_and_network() -> None:
