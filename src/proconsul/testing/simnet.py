@@ -65,6 +65,10 @@ class RecordingDelegate:
         """Records the message in `messages`."""
         self.messages.append(data)
 
+    def has_broadcasts(self) -> bool:
+        """Returns True unless `broadcasts` is empty."""
+        return bool(self.broadcasts)
+
     def get_broadcasts(self, overhead: int, limit: int) -> list[bytes]:
         """Returns `broadcasts`, and empties them."""
         taken, self.broadcasts = self.broadcasts, []

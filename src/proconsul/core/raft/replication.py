@@ -24,13 +24,18 @@ REFUSALS_MAX = 4
 """A follower that refused this many appends gets a snapshot, if there is one that goes beyond its log."""
 HEARTBEATS_MAX = 3
 """Heartbeats to one follower that await an answer: the timer's, and those for verifications."""
-SILENCE_S = 0.125
+SILENCE_S = 0.1875
 """The longest time without a message to an idle follower. It does not depend on the heartbeat timeout.
 
 Autopilot, in proconsul and in Consul, considers a server unhealthy if it has not heard from its leader for
 200 ms, regardless of `raft_multiplier`. hashicorp/raft sends empty appends every 50 to 100 ms
-(`CommitTimeout`). Such messages are most of an idle server's work. A power of two has exact multiples.
+(`CommitTimeout`). Such messages are most of an idle server's work. Multiples of 3/16 are exact.
 """
+
+
+def next_heartbeats(now: float) -> float:
+    """Returns when an idle leader next contacts its followers. It wakes up once for all of them."""
+    return (now // SILENCE_S + 1) * SILENCE_S
 
 
 class _Call(Struct, frozen=True):
@@ -293,8 +298,8 @@ class Replication:
 
     def _plan_heartbeat(self, progress: Progress, now: float) -> None:
         interval = self._state.config.heartbeat_timeout_s / 10
-        together = (now // SILENCE_S + 1) * SILENCE_S  # the leader wakes once for all followers
-        progress.heartbeat_at = min(now + self._state.rng.uniform(interval, 2 * interval), together)
+        alone = now + self._state.rng.uniform(interval, 2 * interval)
+        progress.heartbeat_at = min(alone, next_heartbeats(now))
 
     def _forget(self, progress: Progress) -> None:
         self._leaving = [other for other in self._leaving if other is not progress]

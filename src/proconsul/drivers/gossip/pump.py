@@ -86,8 +86,8 @@ class Pump:
                 log.exception("gossip failed to execute %s", type(output).__name__)
         at = self.serf.get_timer()
         timer = self._timer
-        if at is None or self.closed or (timer is not None and self._timer_at <= at):
-            return  # a timer that is too early only sets itself again
+        if at is None or self.closed or (timer is not None and self._timer_at == at):
+            return
         if timer is not None:
             timer.cancel()
         self._timer_at = at

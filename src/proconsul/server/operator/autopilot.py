@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.core.gossip.serf import Member, MemberStatus
+from proconsul.core.raft.replication import SILENCE_S, next_heartbeats
 from proconsul.domain import autopilot as ap
 from proconsul.domain.base import decode
 from proconsul.domain.operator import AutopilotConfig
@@ -37,6 +38,9 @@ log = logging.getLogger("proconsul.server.autopilot")
 
 HEALTH_S = 2.0
 """The pause between two looks at the servers. Each server has half of it to answer."""
+AFTER_HEARTBEATS_S = 0.02
+"""A look follows a round of heartbeats by this time. Just before one, a short delay would make idle followers
+seem unhealthy."""
 ROUND_S = 10.0
 """The pause between two searches for dead servers. A server unknown to gossip is kept for this time."""
 CHANGE_S = 10.0
@@ -86,7 +90,8 @@ class Autopilot:
                         await self.prune(config)
                 except (ProconsulError, TimeoutError) as error:
                     log.warning("autopilot: %s", error)
-            await asyncio.sleep(max(0.0, started + HEALTH_S - clock()))
+            heartbeats_at = next_heartbeats(max(started + HEALTH_S - SILENCE_S, clock()))
+            await asyncio.sleep(heartbeats_at + AFTER_HEARTBEATS_S - clock())
 
     # -- health
 

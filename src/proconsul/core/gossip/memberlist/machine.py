@@ -72,6 +72,8 @@ class Memberlist:
         self._outputs: list[Output] = []
         self._timers = TimerHeap()
         self._now = 0.0
+        self._gossip_at: float | None = None
+        """The time of a round of gossip, while no round is planned. Without rumours, rounds are left out."""
         self._started = False
         self._throttle = Throttle()
         self._left = False
@@ -131,7 +133,7 @@ class Memberlist:
         if config.probe_interval_s > 0:
             self._timers.add(now + draw() * config.probe_interval_s, self._tick_probe)
         if config.gossip_interval_s > 0 and config.gossip_nodes > 0:
-            self._timers.add(now + draw() * config.gossip_interval_s, self._tick_gossip)
+            self._gossip_at = now + draw() * config.gossip_interval_s
         if config.push_pull_interval_s > 0:
             first = (1.0 + draw()) * config.push_pull_interval_s
             self._timers.add(now + first, self._tick_push_pull)
@@ -263,6 +265,7 @@ class Memberlist:
 
     def take_outputs(self) -> list[Output]:
         """Returns the outputs in the order to execute them, and clears the list."""
+        self._plan_gossip()
         outputs, self._outputs = self._outputs, []
         return outputs
 
@@ -299,10 +302,19 @@ class Memberlist:
         self._timers.add(now + self.config.probe_interval_s, self._tick_probe)
         self._prober.tick(now)
 
+    def _plan_gossip(self) -> None:
+        """Plans a round only if there are rumours, because waking up is most of an idle agent's work."""
+        membership, at = self._membership, self._gossip_at
+        if at is None or not (membership.broadcasts or self._delegate.has_broadcasts()):
+            return
+        if len(membership.nodes) > 1:
+            interval_s = self.config.gossip_interval_s
+            self._timers.add(max(at, self._now + (at - self._now) % interval_s), self._tick_gossip)
+            self._gossip_at = None
+
     def _tick_gossip(self, now: float) -> None:
-        self._timers.add(now + self.config.gossip_interval_s, self._tick_gossip)
-        if len(self._membership.nodes) > 1:
-            self._packets.gossip(self._gossip_targets)
+        self._gossip_at = now + self.config.gossip_interval_s
+        self._packets.gossip(self._gossip_targets)
 
     def _gossip_targets(self) -> list[Node]:
         """Returns random members, and nodes that died so recently that they may still refute it."""

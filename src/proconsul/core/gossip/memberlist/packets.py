@@ -86,7 +86,7 @@ class PacketSender:
         """Sends rumours to each node that `choose` returns. Calls `choose` only if there are any rumours."""
         rumours = self._rumours(self._room)
         if not rumours:
-            return  # the usual case, five times per second
+            return
         for index, node in enumerate(choose()):
             if index:
                 rumours = self._rumours(self._room)

@@ -149,6 +149,10 @@ class Delegate(Protocol):
         """Handles a user message."""
         ...
 
+    def has_broadcasts(self) -> bool:
+        """Returns True if `get_broadcasts` may return anything."""
+        ...
+
     def get_broadcasts(self, overhead: int, limit: int) -> list[bytes]:
         """Returns user messages to add to a packet. Each costs its length and `overhead`, at most `limit`."""
         ...

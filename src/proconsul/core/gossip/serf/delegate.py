@@ -65,6 +65,11 @@ class SerfDelegate:
         meta = wire.encode_tags(self._serf.tags, self._serf.config.protocol_version)
         return meta if len(meta) <= limit else b""
 
+    def has_broadcasts(self) -> bool:
+        """Returns True if an intent, a query or an event waits to be sent."""
+        serf = self._serf
+        return bool(serf.intent_broadcasts or serf.query_broadcasts or serf.event_broadcasts)
+
     def get_broadcasts(self, overhead: int, limit: int) -> list[bytes]:
         """Returns intents first, then queries, then events."""
         serf = self._serf
