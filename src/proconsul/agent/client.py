@@ -22,8 +22,8 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import client_tags, lan_merge
 from proconsul.core.gossip.serf import MemberEvent, MemberEventKind
 from proconsul.domain import errors
-from proconsul.domain.answer_steps import decode_answer
 from proconsul.domain.base import encode
+from proconsul.domain.decode_steps import decode_answer
 from proconsul.domain.definitions import DefinitionError
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
 from proconsul.drivers.gossip.pool import GossipPool, PoolEvent

@@ -1,157 +1,126 @@
-"""Encodes long answers in steps, and decodes those of other servers.
+"""Encodes long answers in steps.
 
-An answer is a struct with at most one long list or map, which several answers may share. To encode it,
-`around` returns the bytes before and after it, and `encode_rows` those of the rows. `decode_answer` decodes
-it in runs of rows, each in one call. Requests of clients are decoded by `domain.decode_steps`, which does
-not trust the sender.
+A value is *short* if its lists and maps have only a few rows, at all levels. It is encoded in one call. Other
+values are encoded a few rows at a time, so a step is limited in bytes, however the sizes of the rows differ.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterator
 from functools import cache
-from io import BytesIO
-from itertools import islice
-from types import NoneType, UnionType
-from typing import Any, NamedTuple, TypeAlias, TypeVar, Union, cast, get_args, get_origin
+from itertools import chain, islice
+from operator import attrgetter
+from typing import Any, get_origin
 
-import msgpack
 import msgspec
+from msgspec import UNSET
 
-from proconsul.domain.base import SelfMarshalled, decode, encode
-from proconsul.util.errors import WireError
+from proconsul.domain.base import certain, encode
+from proconsul.domain.catalog import HealthCheck, Node, NodeService, ServiceNode
 from proconsul.util.steps import Steps
 
-T = TypeVar("T")
-
-AT_ONCE_BYTES = 64 * 1024
-RUN_BYTES = 32 * 1024
-_RUN_ROWS_MAX = 256
-_FIRST_RUN_ROWS = 16
-_READ_BYTES = 128 * 1024
-_NIL = 0xC0
-_ARRAY, _MAP = b"\xdd", b"\xdf"
-"""The first bytes of lists and maps with a 4-byte length."""
+FEW_ROWS = 16
+"""Even if each has a value of 512 KiB, so many are copied in a few milliseconds."""
+PORTION_BYTES = 32 * 1024
+"""The size of one step, which takes a fraction of a millisecond."""
+_ROWS = frozenset({Node, NodeService, ServiceNode, HealthCheck})
+"""These are never taken apart, since `domain.bounds` limits their size."""
+_CONTAINERS = (list, dict, tuple)
 
 
-def decode_answer(data: bytes, type_: type[T]) -> Steps[T]:
-    """Decodes an answer, in steps if it is long. Raises `WireError`."""
-    if len(data) <= AT_ONCE_BYTES or not _is_struct(type_):
-        return decode(data, type_)
-    view, fields, found = memoryview(data), _fields(cast(Any, type_)), dict[str, Any]()
-    unpacker = msgpack.Unpacker(
-        BytesIO(data), read_size=_READ_BYTES, max_buffer_size=len(data) + _READ_BYTES
-    )
-    try:
-        for _ in range(unpacker.read_map_header()):
-            name, wanted = fields.get(unpacker.unpack(), ("", None))
-            start = unpacker.tell()
-            if get_origin(wanted) in {list, dict} and data[start] != _NIL:
-                found[name] = yield from _rows(unpacker, view, wanted)
-                continue
-            unpacker.skip()
-            if name:
-                found[name] = decode(view[start : unpacker.tell()], wanted)
-    except (ValueError, TypeError, IndexError, msgpack.UnpackException) as error:
-        raise WireError(f"malformed msgpack: {error or type(error).__name__}") from error
-    return type_(**found)
+def is_short(value: object) -> bool:
+    """Returns True if `value` may be encoded in one call."""
+    if isinstance(value, _CONTAINERS):
+        rows = value.values() if isinstance(value, dict) else value
+        return len(value) <= FEW_ROWS and _are_short(rows)
+    type_: type = type(value)
+    for name in _nested_fields(type_):
+        member = getattr(value, name)
+        if member and not is_short(member):
+            return False
+    return True
 
 
-def _rows(unpacker: Any, view: memoryview, type_: Any) -> Steps[Any]:
-    is_map = get_origin(type_) is dict
-    found: Any = {} if is_map else []
-    left = unpacker.read_map_header() if is_map else unpacker.read_array_header()
-    head, values, count = (_MAP, 2, _FIRST_RUN_ROWS) if is_map else (_ARRAY, 1, _FIRST_RUN_ROWS)
-    skip = unpacker.skip
-    while left:
-        count = min(count, left)
-        start = unpacker.tell()
-        for _ in range(count * values):
-            skip()
-        run = view[start : unpacker.tell()]
-        rows = decode(head + count.to_bytes(4, "big") + run, type_)
-        if is_map:
-            found.update(rows)
-        else:
-            found.extend(rows)
-        left -= count
-        count = min(max(count * RUN_BYTES // len(run), 1), _RUN_ROWS_MAX)
+def _are_short(rows: Collection[Any]) -> bool:
+    """Returns `all(map(is_short, rows))`. Rows of one type are examined together, which is much faster."""
+    types = set(map(type, rows))
+    if len(types) != 1:
+        return all(map(is_short, rows))
+    (type_,) = types
+    if type_ in _CONTAINERS:
+        inner = chain.from_iterable(map(dict.values, rows) if type_ is dict else rows)
+        return max(map(len, rows)) <= FEW_ROWS and _are_short(list(inner))
+    columns = (map(attrgetter(name), rows) for name in _nested_fields(type_))
+    return all(_are_short(list(filter(None, column))) for column in columns)
+
+
+def members(struct: msgspec.Struct) -> Iterator[tuple[bytes, Any]]:
+    """Yields the fields of a struct in the order of Go's codec, each with the bytes that precede it."""
+    found = [
+        (key, member)
+        for name, key in _encoded_names(type(struct))
+        if (member := getattr(struct, name)) is not UNSET
+    ]
+    head = _head(len(found), is_map=True)
+    for key, member in found:
+        yield head + key, member
+        head = b""
+
+
+def encode_steps(value: Any) -> Steps[list[bytes]]:
+    """Returns the encoded value in parts. Maps that are not short keep the order of their keys."""
+    parts: list[bytes] = []
+    portion = bytearray()
+    for _ in _write(value, portion):
+        parts.append(bytes(portion))
+        portion.clear()
         yield
-    return found
+    return [*parts, bytes(portion)] if portion else parts
 
 
-def _is_struct(type_: Any) -> bool:
-    return (
-        isinstance(type_, type)
-        and issubclass(type_, msgspec.Struct)
-        and not issubclass(type_, SelfMarshalled)
-    )
+def _write(value: Any, portion: bytearray) -> Steps[None]:
+    """Adds a list, map or struct to `portion`. Yields whenever that is full."""
+    if isinstance(value, msgspec.Struct):
+        for before, member in members(value):
+            yield from _write_one(before, member, portion)
+        return
+    is_map = isinstance(value, dict)
+    portion += _head(len(value), is_map=is_map)
+    left = iter(value.items() if is_map else value)
+    while few := list(islice(left, FEW_ROWS)):
+        rows: Any = dict(few) if is_map else few
+        if _are_short(rows.values() if is_map else rows):
+            portion += memoryview(encode(rows))[1 if len(few) < 16 else 3 :]  # without its head
+            if len(portion) >= PORTION_BYTES:
+                yield
+            continue
+        for key, row in few if is_map else enumerate(few):
+            yield from _write_one(encode(key) if is_map else b"", row, portion)
+
+
+def _write_one(before: bytes, value: Any, portion: bytearray) -> Steps[None]:
+    portion += before
+    if is_short(value):
+        portion += encode(value)
+    else:
+        yield from _write(value, portion)
+    if len(portion) >= PORTION_BYTES:
+        yield
 
 
 @cache
-def _fields(type_: type) -> dict[str, tuple[str, Any]]:
-    """Returns (attribute, type) by the name on the wire. Types of lists and maps are without `| None`."""
-    return {
-        field.encode_name: (field.name, _certain(field.type))
-        for field in msgspec.structs.fields(type_)
-    }
+def _nested_fields(type_: type) -> tuple[str, ...]:
+    """Returns the fields of a struct that may have many rows."""
+    if type_ in _ROWS or not issubclass(type_, msgspec.Struct):
+        return ()
+    return tuple(field.name for field in msgspec.structs.fields(type_) if _nests(field.type))
 
 
-def _certain(type_: Any) -> Any:
-    if get_origin(type_) in {UnionType, Union}:
-        certain = [member for member in get_args(type_) if member is not NoneType]
-        if len(certain) == 1 and get_origin(certain[0]) in {list, dict}:
-            return certain[0]
-    return type_
-
-
-Rows: TypeAlias = "list[Any] | dict[str, Any]"
-
-ROWS_MIN = 256
-"""Shorter lists are encoded in one call."""
-PORTION_BYTES = 32 * 1024
-"""The size of one step, which takes a fraction of a millisecond."""
-_PORTION_ROWS_MAX = 1024
-_FIRST_PORTION_ROWS = 16
-
-
-class Around(NamedTuple):
-    """The encoded answer without its rows."""
-
-    before: bytes
-    rows: Rows
-    after: bytes
-
-
-def around(answer: object) -> Around | None:
-    """Returns what surrounds the rows of a long answer; None if the answer is short."""
-    if not isinstance(answer, msgspec.Struct) or isinstance(answer, SelfMarshalled):
-        return None
-    fields = _encoded_names(type(answer))
-    values = [getattr(answer, name) for name, _ in fields]
-    for at, value in enumerate(values):
-        if isinstance(value, (list, dict)) and len(value) >= ROWS_MIN:
-            parts = [
-                key + (b"" if place == at else encode(member))
-                for place, ((_, key), member) in enumerate(zip(fields, values, strict=True))
-            ]
-            before = (_map_head(len(fields)), *parts[: at + 1])
-            return Around(b"".join(before), value, b"".join(parts[at + 1 :]))
-    return None
-
-
-def encode_rows(rows: Rows) -> Steps[list[bytes]]:
-    """Returns the encoded list or map in parts."""
-    is_map = isinstance(rows, dict)
-    head = _map_head if is_map else _array_head
-    left = iter(rows.items() if isinstance(rows, dict) else rows)
-    parts = [head(len(rows))]
-    count = _FIRST_PORTION_ROWS
-    while portion := list(islice(left, count)):
-        encoded = encode(dict(portion) if is_map else portion)
-        parts.append(encoded[len(head(len(portion))) :])
-        count = min(max(count * PORTION_BYTES // len(encoded), 1), _PORTION_ROWS_MAX)
-        yield
-    return parts
+def _nests(type_: Any) -> bool:
+    type_ = certain(type_)
+    if get_origin(type_) in _CONTAINERS:
+        return True
+    return isinstance(type_, type) and bool(_nested_fields(type_))
 
 
 @cache
@@ -161,17 +130,9 @@ def _encoded_names(type_: type[msgspec.Struct]) -> tuple[tuple[str, bytes], ...]
     return tuple((field.name, encode(field.encode_name)) for field in fields)
 
 
-def _array_head(size: int) -> bytes:
+def _head(size: int, *, is_map: bool) -> bytes:
     if size < 16:
-        return bytes((0x90 | size,))
-    return (
-        b"\xdc" + size.to_bytes(2, "big") if size < 1 << 16 else b"\xdd" + size.to_bytes(4, "big")
-    )
-
-
-def _map_head(size: int) -> bytes:
-    if size < 16:
-        return bytes((0x80 | size,))
-    return (
-        b"\xde" + size.to_bytes(2, "big") if size < 1 << 16 else b"\xdf" + size.to_bytes(4, "big")
-    )
+        return bytes(((0x80 if is_map else 0x90) | size,))
+    if size < 1 << 16:
+        return (b"\xde" if is_map else b"\xdc") + size.to_bytes(2, "big")
+    return (b"\xdf" if is_map else b"\xdd") + size.to_bytes(4, "big")

@@ -18,7 +18,7 @@ from typing import Annotated, Any, Self, TypeVar, Union, cast, get_args, get_ori
 
 import msgpack
 import msgspec
-from msgspec import Raw
+from msgspec import UNSET, Raw, UnsetType
 
 from proconsul.util.errors import WireError
 from proconsul.util.naming import go_name
@@ -36,7 +36,6 @@ NIL = Raw(b"\xc0")
 """A nil byte field."""
 
 _MESSAGE_BYTES_MAX = 64 << 20
-_NESTING_MAX = 64
 _encoder = msgspec.msgpack.Encoder(order="sorted")
 """Go's codec sorts the fields of structs."""
 _unsorted = msgspec.msgpack.Encoder()
@@ -72,33 +71,48 @@ class SelfMarshalled(GoStruct, frozen=True, gc=False):
         yield
         return cls.from_wire(data)
 
+    def wire_parts(self) -> Steps[list[bytes]]:
+        """Does the same as `to_wire`, in steps and in parts."""
+        yield from ()
+        return [self.to_wire()]
+
+
+@cache
+def certain(type_: Any) -> Any:
+    """Returns the type of a field that is neither nil nor unset."""
+    if get_origin(type_) in {UnionType, Union}:
+        return next(arg for arg in get_args(type_) if arg not in {NoneType, UnsetType})
+    return type_
+
 
 def raw_bytes(data: bytes | None) -> Raw:
     """Returns a byte field in the raw form that Go writes. None becomes nil."""
-    if data is None:
-        return NIL
-    size = len(data)
+    return NIL if data is None else Raw(raw_head(len(data)) + data)
+
+
+def raw_head(size: int) -> bytes:
+    """Returns what precedes the content of a byte field."""
     if size < 32:
-        return Raw(bytes((0xA0 | size,)) + data)
+        return bytes((0xA0 | size,))
     if size < 1 << 16:
-        return Raw(b"\xda" + size.to_bytes(2, "big") + data)
-    return Raw(b"\xdb" + size.to_bytes(4, "big") + data)
+        return b"\xda" + size.to_bytes(2, "big")
+    return b"\xdb" + size.to_bytes(4, "big")
 
 
 def bytes_of(raw: Raw) -> bytes:
     """Returns the content of a byte field. nil is empty. Raises `WireError` if it is something else."""
+    return bytes(view_of(raw))
+
+
+def view_of(raw: Raw | bytes | memoryview) -> memoryview:
+    """Does the same as `bytes_of` without copying the content."""
     view = memoryview(raw)
-    if len(view) == 0:
-        return b""
-    first = view[0]
-    if 0xA0 <= first <= 0xBF:
-        return bytes(view[1:])
-    if first == 0xC0:
-        return b""
-    header = _RAW_HEADER.get(first)
+    if len(view) == 0 or 0xA0 <= view[0] <= 0xC0:
+        return view[1:]
+    header = _RAW_HEADER.get(view[0])
     if header is None:
         raise WireError("a field that should be bytes is not")
-    return bytes(view[header:])
+    return view[header:]
 
 
 _RAW_HEADER = {0xC4: 2, 0xC5: 3, 0xC6: 5, 0xD9: 2, 0xDA: 3, 0xDB: 5}
@@ -139,13 +153,20 @@ def encode(value: object) -> bytes:
     except TypeError:  # a map has numbers as keys
         return _unsorted.encode(value)
     except UnicodeEncodeError:
+        return _encode_escaped(value)
+
+
+def _encode_escaped(value: object) -> bytes:
+    try:
         packed: bytes = msgpack.packb(
-            _builtins(value), use_bin_type=False, unicode_errors="surrogateescape"
+            value, use_bin_type=False, unicode_errors="surrogateescape", default=_builtin
         )
-        return packed
+    except ValueError as error:
+        raise WireError(f"value cannot be encoded: {str(error)[:120]}") from error
+    return packed
 
 
-def decode(data: bytes | memoryview, type_: type[T]) -> T:
+def decode(data: bytes | memoryview | Raw, type_: type[T]) -> T:
     """Decodes one value. Byte fields of the result may keep `data` in memory.
 
     Raises `WireError` if it is malformed, has another structure, or is larger than 64 MiB.
@@ -155,7 +176,7 @@ def decode(data: bytes | memoryview, type_: type[T]) -> T:
     try:
         result: T = _decoder(cast("Any", type_)).decode(data)
     except UnicodeDecodeError:
-        return _decode_escaped(data, type_)
+        return _decode_escaped(memoryview(data), type_)
     except (msgspec.MsgspecError, RecursionError) as error:
         raise WireError(f"{getattr(type_, '__name__', type_)}: {str(error)[:160]}") from error
     return result
@@ -175,25 +196,24 @@ def _decode_escaped(data: bytes | memoryview, type_: type[T]) -> T:
 
 def _shape(tree: object, type_: Any) -> object:
     """Converts `tree`, whose texts are bytes, to the type in a struct's annotation."""
-    origin = get_origin(type_)
+    if type_ is str and type(tree) is bytes:
+        return tree.decode("utf-8", "surrogateescape")
+    origin, arguments = _parts(type_)
     if origin in {UnionType, Union}:
-        if tree is None:
-            return None
-        type_ = next(arg for arg in get_args(type_) if arg is not NoneType)
-        origin = get_origin(type_)
+        return None if tree is None else _shape(tree, certain(type_))
     if origin is Annotated:
         return msgspec.convert(tree, type_)
     if type_ is Raw:
         return Raw(msgpack.packb(tree, use_bin_type=False))
-    if isinstance(tree, bytes) and type_ in {str, Any}:
-        return tree.decode("utf-8", "surrogateescape")
     if origin is list and isinstance(tree, list):
-        return [_shape(item, get_args(type_)[0]) for item in tree]
+        return [_shape(item, arguments[0]) for item in tree]
     if (origin is dict or type_ is Any) and isinstance(tree, dict):
-        item_type = get_args(type_)[1] if origin is dict else Any
+        item_type = arguments[1] if origin is dict else Any
         return {_shape(key, str): _shape(item, item_type) for key, item in tree.items()}
+    if type_ is Any and isinstance(tree, list):
+        return [_shape(item, Any) for item in tree]
     if type_ is Any:
-        return [_shape(item, Any) for item in tree] if isinstance(tree, list) else tree
+        return _shape(tree, str) if isinstance(tree, bytes) else tree
     if isinstance(type_, type) and issubclass(type_, GoStruct) and isinstance(tree, dict):
         hints = _hints(type_)
         names = _names(type_)
@@ -212,6 +232,11 @@ def _shape(tree: object, type_: Any) -> object:
 
 
 @cache
+def _parts(type_: Any) -> tuple[Any, tuple[Any, ...]]:
+    return get_origin(type_), get_args(type_)
+
+
+@cache
 def _names(type_: type[GoStruct]) -> dict[bytes, str]:
     """Returns the attributes by their names on the wire."""
     fields = zip(type_.__struct_encode_fields__, type_.__struct_fields__, strict=True)
@@ -223,22 +248,11 @@ def _hints(type_: type) -> dict[str, Any]:
     return get_type_hints(type_, include_extras=True)
 
 
-def _builtins(value: object, depth: int = 0) -> object:
-    """Converts `value` to maps, lists and scalars, and byte fields to bytes, which `msgpack` can write."""
-    if depth > _NESTING_MAX:
-        raise WireError("value nested too deeply")
+def _builtin(value: object) -> object:
+    """Converts a struct to a map, and a byte field to bytes, which `msgpack` can write."""
     if isinstance(value, Raw):
         return msgpack.unpackb(value, raw=True, strict_map_key=False)
-    if isinstance(value, msgspec.Struct):
-        return {
-            key: _builtins(item, depth + 1)
-            for name, key in zip(
-                value.__struct_fields__, value.__struct_encode_fields__, strict=True
-            )
-            if (item := getattr(value, name)) is not msgspec.UNSET
-        }
-    if isinstance(value, dict):
-        return {key: _builtins(item, depth + 1) for key, item in value.items()}
-    if isinstance(value, (list, tuple)):
-        return [_builtins(item, depth + 1) for item in value]
-    return value
+    if not isinstance(value, msgspec.Struct):
+        raise TypeError(f"{type(value).__name__} cannot be encoded")
+    fields = zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True)
+    return {key: item for key, item in fields if item is not UNSET}

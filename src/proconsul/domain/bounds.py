@@ -1,22 +1,45 @@
-"""Limits how much one registration, token or session may contain.
+"""Limits how much one registration, config entry, token or session may contain.
 
-Consul has no such limits. Every server applies a registration in one step and on one thread. Ten thousand
-checks in one request would block everything else for a tenth of a second or more.
+Consul has no such limits. Here a row is checked, encoded and sent in one step, and some of its parts are
+repeated: a node in each of its instances, a service's name in each tag, and the tags in each check.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sized
+from collections.abc import Iterator, Sequence, Sized
+from typing import NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
-from proconsul.domain.catalog import NodeService
+from proconsul.domain import catalog as c
+from proconsul.domain.config_entries import kinds
 from proconsul.domain.config_entries.kinds import ConfigEntry
+from proconsul.util.goquote import go_quote
 
 ITEMS_MAX = 1024
 """The limit for every list and map. Real ones have a few dozen items."""
 SETTINGS_MAX = 4 * ITEMS_MAX
-"""The limit for the values in one config entry, or in the free-form settings of a service's proxy."""
+"""The limit for the values in one config entry, in a service's proxy, or in the checks of a registration."""
+NAME_CHARS_MAX = 1024
+"""The limit for names, IDs and addresses."""
+REPEATED_CHARS_MAX = 64 * 1024
+"""The limit for the texts that are repeated in other rows, such as all tags of a service."""
+SETTINGS_CHARS_MAX = 1 << 20
+"""The limit for the texts in a service's proxy, which may have Envoy's own configuration."""
+
+_KINDS = frozenset({
+    c.TYPICAL, c.CONNECT_PROXY, *c.GATEWAY_KINDS, "typical", "api-gateway", "destination", "connect-enabled",
+})  # fmt: skip
+"""The kinds of all versions of Consul. Each kind keeps a row in the table of indexes for ever."""
+_NO_PROXY = c.ConnectProxyConfig()
+
+
+class Size(NamedTuple):
+    """The items of all lists and maps in a value, and the characters of all its texts."""
+
+    values: int
+    chars: int
 
 
 def excess(**values: Sized | None) -> str | None:
@@ -27,49 +50,121 @@ def excess(**values: Sized | None) -> str | None:
     return None
 
 
-def excess_in_service(service: NodeService) -> str | None:
-    """Returns what is wrong with a service's first list or map that is too long; None if all are fine."""
-    proxy = service.proxy
-    upstreams = [upstream.config for upstream in proxy.upstreams or ()]
-    settings = [proxy.config, upstreams, service.connect.sidecar_service]
-    if any(settings) and holds_more(settings, SETTINGS_MAX):
-        return f"Proxy: the settings hold more than {SETTINGS_MAX} values"
-    return excess(
-        Tags=service.tags,
-        TaggedAddresses=service.tagged_addresses,
-        Upstreams=proxy.upstreams,
-        Paths=proxy.expose.paths,
+def long_name(**names: str) -> str | None:
+    """Returns what is wrong with the first name that is too long; None if all are fine."""
+    for field, name in names.items():
+        if len(name) > NAME_CHARS_MAX:
+            return too_long(field, len(name), NAME_CHARS_MAX)
+    return None
+
+
+def too_long(what: str, chars: int, chars_max: int = REPEATED_CHARS_MAX) -> str | None:
+    """Returns an error text if `what` has too many characters."""
+    if chars <= chars_max:
+        return None
+    return f"{what}: {chars} characters are too many, at most {chars_max} are allowed"
+
+
+def excess_in_node(node: c.Node, meta_field: str = "Meta") -> str | None:
+    """Returns what is too large in a node, or None."""
+    meta, addresses = node.meta or {}, node.tagged_addresses or {}
+    texts = (*meta, *meta.values(), *addresses, *addresses.values())
+    return (
+        long_name(Node=node.node, Address=node.address)
+        or excess(**{meta_field: meta}, TaggedAddresses=addresses)
+        or too_long(f"{meta_field} and TaggedAddresses", sum(map(len, texts)))
     )
+
+
+def excess_in_service(service: c.NodeService) -> str | None:
+    """Returns what is too large in a service, or None. Its kind must be known, too."""
+    proxy, addresses = service.proxy, service.tagged_addresses
+    if service.kind not in _KINDS:
+        return f"Kind: {go_quote(service.kind)} is unknown, leave it out for an ordinary service"
+    chars = len(service.service) + len(service.id) + sum(map(len, service.tags or ()))
+    return (
+        excess(
+            Tags=service.tags,
+            TaggedAddresses=addresses,
+            Meta=service.meta,
+            Upstreams=proxy.upstreams,
+            Paths=proxy.expose.paths,
+        )
+        or long_name(Name=service.service, ID=service.id, Address=service.address)
+        or too_long("Name, ID and Tags", chars)
+        or (too_long("TaggedAddresses", size_of(addresses).chars) if addresses else None)
+        or _excess_in_proxy(proxy, service.connect.sidecar_service)
+    )
+
+
+def _excess_in_proxy(proxy: c.ConnectProxyConfig, sidecar: object) -> str | None:
+    if not sidecar and proxy == _NO_PROXY:
+        return None
+    size = size_of([proxy, sidecar])
+    if size.values > SETTINGS_MAX:
+        return f"Proxy: the settings hold more than {SETTINGS_MAX} values"
+    return long_name(DestinationServiceName=proxy.destination_service_name) or too_long(
+        "Proxy", size.chars, SETTINGS_CHARS_MAX
+    )
+
+
+def excess_in_checks(checks: Sequence[c.HealthCheck]) -> str | None:
+    """Returns what is too large in the checks of one registration, or None."""
+    values = 0
+    for check in checks:
+        # The ID of a check is often made of its service's ID, or is its name.
+        if problem := too_long("CheckID", len(check.check_id), 2 * NAME_CHARS_MAX):
+            return problem
+        definition = check.definition
+        if check.service_tags or definition.header or definition.script_args:
+            values += size_of(
+                (check.service_tags, definition.header, definition.script_args)
+            ).values
+        if values > SETTINGS_MAX:
+            return f"Checks: their headers, arguments and tags hold more than {SETTINGS_MAX} values"
+    return None
 
 
 def excess_in_entry(entry: ConfigEntry) -> str | None:
     """Returns an error text if a config entry is too large. A write of it updates services and gateways."""
-    if holds_more(entry, SETTINGS_MAX):
-        return f"the config entry holds more than {SETTINGS_MAX} values"
-    return excess(**{
+    lists = {
         name: value
         for name in entry.__struct_fields__
         if isinstance(value := getattr(entry, name), (dict, list))
-    })  # fmt: skip
+    }
+    problem = excess(**lists) or long_name(**dict(_repeated_names(entry)))
+    if problem is None and holds_more(entry, SETTINGS_MAX):
+        return f"the config entry holds more than {SETTINGS_MAX} values"
+    return problem
+
+
+def _repeated_names(entry: ConfigEntry) -> Iterator[tuple[str, str]]:
+    """Yields the texts that an answer may have once for each upstream or target."""
+    yield "Name", entry.name
+    if isinstance(entry, kinds.ServiceConfigEntry):
+        yield "Protocol", entry.protocol
+        yield "ExternalSNI", entry.external_sni
+    if isinstance(entry, (kinds.ServiceConfigEntry, kinds.ProxyConfigEntry)):
+        yield "Mode", entry.mesh_gateway.mode
 
 
 def holds_more(value: object, values_max: int) -> bool:
     """Returns True if lists and maps have more than `values_max` items in total, at all levels."""
-    count, left = 0, [value]
+    return size_of(value, values_max).values > values_max
+
+
+def size_of(value: object, values_max: int = SETTINGS_MAX) -> Size:
+    """Measures a struct, list or map. It stops as soon as there are more than `values_max` values."""
+    values, chars, left = 0, 0, [value]
     while left:
-        container = left.pop()
-        if isinstance(container, Struct):
-            left += [getattr(container, name) for name in container.__struct_fields__]
-            continue
-        items = (
-            container.values()
-            if isinstance(container, dict)
-            else container
-            if isinstance(container, list)
-            else ()
-        )
-        count += len(items)
-        if count > values_max:
-            return True
-        left += items
-    return False
+        item = left.pop()
+        if isinstance(item, (str, bytes)):
+            chars += len(item)
+        elif isinstance(item, (dict, list)):
+            values += len(item)
+            if values > values_max:
+                break
+            left += filter(None, (*item, *item.values()) if isinstance(item, dict) else item)
+        elif isinstance(item, (Struct, tuple)):
+            left += filter(None, item if isinstance(item, tuple) else astuple(item))
+    return Size(values, chars)

@@ -1,190 +1,232 @@
-"""Decodes large msgpack messages from clients in steps.
+"""Decodes large msgpack messages in steps: the requests of clients, and the answers of other servers.
 
 Decoding in C is fast, but cannot be interrupted, and a megabyte of empty maps becomes a hundred megabytes of
-structs. A large value is therefore split into pieces of a few kilobytes, which are decoded one by one. Lists
-that are too long are refused before that.
+structs. A large value is therefore split into pieces of a few kilobytes, which are decoded one by one. The
+texts, lists and maps of requests have limits, so that no endpoint has to expect huge ones.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import cache
-from types import NoneType, UnionType
-from typing import Any, TypeVar, Union, get_args, get_origin
+from typing import Any, TypeVar, get_args, get_origin
 
 import msgpack
 import msgspec
+from msgspec import Raw
 
-from proconsul.domain.base import GoStruct, SelfMarshalled, decode
+from proconsul.domain.base import SelfMarshalled, certain, decode
 from proconsul.util.errors import WireError
-from proconsul.util.nesting import is_deeper
+from proconsul.util.nesting import is_deeper, items_in
 from proconsul.util.steps import Steps
 from proconsul.wire.msgpack import unpack
 
 T = TypeVar("T")
 
 PIECE_BYTES = 2048
-"""How much is decoded in one call: half a millisecond, and a quarter of a megabyte of structs."""
+"""How much of a request is decoded in one call: half a millisecond, and up to 256 KiB of structs."""
+ANSWER_PIECE_BYTES = 32 * 1024
+"""Answers have no empty structs, so the same time suffices for more bytes."""
 ITEMS_MAX = 8192
-"""The limit for lists and maps, except lists of texts, since replication sends the IDs of all changed
-rows."""
-CONTAINERS_MAX = 50_000
-"""The limit for free-form data, at all levels together, because the garbage collector checks each of them."""
-_HEADS = bytes((*range(0x80, 0xA0), *range(0xDC, 0xE0)))
-"""The first bytes of lists and maps."""
-_READ_BYTES = 128 * 1024
+"""The limit for each list and map of a request."""
+VALUES_MAX = 100_000
+"""The limit for the items of all lists and maps together. They are freed, and often encoded, in one call."""
+TEXT_BYTES_MAX = 64 * 1024
+"""The limit for a text in a request. No name or key in the path of an HTTP request can be longer."""
+LONG_TEXT_BYTES_MAX = 1 << 20
+"""The limit for texts in free-form data and in `_LONG_TEXTS`."""
+_LONG_TEXTS = frozenset({"Output", "Notes", "Body", "Rules", "Description", "Filter"})
+_LONG_LISTS = frozenset({"AccessorIDs", "PolicyIDs", "RoleIDs"})
+"""These have no limit, since replication sends the IDs of all changed rows."""
+_FIELDS_MAX = 256
 _NESTING_MAX = 48
 """Levels of lists and maps. This allows the levels that JSON may have (`go_parse`), and those around them."""
-_NIL = 0xC0
-_ARRAY, _MAP = b"\xdd", b"\xdf"
-"""The first bytes of lists and maps with a 4-byte length."""
+
+_LISTS = {**dict.fromkeys(range(0x90, 0xA0), 0), 0xDC: 2, 0xDD: 4}
+_MAPS = {**dict.fromkeys(range(0x80, 0x90), 0), 0xDE: 2, 0xDF: 4}
+_TEXTS = {0xC4: 1, 0xC5: 2, 0xC6: 4, 0xD9: 1, 0xDA: 2, 0xDB: 4}
+"""By the first byte of a value: how many bytes its length has."""
+_HEADS = bytes((*_LISTS, *_MAPS))
+_TRUNCATED = "malformed msgpack: truncated"
 
 
-def decode_steps(data: bytes, type_: type[T]) -> Steps[T]:
-    """Decodes one value that fills `data`. Raises `WireError`."""
-    result: T = yield from _value(memoryview(data), type_, 0)
-    return result
-
-
-def _value(data: memoryview, type_: Any, depth: int) -> Steps[Any]:
-    """Decodes a value of `type_`, which may be an annotated type."""
-    if len(data) <= PIECE_BYTES:
-        return _piece(data, type_, depth)
-    if depth > _NESTING_MAX:
-        raise WireError("value nested too deeply")
-    if get_origin(type_) in {UnionType, Union}:
-        if data[0] == _NIL:
-            return None
-        type_ = next(arg for arg in get_args(type_) if arg is not NoneType)
+def decode_steps(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
+    """Decodes a request that fills `data`. Raises `WireError`."""
     if isinstance(type_, type) and issubclass(type_, SelfMarshalled):
         return (yield from type_.wire_steps(data))
-    first, origin = data[0], get_origin(type_)
-    if 0x80 <= first <= 0x8F or first in {0xDE, 0xDF}:
-        if isinstance(type_, type) and issubclass(type_, GoStruct):
-            return (yield from _struct(data, type_, depth))
-        if origin is dict or type_ is Any:
-            keys, inner = get_args(type_) or (Any, Any)
-            return (yield from _map(data, keys, inner, depth))
-    elif (0x90 <= first <= 0x9F or first in {0xDC, 0xDD}) and (origin is list or type_ is Any):
-        return (yield from _list(data, (get_args(type_) or (Any,))[0], depth))
-    return decode(data, type_)
+    if len(data) <= PIECE_BYTES:
+        _check_depth(data, 0)
+        return decode(data, type_)
+    return (yield from Reader(data, trusted=False).last(type_))
 
 
-def _piece(data: bytes | memoryview, type_: Any, depth: int) -> Any:
-    """Decodes a small value at level `depth`. Even a small one may be nested in a thousand levels."""
-    levels = _NESTING_MAX - depth
-    if _containers(data) > levels and is_deeper(unpack(data, items_max=len(data)), levels):
-        raise WireError("value nested too deeply")
-    return decode(data, type_)
+def decode_answer(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
+    """Decodes a server's answer that fills `data`. Raises `WireError`."""
+    if len(data) <= 2 * ANSWER_PIECE_BYTES:
+        return decode(data, type_)
+    if isinstance(type_, type) and issubclass(type_, SelfMarshalled):
+        return (yield from type_.wire_steps(data))
+    return (yield from Reader(data, trusted=True).last(type_))
 
 
-def _struct(data: memoryview, type_: type[GoStruct], depth: int) -> Steps[GoStruct]:
-    fields, found = _fields(type_), dict[str, Any]()
-    items = _Items(data)
-    for _ in range(items.unpacker.read_map_header()):
-        key = decode((yield from items.next()), str)
-        value = yield from items.next()
-        if (field := fields.get(key)) is not None:
-            found[field.name] = yield from _value(value, field.type, depth + 1)
-    items.end()
-    return type_(**found)
+class Reader:
+    """Decodes the values of a message one after the other. Limits apply unless it is `trusted`.
 
-
-def _list(data: memoryview, inner: Any, depth: int) -> Steps[list[Any]]:
-    items, found = _Items(data), list[Any]()
-    for count, run in (yield from _runs(items, items.unpacker.read_array_header(), 1, inner)):
-        if count == 1:
-            found.append((yield from _value(run, inner, depth + 1)))
-        else:
-            found += _piece(_ARRAY + count.to_bytes(4, "big") + run, list[inner], depth)
-            yield
-    return found
-
-
-def _map(data: memoryview, keys: Any, inner: Any, depth: int) -> Steps[dict[Any, Any]]:
-    items, found = _Items(data), dict[Any, Any]()
-    for count, run in (yield from _runs(items, items.unpacker.read_map_header(), 2, inner)):
-        if count == 1:
-            pair = _Items(run)
-            key = decode((yield from pair.next()), keys)
-            found[key] = yield from _value(run[pair.at :], inner, depth + 1)
-        else:
-            found |= _piece(_MAP + count.to_bytes(4, "big") + run, dict[keys, inner], depth)
-            yield
-    return found
-
-
-def _runs(
-    items: _Items, count: int, values: int, inner: Any
-) -> Steps[list[tuple[int, memoryview]]]:
-    """Returns all items in runs of `PIECE_BYTES`, with the number of items and their bytes.
-
-    Each item has `values` values. A larger item is a run of its own.
+    It looks at one piece of the message at a time. Values that end within the piece are decoded together,
+    and a larger one is taken apart.
     """
-    if count > ITEMS_MAX and inner is not str:
-        raise WireError(f"a list or map of {count} items, at most {ITEMS_MAX} are allowed")
-    if inner is Any and _containers(items.data) > CONTAINERS_MAX:
-        raise WireError("free-form data with too many lists and maps")
-    runs, run_items, begin = list[tuple[int, memoryview]](), 0, items.at
-    for _ in range(count):
-        start = items.at
-        for _ in range(values):
-            yield from items.next()
-        if run_items and items.at - begin > PIECE_BYTES:
-            runs.append((run_items, items.data[begin:start]))
-            run_items, begin = 0, start
-            yield
-        run_items += 1
-    items.end()
-    return [*runs, (run_items, items.data[begin : items.at])] if run_items else runs
 
+    def __init__(self, data: bytes | memoryview, *, trusted: bool) -> None:
+        self._data, self._at, self._trusted = memoryview(data), 0, trusted
+        self._piece_bytes = ANSWER_PIECE_BYTES if trusted else PIECE_BYTES
+        self._values = 0
 
-def _containers(data: bytes | memoryview) -> int:
-    """Returns the maximum number of lists and maps, since bytes of text may look like their first bytes."""
-    return len(data) - len(bytes(data).translate(None, _HEADS))
-
-
-class _Items:
-    """Finds the ends of the items in a list or map. `at` is the end of the last one."""
-
-    def __init__(self, data: memoryview) -> None:
-        self.data = data
-        self.unpacker = msgpack.Unpacker(
-            read_size=min(len(data), _READ_BYTES), max_buffer_size=len(data) + _READ_BYTES
-        )
-        self._fed = 0
-        self._feed()
-
-    @property
-    def at(self) -> int:
-        return int(self.unpacker.tell())
-
-    def _feed(self) -> None:
-        more = self.data[self._fed : self._fed + _READ_BYTES]
-        if not more:
-            raise WireError("malformed msgpack: truncated")
-        self.unpacker.feed(more)
-        self._fed += len(more)
-
-    def end(self) -> None:
-        """Raises `WireError` if there are more bytes."""
-        if self.at != len(self.data):
+    def last(self, type_: type[T]) -> Steps[T]:
+        """Returns the next value, after which the message must end. Raises `WireError`."""
+        found: T = yield from self.value(type_)
+        if self._at != len(self._data):
             raise WireError("malformed msgpack: trailing bytes")
+        return found
 
-    def next(self) -> Steps[memoryview]:
-        """Returns the bytes of the next value."""
-        begin = self.at
-        while True:
-            try:
-                self.unpacker.skip()
-            except msgpack.OutOfData:
-                self._feed()
-                yield
-            except (ValueError, TypeError, OverflowError) as error:
-                raise WireError(f"malformed msgpack: {error or type(error).__name__}") from error
+    def value(self, type_: Any, field: str = "", depth: int = 0) -> Steps[Any]:
+        """Returns the next value, which belongs to `field` at level `depth`. Raises `WireError`."""
+        count, run = self._run(1, is_map=False)
+        if count:
+            return self._piece(run, type_, field, depth)
+        if depth > _NESTING_MAX:
+            raise WireError("value nested too deeply")
+        start, wanted = self._at, certain(type_)
+        first, size = self._head()
+        if first in _TEXTS:
+            self._skip_text(size, wanted, field)
+        elif first in _MAPS and isinstance(wanted, type) and issubclass(wanted, msgspec.Struct):
+            return (yield from self._struct(size, wanted, depth))
+        elif wanted is Any or get_origin(wanted) is (dict if first in _MAPS else list):
+            return (yield from self._container(size, first in _MAPS, wanted, field, depth))
+        else:
+            yield from self._skip_container(size, first in _MAPS, field, depth)
+        whole = self._data[start : self._at]
+        found = Raw(whole) if wanted is Raw else decode(whole, type_)
+        yield
+        return found
+
+    def _struct(self, size: int, type_: type[msgspec.Struct], depth: int) -> Steps[Any]:
+        if size > _FIELDS_MAX:
+            raise WireError(f"a struct of {size} fields, at most {_FIELDS_MAX} are allowed")
+        fields, found = _fields(type_), dict[str, Any]()
+        for run in self._runs(size, is_map=True):
+            if run is None:
+                key = yield from self.value(str)
+                name, wanted = fields.get(key, ("", Raw))
+                found[name] = yield from self.value(wanted, key[:64], depth + 1)
             else:
-                return self.data[begin : self.at]
+                for key, raw in self._piece(run, dict[str, Raw], "", depth).items():
+                    name, wanted = fields.get(key, ("", Raw))
+                    found[name] = decode(raw, wanted)
+            yield
+        found.pop("", None)
+        return type_(**found)
+
+    def _container(self, size: int, is_map: bool, type_: Any, field: str, depth: int) -> Steps[Any]:
+        self._check_length(size, field)
+        *keys, inner = get_args(type_) or (Any, Any)
+        found: Any = {} if is_map else []
+        for run in self._runs(size, is_map=is_map):
+            if run is not None:
+                (found.update if is_map else found.extend)(self._piece(run, type_, field, depth))
+            elif is_map:
+                key = yield from self.value(keys[0], field, depth + 1)
+                if isinstance(key, (dict, list)):
+                    raise WireError("malformed msgpack: a key that is a list or map")
+                found[key] = yield from self.value(inner, field, depth + 1)
+            else:
+                found.append((yield from self.value(inner, field, depth + 1)))
+            yield
+        return found
+
+    def _skip_container(self, size: int, is_map: bool, field: str, depth: int) -> Steps[None]:
+        self._check_length(size, "")
+        for run in self._runs(2 * size if is_map else size, is_map=False):
+            if run is None:
+                yield from self.value(Raw, field, depth + 1)
+            else:
+                self._piece(run, Raw, "", depth)
+            yield
+
+    def _skip_text(self, size: int, type_: Any, field: str) -> None:
+        limit = LONG_TEXT_BYTES_MAX if type_ is Any or field in _LONG_TEXTS else TEXT_BYTES_MAX
+        if size > limit and type_ is not Raw and not self._trusted:
+            raise WireError(
+                f"{field or 'a key'}: a text of {size} bytes, at most {limit} are allowed"
+            )
+        self._at += size
+        if self._at > len(self._data):
+            raise WireError(_TRUNCATED)
+
+    def _check_length(self, size: int, field: str) -> None:
+        if size > ITEMS_MAX and field not in _LONG_LISTS and not self._trusted:
+            problem = f"a list or map of {size} items, at most {ITEMS_MAX} are allowed"
+            raise WireError(f"{field}: {problem}" if field else problem)
+
+    def _piece(self, data: bytes | memoryview, type_: Any, field: str, depth: int) -> Any:
+        """Decodes a small value at level `depth`, and counts its items."""
+        if not self._trusted:
+            _check_depth(data, depth)
+            if len(self._data) > VALUES_MAX and not (field in _LONG_LISTS and type_ == list[str]):
+                self._values += items_in(unpack(data, items_max=len(data)))
+                if self._values > VALUES_MAX:
+                    raise WireError(f"the lists and maps have more than {VALUES_MAX} items in all")
+        return decode(data, type_)
+
+    def _head(self) -> tuple[int, int]:
+        """Reads the first byte and the length of a value that is larger than a piece."""
+        first = self._data[self._at] if self._at < len(self._data) else 0
+        width = _TEXTS.get(first, _LISTS.get(first, _MAPS.get(first)))
+        if width is None or self._at + width >= len(self._data):
+            raise WireError(f"{_TRUNCATED}, or a large extension")
+        length = self._data[self._at + 1 : self._at + 1 + width]
+        self._at += 1 + width
+        return first, int.from_bytes(length, "big") if width else first & 0x0F
+
+    def _runs(self, size: int, *, is_map: bool) -> Iterator[bytes | None]:
+        """Yields `size` items as short lists or maps, and None for a large item, which the caller reads."""
+        while size:
+            count, run = self._run(size, is_map=is_map)
+            size -= count or 1
+            head = (b"\xdf" if is_map else b"\xdd") + count.to_bytes(4, "big")
+            yield head + run if count else None
+
+    def _run(self, count_max: int, *, is_map: bool) -> tuple[int, memoryview]:
+        """Reads the items that end within the next piece. Returns their number and their bytes."""
+        piece = self._data[self._at : self._at + self._piece_bytes]
+        unpacker = msgpack.Unpacker(max_buffer_size=self._piece_bytes)
+        unpacker.feed(piece)
+        skip, tell, count, end = unpacker.skip, unpacker.tell, 0, 0
+        try:
+            for count in range(count_max):  # noqa: B007 - the number of complete items is needed below
+                skip()
+                if is_map:
+                    skip()
+                end = tell()
+            count = count_max
+        except msgpack.OutOfData:
+            pass  # the next item is for the next piece
+        except (ValueError, TypeError, OverflowError) as error:
+            raise WireError(f"malformed msgpack: {error or type(error).__name__}") from error
+        self._at += end
+        return count, piece[:end]
+
+
+def _check_depth(data: bytes | memoryview, depth: int) -> None:
+    """Checks a small value at level `depth`. Even a small one may be nested in a thousand levels."""
+    levels = _NESTING_MAX - depth
+    # Bytes of text may look like the first bytes of lists and maps, so this is an upper bound.
+    containers = len(data) - len(bytes(data).translate(None, _HEADS))
+    if containers > levels and is_deeper(unpack(data, items_max=len(data)), levels):
+        raise WireError("value nested too deeply")
 
 
 @cache
-def _fields(type_: type[GoStruct]) -> dict[str, msgspec.structs.FieldInfo]:
-    return {field.encode_name: field for field in msgspec.structs.fields(type_)}
+def _fields(type_: type[msgspec.Struct]) -> dict[str, tuple[str, Any]]:
+    """Returns (attribute, type) by the name on the wire."""
+    return {field.encode_name: (field.name, field.type) for field in msgspec.structs.fields(type_)}

@@ -22,9 +22,8 @@ from msgspec import Struct
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
-from proconsul.domain.answer_steps import decode_answer
 from proconsul.domain.base import encode
-from proconsul.domain.decode_steps import decode_steps
+from proconsul.domain.decode_steps import decode_answer, decode_steps
 from proconsul.drivers.turns import Turns, budget_s, caller, client
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.grounds import Grounds, current

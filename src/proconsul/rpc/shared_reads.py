@@ -17,8 +17,9 @@ from typing import Any, Generic, TypeVar, cast
 import msgspec
 
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.answer_steps import Around, around, encode_rows
-from proconsul.domain.base import encode
+from proconsul.domain.answer_steps import PORTION_BYTES, encode_steps, is_short, members
+from proconsul.domain.base import SelfMarshalled, encode
+from proconsul.domain.bounds import Size, size_of
 from proconsul.domain.options import QueryOptions
 from proconsul.drivers.joint import Joint
 from proconsul.drivers.turns import Turns
@@ -32,6 +33,8 @@ ENTRIES_MAX = 512
 """How many answers are kept between two commits."""
 ROWS_MAX = 250_000
 """The limit for all answers together. Some are built for each question, at half a kilobyte per row."""
+QUESTION_SIZE_MAX = Size(values=256, chars=32 * 1024)
+"""Larger questions are not kept, since anybody may ask them."""
 _NOT_PART_OF_QUESTION = frozenset({"token", "min_query_index", "max_query_time_ns"})
 
 
@@ -95,6 +98,9 @@ class SharedReads:
             key = (method, identity, tuple(map(_hashable, question)))
             reading = self._readings.get(key)
         if reading is None or not reading.is_current:
+            size = size_of(request, QUESTION_SIZE_MAX.values)
+            if size.values > QUESTION_SIZE_MAX.values or size.chars > QUESTION_SIZE_MAX.chars:
+                return Reading(self._store, self._turns, evaluate)
             if sum(kept.rows for kept in self._readings.values()) > ROWS_MAX:
                 self._readings.clear()
             reading = self._readings[key] = Reading(self._store, self._turns, evaluate)
@@ -109,13 +115,19 @@ def _question_of(request: type[QueryOptions]) -> Callable[[QueryOptions], tuple[
 
 
 def _rows_of(value: Any) -> int:
-    parts = value.values() if isinstance(value, dict) else (value,)
-    return sum(len(part) for part in parts if isinstance(part, (list, dict)))
+    """Returns the number of rows in the fields of an answer, and in a struct such as `NodeServices`."""
+    if isinstance(value, msgspec.Struct):
+        parts: Any = msgspec.structs.astuple(value)
+        return sum(len(part) for part in parts if isinstance(part, (list, dict)))
+    return sum(
+        len(part) if isinstance(part, (list, dict, tuple)) else _rows_of(part)
+        for part in (value.values() if isinstance(value, dict) else ())
+    )
 
 
 def _hashable(value: Any) -> Hashable:
     if isinstance(value, dict):
-        return tuple(sorted(value.items()))
+        return frozenset(value.items())
     if isinstance(value, list):
         return tuple(value)
     if isinstance(value, msgspec.Struct):  # its fields may be lists
@@ -137,15 +149,25 @@ class Encodings:
 
     async def encoded(self, answer: object) -> list[bytes]:
         """Returns the encoded answer in parts."""
-        found = around(answer)
-        if found is None:
+        if is_short(answer):
             return [encode(answer)]
-        return [found.before, *(await self._encoded_rows(found)), found.after]
+        if isinstance(answer, SelfMarshalled):
+            return await self._turns.run(answer.wire_parts())
+        if not isinstance(answer, msgspec.Struct):
+            return await self._turns.run(encode_steps(answer))
+        parts = [b""]
+        for before, member in members(answer):
+            first, *rest = [encode(member)] if is_short(member) else await self._shared(member)
+            if len(parts[-1]) >= PORTION_BYTES:
+                parts.append(b"")
+            parts[-1] += before + first  # each part costs a write
+            parts += rest
+        return parts
 
-    def _encoded_rows(self, found: Around) -> Joint[list[bytes]]:
-        rows, key = found.rows, id(found.rows)
+    def _shared(self, rows: object) -> Joint[list[bytes]]:
+        key = id(rows)
         kept = self._rows.get(key)
         if kept is None:
-            kept = self._rows[key] = (rows, Joint(self._turns, lambda: encode_rows(rows)))
+            kept = self._rows[key] = (rows, Joint(self._turns, lambda: encode_steps(rows)))
             asyncio.get_running_loop().call_later(KEPT_S, self._rows.pop, key)
         return kept[1]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+QUOTED_CHARS_MAX = 1024
+"""Quoted texts are for messages, and others choose them. Longer ones are cut."""
 _ESCAPES = {"a": 7, "b": 8, "f": 12, "n": 10, "r": 13, "t": 9, "v": 11, "\\": 92, '"': 34}
 
 
@@ -25,7 +27,12 @@ _QUOTED = _Quoted({code: _quoted(chr(code)) for code in (*range(256), *range(0xD
 
 
 def go_quote(text: str) -> str:
-    """Returns the text in quotes like Go's %q. Characters that are not printable become escapes."""
+    """Returns the text in quotes like Go's %q. Characters that are not printable become escapes.
+
+    A very long text is cut, and followed by three dots.
+    """
+    if len(text) > QUOTED_CHARS_MAX:
+        return f"{go_quote(text[:QUOTED_CHARS_MAX])}..."
     return f'"{text.translate(_QUOTED)}"'
 
 

@@ -76,6 +76,22 @@ def chosen(rows: Iterable[T], wanted: Callable[[T], bool]) -> Steps[list[T]]:
     return kept
 
 
+def chosen_by_cost(
+    rows: Iterable[T], wanted: Callable[[T], bool], cost: Callable[[T], int]
+) -> Steps[list[T]]:
+    """Does the same as `chosen` for rows of very different sizes. `cost` is in the units of `Effort`."""
+    kept: list[T] = []
+    units = 0
+    for row in rows:
+        if wanted(row):
+            kept.append(row)
+        units += UNITS_PER_STEP // ROWS_PER_STEP + cost(row)
+        if units >= UNITS_PER_STEP:
+            units = 0
+            yield
+    return kept
+
+
 def mapped(rows: Iterable[T], make: Callable[[T], R]) -> Steps[list[R]]:
     """Returns the result of `make` for each row, in steps."""
     made: list[R] = []

@@ -8,8 +8,8 @@ import pytest
 
 from proconsul.domain import catalog as c
 from proconsul.domain import kv
-from proconsul.domain.answer_steps import decode_answer
 from proconsul.domain.base import decode, encode
+from proconsul.domain.decode_steps import decode_answer
 from proconsul.testing.durations import assert_brief
 from proconsul.util.errors import WireError
 from proconsul.util.steps import finished

@@ -63,7 +63,7 @@ def test_longer_lists_than_any_request_has_are_refused_undecoded() -> None:
 
 def test_free_form_data_has_no_more_lists_than_the_garbage_collector_can_take() -> None:
     settings = {"a": [[[]] * 1000] * 100}
-    with pytest.raises(WireError, match="too many lists and maps"):
+    with pytest.raises(WireError, match="more than 100000 items in all"):
         finished(
             decode_steps(encode({"Service": {"Proxy": {"Config": settings}}}), c.RegisterRequest)
         )
@@ -82,6 +82,7 @@ HOSTILE = {
     "lists in structs": {"Checks": [{"Definition": {"Header": {"a": [""] * 1000}}}] * 500},
     "unknown field": {"Nothing": [0] * 1_000_000},
     "free-form data": {"Service": {"Proxy": {"Config": {"a": [[[]] * 1000] * 40}}}},
+    "fields": dict.fromkeys(map(str, range(100_000))),
     "tags": {"Service": {"Tags": [""] * 1_000_000}},
 }
 
@@ -104,7 +105,10 @@ def test_no_step_takes_long(name: str) -> None:
         steps, longest_s, done = decode_steps(data, c.RegisterRequest), 0.0, False
         while not done:
             started = time.thread_time()
-            done = next(steps, "end") == "end"
+            try:
+                done = next(steps, "end") == "end"
+            except WireError:  # being refused must not take long either
+                done = True
             longest_s = max(longest_s, time.thread_time() - started)
         return longest_s
 
@@ -132,3 +136,23 @@ def test_small_data_is_not_nested_more_deeply_than_large(padding: str) -> None:
     for levels in (49, 900):
         with pytest.raises(WireError, match="value nested too deeply"):
             finished(decode_steps(request(levels), c.RegisterRequest))
+
+
+def test_a_field_that_is_repeated_without_end_is_refused() -> None:
+    data = b"\xdf" + (100_000).to_bytes(4, "big") + b"\xa0\xc0" * 100_000
+    with pytest.raises(WireError, match="a struct of 100000 fields"):
+        finished(decode_steps(data, c.RegisterRequest))
+
+
+def test_the_kind_of_a_config_entry_is_not_decoded_if_it_is_a_huge_list() -> None:
+    data = bytes(raw_bytes(encode([[]] * 60_000) + encode({})))
+    with pytest.raises(WireError, match="a list or map of 60000 items"):
+        finished(decode_steps(data, ConfigEntryRequest))
+
+
+def test_the_output_of_a_check_may_be_longer_than_a_name() -> None:
+    text = "x" * 500_000
+    request = c.RegisterRequest(check=c.HealthCheck(output=text))
+    assert finished(decode_steps(encode(request), c.RegisterRequest)) == request
+    with pytest.raises(WireError, match="Node: a text of 500000 bytes, at most 65536"):
+        finished(decode_steps(encode({"Node": text}), c.RegisterRequest))

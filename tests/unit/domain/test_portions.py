@@ -2,24 +2,42 @@
 
 from __future__ import annotations
 
+import asyncio
+from typing import Any
+
 import pytest
 
 from proconsul.domain import catalog as c
+from proconsul.domain import intention as ixn
 from proconsul.domain import kv
-from proconsul.domain.answer_steps import ROWS_MIN, around, encode_rows
+from proconsul.domain.answer_steps import FEW_ROWS, encode_steps, is_short
 from proconsul.domain.base import decode, encode
+from proconsul.domain.config_entries import kinds
+from proconsul.domain.config_entries import messages as ce
+from proconsul.domain.decode_steps import decode_answer
+from proconsul.domain.discovery_chain import types as dc
+from proconsul.drivers.turns import Turns
+from proconsul.rpc.shared_reads import Encodings
 from proconsul.util.steps import finished
 
 MANY = range(70_000)
+NAMES = [f"{number:05}" for number in range(5000)]
+SERVICES = {name: c.NodeService(id=name) for name in NAMES}
+ENTRIES = tuple(kinds.ServiceConfigEntry("service-defaults", name) for name in NAMES)
+
+
+def parts_of(answer: object) -> list[bytes]:
+    async def run() -> list[bytes]:
+        return await Encodings(Turns()).encoded(answer)
+
+    return asyncio.run(run())
 
 
 def encoded(answer: object) -> bytes:
-    found = around(answer)
-    assert found is not None
-    return b"".join((found.before, *finished(encode_rows(found.rows)), found.after))
+    return b"".join(parts_of(answer))
 
 
-@pytest.mark.parametrize("count", [ROWS_MIN, 1000, 70_000])
+@pytest.mark.parametrize("count", [FEW_ROWS, FEW_ROWS + 1, 1000, 70_000])
 def test_a_list(count: int) -> None:
     rows = [kv.DirEntry.of(f"k{number}", b"v" * (number % 40)) for number in range(count)]
     answer = kv.IndexedDirEntries(entries=rows, index=7, known_leader=True)
@@ -33,11 +51,43 @@ def test_a_map() -> None:
 
 
 def test_names_that_are_not_utf8() -> None:
-    rows = [kv.DirEntry.of(f"k{number}\udcff", b"v") for number in range(ROWS_MIN)]
+    rows = [kv.DirEntry.of(f"k{number}\udcff", b"v") for number in range(300)]
     answer = kv.IndexedDirEntries(entries=rows)
     assert decode(encoded(answer), kv.IndexedDirEntries) == answer
 
 
 def test_short_answers_are_left_alone() -> None:
-    assert around(kv.IndexedDirEntries(entries=[kv.DirEntry.of("k", b"v")])) is None
-    assert around(["text"] * 1000) is None
+    assert is_short(kv.IndexedDirEntries(entries=[kv.DirEntry.of("k", b"v")]))
+    assert is_short(
+        c.IndexedCheckServiceNodes(nodes=[c.CheckServiceNode(checks=[c.HealthCheck()])])
+    )
+
+
+def test_large_rows_after_small_ones_are_not_encoded_all_at_once() -> None:
+    value = bytes(100_000)
+    rows = [kv.DirEntry.of("small")] * 55 + [kv.DirEntry.of("large", value)] * 200
+    assert max(map(len, finished(encode_steps(rows)))) < (FEW_ROWS + 1) * len(value)
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        c.IndexedNodeServices(node_services=c.NodeServices(c.Node(), SERVICES)),
+        c.IndexedNodeDump(dump=[c.NodeInfo(), c.NodeInfo(services=list(SERVICES.values()))]),
+        c.IndexedCheckServiceNodes(nodes=[c.CheckServiceNode(checks=[c.HealthCheck()] * 5000)]),
+        ixn.IndexedIntentionMatches(matches=[None, [ixn.Intention()] * 5000]),
+        dc.DiscoveryChainResponse(
+            chain=dc.CompiledDiscoveryChain(targets=dict.fromkeys(NAMES, dc.DiscoveryTarget()))
+        ),
+        ce.IndexedConfigEntries(kind="service-defaults", entries=ENTRIES),
+        ce.IndexedGenericConfigEntries(entries=ENTRIES),
+    ],
+    ids=lambda answer: type(answer).__name__,
+)
+def test_rows_within_rows_are_encoded_and_decoded_in_steps(answer: Any) -> None:
+    parts = parts_of(answer)
+    data = b"".join(parts)
+    assert data == encode(answer)
+    assert max(map(len, parts)) < len(data) / 8
+    assert sum(1 for _ in decode_answer(data, type(answer))) > 8
+    assert finished(decode_answer(data, type(answer))) == answer

@@ -7,18 +7,27 @@ more.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any, Self
 
 import msgspec
 from msgspec import Raw, field
 from typing_extensions import override
 
-from proconsul.domain.base import GoStruct, SelfMarshalled, bytes_of, decode, encode, raw_bytes
+from proconsul.domain.answer_steps import PORTION_BYTES, encode_steps
+from proconsul.domain.base import (
+    GoStruct,
+    SelfMarshalled,
+    bytes_of,
+    decode,
+    encode,
+    raw_bytes,
+    raw_head,
+    view_of,
+)
 from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.forms import ConfigEntryError, make
-from proconsul.domain.decode_steps import decode_steps
+from proconsul.domain.decode_steps import Reader, decode_answer, decode_steps
 from proconsul.domain.mesh_requests import ServiceId
 from proconsul.domain.options import QueryMeta
 from proconsul.util.errors import WireError
@@ -37,9 +46,11 @@ def _interface(kind: str, struct: bytes) -> Raw:
     return raw_bytes(struct) if kind == c.PROXY_DEFAULTS else Raw(struct)
 
 
-def unpack(kind: str, raw: Raw | bytes) -> c.ConfigEntry:
-    """Decodes the result of `pack`. Raises `WireError`."""
-    return decode(*_packed(kind, raw))
+def _unpacked(kind: str, raw: Raw) -> Steps[c.ConfigEntry]:
+    """Decodes the result of `pack` in an answer. Raises `WireError`."""
+    entry = yield from decode_answer(*_packed(kind, raw))
+    yield
+    return entry
 
 
 def _packed(kind: str, raw: Raw | bytes) -> tuple[bytes, type[c.ConfigEntry]]:
@@ -52,8 +63,11 @@ def _packed(kind: str, raw: Raw | bytes) -> tuple[bytes, type[c.ConfigEntry]]:
 
 def _struct(interface: Raw | bytes) -> bytes:
     """Returns the encoded struct in the result of `_interface`."""
-    is_map = bytes(memoryview(interface)[:1]) in _MAPS
-    return bytes(interface) if is_map else bytes_of(Raw(interface))
+    return bytes(interface) if _is_map(interface) else bytes_of(Raw(interface))
+
+
+def _is_map(value: Raw | bytes) -> bool:
+    return bytes(memoryview(value)[:1]) in _MAPS
 
 
 class _Values:
@@ -62,18 +76,13 @@ class _Values:
     def __init__(self, data: bytes | memoryview) -> None:
         self._rest = bytes_of(Raw(data))
 
-    def value(self) -> Any:
-        found, size = msgpack.unpack_first(self._rest)
-        self._rest = self._rest[size:]
-        return found
-
     def raw(self) -> bytes:
         size = msgpack.size_of_first(self._rest)
         found, self._rest = self._rest[:size], self._rest[size:]
         return found
 
     def text(self) -> str:
-        return msgpack.as_text(self.value())
+        return msgpack.as_text(msgpack.unpack(self.raw()))
 
 
 class _RequestBody(msgspec.Struct, frozen=True):
@@ -104,8 +113,9 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
     @classmethod
     @override
     def wire_steps(cls, data: bytes | memoryview) -> Steps[Self]:
-        values = _Values(data)
-        kind, body = values.text(), decode(values.raw(), _RequestBody)
+        values = Reader(view_of(data), trusted=False)
+        kind = yield from values.value(str, "Kind")
+        body = yield from values.value(_RequestBody)
         entry = yield from decode_steps(*_packed(kind, body.Entry))
         return cls(body.Op, body.Datacenter, entry, body.Token)
 
@@ -142,6 +152,25 @@ class _Answer(QueryMeta, SelfMarshalled, frozen=True, gc=False):
         return QueryMeta(**_fields_of(self))
 
 
+class _Listing(_Answer, frozen=True, gc=False):
+    """An answer with any number of entries. Subclasses implement `wire_parts` and `wire_steps`."""
+
+    entries: tuple[c.ConfigEntry, ...] = ()
+
+    @override
+    def to_wire(self) -> bytes:
+        return b"".join(finished(self.wire_parts()))
+
+    @classmethod
+    @override
+    def from_wire(cls, data: bytes | memoryview) -> Self:
+        return finished(cls.wire_steps(data))
+
+
+def _as_byte_field(parts: list[bytes]) -> list[bytes]:
+    return [raw_head(sum(map(len, parts))) + parts[0], *parts[1:]]
+
+
 def _fields_of(meta: QueryMeta) -> dict[str, Any]:
     return {name: getattr(meta, name) for name in QueryMeta.__struct_fields__}
 
@@ -163,7 +192,7 @@ class ConfigEntryResponse(_Answer, frozen=True, gc=False):
     def from_wire(cls, data: bytes | memoryview) -> Self:
         values = _Values(data)
         kind = values.text()
-        entry = unpack(kind, values.raw()) if kind else None
+        entry = decode(*_packed(kind, values.raw())) if kind else None
         return cls(entry=entry, **_fields_of(decode(values.raw(), QueryMeta)))
 
 
@@ -172,58 +201,64 @@ class _ListBody(QueryMeta, frozen=True):
     entries: list[Raw] | None = None
 
 
-class IndexedConfigEntries(_Answer, frozen=True, gc=False):
+class IndexedConfigEntries(_Listing, frozen=True, gc=False):
     """All entries of one kind. With kind "", these are all entries, which Go sends, but cannot decode."""
 
     kind: str = ""
-    entries: tuple[c.ConfigEntry, ...] = ()
 
     @override
-    def to_wire(self) -> bytes:
-        entries = [pack(entry) for entry in self.entries]
-        body = _ListBody(kind=self.kind, entries=entries, **_fields_of(self._meta()))
-        return bytes(raw_bytes(encode(len(entries)) + encode(self.kind) + encode(body)))
+    def wire_parts(self) -> Steps[list[bytes]]:
+        entries = []
+        for entry in self.entries:
+            entries.append(pack(entry))
+            yield
+        body = _ListBody(kind=self.kind, entries=entries, **_fields_of(self))
+        first, *rest = yield from encode_steps(body)
+        return _as_byte_field([encode(len(entries)) + encode(self.kind) + first, *rest])
 
     @classmethod
     @override
-    def from_wire(cls, data: bytes | memoryview) -> Self:
-        values = _Values(data)
-        values.value()
-        kind, body = values.text(), decode(values.raw(), _ListBody)
-        entries = tuple(unpack(kind or _kind_in(raw), raw) for raw in body.entries or ())
-        return cls(kind=kind, entries=entries, **_fields_of(body))
+    def wire_steps(cls, data: bytes | memoryview) -> Steps[Self]:
+        values, entries = Reader(view_of(data), trusted=True), list[c.ConfigEntry]()
+        yield from values.value(int)
+        kind = yield from values.value(str)
+        body = yield from values.value(_ListBody)
+        for raw in body.entries or ():
+            entries += [(yield from _unpacked(kind or _kind_in(raw), raw))]
+        return cls(kind=kind, entries=tuple(entries), **_fields_of(body))
+
+
+class _Kind(GoStruct, frozen=True):
+    kind: str = ""
 
 
 def _kind_in(raw: Raw) -> str:
     """Returns the kind of an encoded entry. Only proxy defaults are not a map."""
-    row = msgpack.unpack(bytes(raw))
-    return msgpack.as_text(row.get(b"Kind")) if isinstance(row, dict) else c.PROXY_DEFAULTS
+    return decode(raw, _Kind).kind if _is_map(raw) else c.PROXY_DEFAULTS
 
 
-class IndexedGenericConfigEntries(_Answer, frozen=True, gc=False):
+class IndexedGenericConfigEntries(_Listing, frozen=True, gc=False):
     """Entries of all kinds."""
 
-    entries: tuple[c.ConfigEntry, ...] = ()
-
     @override
-    def to_wire(self) -> bytes:
+    def wire_parts(self) -> Steps[list[bytes]]:
         parts = [encode(len(self.entries))]
         for entry in self.entries:
-            parts += [encode(c.kind_of(entry)), encode(pack(entry))]
-        return bytes(raw_bytes(b"".join((*parts, encode(self._meta())))))
+            if len(parts[-1]) >= PORTION_BYTES:
+                parts.append(b"")
+            parts[-1] += encode(c.kind_of(entry)) + encode(pack(entry))
+            yield
+        parts[-1] += encode(self._meta())
+        return _as_byte_field(parts)
 
     @classmethod
     @override
-    def from_wire(cls, data: bytes | memoryview) -> Self:
-        values = _Values(data)
-
-        def entries() -> Iterator[c.ConfigEntry]:
-            for _ in range(msgpack.as_uint(values.value())):
-                kind = values.text()
-                yield unpack(kind, values.raw())
-
-        found = tuple(entries())
-        return cls(entries=found, **_fields_of(decode(values.raw(), QueryMeta)))
+    def wire_steps(cls, data: bytes | memoryview) -> Steps[Self]:
+        values, entries = Reader(view_of(data), trusted=True), list[c.ConfigEntry]()
+        for _ in range((yield from values.value(int))):
+            kind = yield from values.value(str)
+            entries += [(yield from _unpacked(kind, (yield from values.value(Raw))))]
+        return cls(entries=tuple(entries), **_fields_of((yield from values.value(QueryMeta))))
 
 
 class UpstreamConfig(GoStruct, frozen=True, gc=False):
