@@ -145,7 +145,27 @@ class ConfigEntryQueries:
 
     def get(self, kind: str, name: str) -> Answer[c.ConfigEntry | None]:
         """Returns one entry. The case of letters in its name does not matter."""
-        return self._answer(kind, self._tables().config_entries.get(entry_key(kind, name)))
+        return self._answer(kind, self.find(kind, name))
+
+    def find(self, kind: str, name: str) -> c.ConfigEntry | None:
+        """Does the same as `get` without an index and a watch, which cost more than the lookup."""
+        return self._tables().config_entries.get(entry_key(kind, name))
+
+    def leading_to(self, service: str) -> Steps[list[str]]:
+        """Returns the service and all whose discovery chains lead to it, directly or not, in lower case."""
+        callers: dict[str, list[str]] = {}
+        for name in list(self._tables().config_references):
+            keys = self._tables().config_references.get(name, ())
+            callers.setdefault(name.lower(), []).extend(of for _, of in keys)
+            yield
+        found = [service.lower()]
+        seen = set(found)
+        for name in found:  # it grows meanwhile
+            new = sorted(set(callers.get(name, ())) - seen)
+            found += new
+            seen.update(new)
+            yield
+        return found
 
     def of_type(self, type_: type[E], name: str) -> Answer[E | None]:
         """Returns one entry, given its struct."""

@@ -203,3 +203,10 @@ def test_overrides_show_in_the_hash() -> None:
 def test_the_answer_survives_the_wire() -> None:
     answer = DiscoveryChainResponse(chain=compiled(HTTP, splitter("main", (100, "a"))), index=5)
     assert decode(encode(answer), DiscoveryChainResponse) == answer
+
+
+def test_splits_are_counted_before_they_are_multiplied(monkeypatch: pytest.MonkeyPatch) -> None:
+    outer, inner = splitter("main", *[(0.1, "a")] * 1000), splitter("a", *[(0.1, "b")] * 1000)
+    monkeypatch.delattr("proconsul.domain.discovery_chain.compile._merged")
+    with pytest.raises(ChainError, match="splits requests into more than"):
+        compiled(HTTP, outer, inner)

@@ -202,7 +202,7 @@ def _failover_problems(
 
 def _subset_problem(name: str) -> str | None:
     """Returns what is wrong with a subset's name, which must be a DNS label because it is part of an SNI."""
-    if not name or len(name.encode()) > _SUBSET_LENGTH_MAX:
+    if not name or len(name.encode("utf-8", "surrogateescape")) > _SUBSET_LENGTH_MAX:
         return "must be non-empty and 63 characters or fewer"
     if _SUBSET.fullmatch(name) is None:
         return (

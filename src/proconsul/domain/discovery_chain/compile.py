@@ -17,6 +17,7 @@ from proconsul.domain.config_entries.kinds import (
 from proconsul.domain.config_entries.normal import normal_weight
 from proconsul.domain.discovery_chain import types as t
 from proconsul.domain.discovery_chain.graph import (
+    EFFORT_MAX,
     HTTP_PROTOCOLS,
     NO_RESOLVER,
     ChainError,
@@ -25,7 +26,7 @@ from proconsul.domain.discovery_chain.graph import (
     Target,
 )
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps, chosen, mapped
+from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, mapped, ordered
 
 CONNECT_TIMEOUT_NS = 5_000_000_000
 NODES_MAX = 4096
@@ -53,16 +54,17 @@ def compile_chain(
         entries,
         plain=bool(override) and override not in HTTP_PROTOCOLS,
         nodes_max=NODES_MAX,
+        effort_max=2 * EFFORT_MAX,  # the leader admits half of this, without the merging of splits
     )
     start = yield from graph.assemble()
     splits = yield from _merged_splits(request.service, graph)
-    nodes = yield from mapped(
-        sorted(_reachable(start, splits)),
-        lambda key: _shown_node(graph.nodes[key], splits.get(key), request, entries),
-    )
-    targets = yield from mapped(
-        sorted(graph.targets), lambda key: _shown_target(graph.targets[key], request, entries)
-    )
+    nodes, targets = {}, {}
+    for key in (yield from ordered(list((yield from _reachable(start, splits))))):
+        nodes[key] = _shown_node(graph.nodes[key], splits.get(key), request, entries)
+        yield
+    for key in (yield from ordered(list(graph.targets))):
+        targets[key] = _shown_target(graph.targets[key], request, entries)
+        yield
     return t.CompiledDiscoveryChain(
         service_name=request.service,
         namespace=DEFAULT_NAMESPACE,
@@ -70,8 +72,8 @@ def compile_chain(
         customization_hash=(yield from _customization(request, entries, graph)),
         protocol=override or graph.protocol,
         start_node=start.key,
-        nodes={f"{node.type}:{node.name}": node for node in nodes},
-        targets={target.id: target for target in targets},
+        nodes=nodes,
+        targets=targets,
     )
 
 
@@ -80,41 +82,53 @@ def _merged_splits(service: str, graph: Graph) -> Steps[Splits]:
     splits: Splits = {}
     for node in graph.nodes.values():
         if node.type == t.SPLITTER:
-            splits[node.key] = [
-                t.DiscoverySplit(normal_weight(split.weight), key) for split, key in node.splits
-            ]
-            yield
+            splits[node.key] = yield from mapped(
+                node.splits, lambda to: t.DiscoverySplit(normal_weight(to[0].weight), to[1])
+            )
     count, changed = 0, True
     while changed:
         changed = False
         for key, own in splits.items():
-            if any(split.next_node in splits for split in own):
-                splits[key] = [part for split in own for part in _merged(split, splits)]
-                count += len(splits[key]) - len(own)
-                changed = True
-            if len(splits[key]) > SPLITS_MAX or count > MERGED_SPLITS_MAX:
-                raise ChainError(
-                    f"discovery chain {go_quote(service)} splits requests into more than "
-                    f"{SPLITS_MAX} parts"
-                )
+            inner = [splits[split.next_node] for split in own if split.next_node in splits]
+            if inner:
+                more = sum(map(len, inner)) - len(inner)
+                count, changed = count + more, True
+                if len(own) + more > SPLITS_MAX or count > MERGED_SPLITS_MAX:
+                    raise ChainError(
+                        f"discovery chain {go_quote(service)} splits requests into more than "
+                        f"{SPLITS_MAX} parts"
+                    )
+                splits[key] = yield from _merged(own, splits, graph)
             yield
     return splits
 
 
-def _merged(split: t.DiscoverySplit, splits: Splits) -> list[t.DiscoverySplit]:
-    """Returns the split, or the splits of the splitter that it leads to."""
-    if split.next_node not in splits:
-        return [split]
-    return [
-        t.DiscoverySplit(normal_weight(split.weight * inner.weight / 100), inner.next_node)
-        for inner in splits[split.next_node]
-    ]
+def _merged(
+    own: list[t.DiscoverySplit], splits: Splits, graph: Graph
+) -> Steps[list[t.DiscoverySplit]]:
+    """Returns `own`, with the splits of each splitter in place of the split that leads to it."""
+    merged: list[t.DiscoverySplit] = []
+    for split in own:
+        if split.next_node not in splits:
+            merged.append(split)
+        for inner in splits.get(split.next_node, ()):
+            weight = normal_weight(split.weight * inner.weight / 100)
+            merged.append(t.DiscoverySplit(weight, inner.next_node))
+            graph.spend(len(inner.next_node) // 4)  # the answer repeats the key
+            if len(merged) % ROWS_PER_STEP == 0:
+                yield
+        if len(merged) % ROWS_PER_STEP == 0:
+            yield
+    return merged
 
 
-def _reachable(start: Node, splits: Splits) -> set[str]:
+def _reachable(start: Node, splits: Splits) -> Steps[set[str]]:
     """Returns the keys of the nodes that remain after merging."""
     found = {start.key, *(key for _, key in start.routes)}
-    return found | {split.next_node for key in found for split in splits.get(key, ())}
+    for key in found & splits.keys():
+        found.update(split.next_node for split in splits[key])
+        yield
+    return found
 
 
 def _shown_node(

@@ -29,12 +29,15 @@ from proconsul.domain.config_entries.services import protocol_of
 from proconsul.domain.discovery_chain.types import RESOLVER, ROUTER, SPLITTER, ChainEntries
 from proconsul.domain.errors import DomainError
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Effort, Steps, TooCostlyError
 
 HTTP_PROTOCOLS = frozenset({"http", "http2", "grpc"})
 """The protocols whose requests can be routed and split."""
 NO_RESOLVER = ServiceResolverConfigEntry()
 """Used for services without a resolver."""
+EFFORT_MAX = 4_000_000
+"""Suffices for about 25,000 steps to a target or splitter. Routes, failovers and redirects multiply."""
+_STEP_UNITS = 128
 
 
 def is_chain_error(error: BaseException) -> bool:
@@ -45,6 +48,10 @@ def is_chain_error(error: BaseException) -> bool:
 
 class ChainError(DomainError):
     """The config entries do not form a valid chain. The text is Consul's."""
+
+
+class ChainTooLargeError(ChainError):
+    """The chain exceeds a limit that Consul does not have."""
 
 
 class Target:
@@ -94,9 +101,10 @@ class Graph:
         *,
         plain: bool = False,
         nodes_max: int = sys.maxsize,
+        effort_max: int = sys.maxsize,
     ) -> None:
         self._service, self._datacenter, self._entries = service, datacenter, entries
-        self._plain, self._nodes_max = plain, nodes_max
+        self._plain, self._nodes_max, self._effort = plain, nodes_max, Effort(effort_max)
         self._default_protocol = protocol_of(None, entries.proxy)
         self._splitters: dict[str, Node] = {}
         self._resolvers: dict[str, Node] = {}
@@ -122,6 +130,16 @@ class Graph:
             )
         return start
 
+    def spend(self, units: int) -> bool:
+        """Counts work on this chain. Returns True if it is time to `yield`. Raises `ChainTooLargeError`."""
+        try:
+            return self._effort.spend(units)
+        except TooCostlyError:
+            raise ChainTooLargeError(
+                f"discovery chain {go_quote(self._service)} is too large: use fewer routes, splits, "
+                "redirects or failover datacenters"
+            ) from None
+
     def _start(self) -> Steps[Node]:
         router = self._entries.router(self._service)
         if router is not None and self._plain:
@@ -134,17 +152,19 @@ class Graph:
             to = route.destination or ServiceRouteDestination()
             service = to.service or self._service
             if to.service_subset:
-                following = self._resolve(self._target(service, to.service_subset, to.namespace))
+                target = self._target(service, to.service_subset, to.namespace)
+                following = yield from self._resolve(target)
             else:
                 following = yield from self._split_or_resolve(service, to.namespace)
             routes.append((route, following.key))
+            yield
         node.routes = routes
         self.nodes[node.key] = node
         return node
 
     def _split_or_resolve(self, service: str, namespace: str = "") -> Steps[Node]:
         splitter = yield from self._split(service)
-        return splitter or self._resolve(self._target(service, "", namespace))
+        return splitter or (yield from self._resolve(self._target(service, "", namespace)))
 
     def _split(self, service: str) -> Steps[Node | None]:
         """Returns the service's splitter, if it has one.
@@ -167,8 +187,9 @@ class Graph:
                     path += self._add_splitter(other)
                 following = self._splitters.get(other)
             if following is None:
-                following = self._resolve(self._target(other, split.service_subset))
+                following = yield from self._resolve(self._target(other, split.service_subset))
             splits.append((split, following.key))
+            self.spend(_STEP_UNITS + len(other))
             if len(self.nodes) > self._nodes_max:
                 raise ChainError(
                     f"discovery chain {go_quote(self._service)} has more than "
@@ -206,7 +227,7 @@ class Graph:
                 raise ChainError(f"detected circular reference: [{circle}]")
             if key not in done:
                 path[key] = self._splitters_behind(self.nodes[key])
-                yield
+            yield
 
     def _splitters_behind(self, node: Node) -> list[str]:
         """Returns the keys of the splitters to which a node leads."""
@@ -230,9 +251,11 @@ class Graph:
     def _target(self, service: str, subset: str = "", namespace: str = "") -> Target:
         return Target(service, subset, namespace or DEFAULT_NAMESPACE, self._datacenter)
 
-    def _resolve(self, target: Target, *, is_failover: bool = False) -> Node:
+    def _resolve(self, target: Target, *, is_failover: bool = False) -> Steps[Node]:
         history: dict[str, None] = {}
         while True:
+            if self.spend(_STEP_UNITS + len(target.id)):
+                yield
             if target.id in self._resolvers:
                 return self._resolvers[target.id]
             self._record_protocol(target.service)
@@ -252,7 +275,7 @@ class Graph:
         if not is_failover:
             self.nodes[node.key] = self._resolvers[target.id] = node
             if resolver is not None and resolver.failover:
-                self._fail_over(node, target, resolver.failover)
+                yield from self._fail_over(node, target, resolver.failover)
         return node
 
     def _check_end(self, target: Target, resolver: ServiceResolverConfigEntry) -> None:
@@ -261,6 +284,8 @@ class Graph:
                 f"service {go_quote(target.service)} does not have a subset named "
                 f"{go_quote(target.subset)}"
             )
+        if subset := (resolver.subsets or {}).get(target.subset):
+            self.spend(len(subset.filter) // 4)  # the compiled chain repeats it in each target
         defaults = self._entries.service(target.service)
         if defaults is None or not defaults.external_sni:
             return
@@ -277,17 +302,17 @@ class Graph:
 
     def _fail_over(
         self, node: Node, target: Target, failovers: dict[str, ServiceResolverFailover]
-    ) -> None:
+    ) -> Steps[None]:
         to = failovers.get(target.subset, failovers.get(WILDCARD))
         if to is None:
             return
-        others = [_rewritten(target, to, datacenter) for datacenter in to.datacenters or ("",)]
-        found = [
-            self._resolve(other, is_failover=True).target
-            for other in others
-            if other.id != target.id
-        ]
-        node.failover = [next_node.id for next_node in found if next_node is not None]
+        node.failover = found = list[str]()
+        for datacenter in to.datacenters or ("",):
+            other = _rewritten(target, to, datacenter)
+            if other.id != target.id:
+                found += [(yield from self._resolve(other, is_failover=True)).name]
+            elif self.spend(_STEP_UNITS):
+                yield
 
 
 def _default_route(router: ServiceRouterConfigEntry) -> ServiceRoute:

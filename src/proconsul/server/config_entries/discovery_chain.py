@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from proconsul.domain.bounds import long_name
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.discovery_chain.compile import compile_chain
 from proconsul.domain.discovery_chain.graph import ChainError
@@ -12,12 +13,13 @@ from proconsul.domain.discovery_chain.types import (
     CompileRequest,
     DiscoveryChainResponse,
 )
-from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call
+from proconsul.server.acl.vetting import require
+from proconsul.server.config_entries.admission import require_for_entries
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import RequestError, Sharing, scan
+from proconsul.server.reads import RequestError, Sharing, refuse, scan
 from proconsul.state.watch import Answer
 from proconsul.util.steps import Steps
 
@@ -32,22 +34,28 @@ class DiscoveryChain:
         self._reads = SharedReads(context.store, context.turns)
 
     async def get(self, request: DiscoveryChainRequest, call: Call) -> DiscoveryChainResponse:
-        if not call.authorizer.service_read(request.name):
-            raise PermissionDeniedError
+        require(call.authorizer.service_read(request.name))
         if not request.name:
             raise RequestError("Must provide service name")
+        refuse(
+            long_name(
+                Name=request.name,
+                EvaluateInDatacenter=request.evaluate_in_datacenter,
+                OverrideProtocol=request.override_protocol,
+                OverrideMeshGateway=request.override_mesh_gateway.mode,
+            )
+        )
         store = self._context.store
-
-        def lookup(kind: str, name: str) -> c.ConfigEntry | None:
-            return store.config_entries.get(kind, name).value
 
         def query() -> Steps[Answer[dict[str, Any]]]:
             while True:
+                require_for_entries(store, request.name, call.authorizer.service_read)
                 found = store.config_entries.get(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
                 watch = found.watch.merged(store.connect.config().watch)
                 problem, fields = None, dict[str, Any]()
+                entries = ChainEntries.of(store.config_entries.find)
                 try:
-                    fields = yield from self._compiled(request, ChainEntries.of(lookup))
+                    fields = yield from self._compiled(request, entries)
                 except ChainError as error:
                     problem = error
                 now = store.config_entries.get(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)

@@ -5,7 +5,9 @@ Writes go to the primary datacenter. The other datacenters copy its entries.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
 from typing import Any, TypeVar
 
@@ -13,24 +15,30 @@ from msgspec.structs import replace
 
 from proconsul.domain import mesh_requests as m
 from proconsul.domain import options as o
-from proconsul.domain.bounds import excess_in_entry
+from proconsul.domain.bounds import excess, excess_in_entry
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.config_entries.forms import ConfigEntryError, make
 from proconsul.domain.config_entries.normal import normalize
-from proconsul.domain.config_entries.services import can_read, can_write
+from proconsul.domain.config_entries.services import can_read, can_write, related_services
 from proconsul.domain.config_entries.validation import validation_steps
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.acl.vetting import require
+from proconsul.server.config_entries.admission import (
+    OF_CHAINS,
+    check_chain_sizes,
+    require_for_entries,
+)
 from proconsul.server.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.server.config_entries.discovery_chain import DiscoveryChain
 from proconsul.server.config_entries.replication import replicator
 from proconsul.server.context import ServerContext
 from proconsul.server.intentions.entries import check_fit, commit_entry, refuse_beside_consul
-from proconsul.server.reads import RequestError, Sharing, read, scan
+from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
 from proconsul.server.subject import Subject
 from proconsul.state.watch import Answer
 from proconsul.util.steps import Steps, chosen
@@ -44,10 +52,10 @@ class ConfigEntries:
     def __init__(self, context: ServerContext) -> None:
         self._context = context
         self._reads = SharedReads(context.store, context.turns)
+        self._changing_chain = asyncio.Lock()
 
     async def apply(self, request: ce.ConfigEntryRequest, call: Call) -> bool:
-        if problem := excess_in_entry(request.entry):
-            raise RequestError(problem)
+        refuse(excess_in_entry(request.entry))
         entry = normalize(request.entry)
         context = self._context
         op = request.op if request.op == c.UPSERT_CAS else c.UPSERT
@@ -56,12 +64,30 @@ class ConfigEntries:
             self._require_write(entry, call)  # before the work of compiling regular expressions
         await context.turns.run(validation_steps(entry))
         self._require_write(entry, call)
+        await context.turns.run(self._require_spellings(entry, call))
         await context.turns.run(check_fit(context.store, entry))
-        if entry.kind == c.SERVICE_INTENTIONS:
-            await context.settled(MessageType.SERVICE_INTENTIONS, request)
+        async with self._alone(entry):
+            await context.turns.run(check_chain_sizes(context.store, entry))
+            if entry.kind == c.SERVICE_INTENTIONS:
+                await context.settled(MessageType.SERVICE_INTENTIONS, request)
             self._require_write(entry, call)  # the stored entry may have changed meanwhile
-        result = await commit_entry(context, self.refuse_unreadable(request))
+            result = await commit_entry(context, self.refuse_unreadable(request))
         return result if isinstance(result, bool) else False
+
+    def _alone(self, entry: c.ConfigEntry) -> AbstractAsyncContextManager[None]:
+        """Changes of chains wait for each other, because two small ones can make one chain too large."""
+        return self._changing_chain if entry.kind in OF_CHAINS else nullcontext()
+
+    def _require_spellings(self, entry: c.ConfigEntry, call: Call) -> Steps[None]:
+        """Requires the rights for the services of an entry, as the catalog and other entries spell them."""
+        store, authorizer = self._context.store, call.authorizer
+        if authorizer.is_unrestricted() or entry.kind not in {*OF_CHAINS, c.SERVICE_DEFAULTS}:
+            return
+        require(authorizer.service_write(store.catalog.spelled(entry.name)))
+        require_for_entries(store, entry.name, authorizer.service_write)
+        for other in related_services(entry) - {entry.name}:
+            require_for_entries(store, other, authorizer.service_read)
+            yield
 
     def refuse_unreadable(self, request: ce.ConfigEntryRequest) -> ce.ConfigEntryRequest:
         """Refuses entries that Consul's servers cannot read. Followers do so too, since Consul may lead."""
@@ -84,18 +110,24 @@ class ConfigEntries:
 
         Consul 1.8 has no command for that in its log, so the leader compares the versions.
         """
-        entry = normalize(request.entry)
+        given, context = request.entry, self._context
+        # The rest of the entry is not validated, and must therefore not reach the log.
+        entry = normalize(
+            replace(make(c.kind_of(given), given.name), modify_index=given.modify_index)
+        )
         request = replace(request, entry=entry)
         self._require_write(entry, call)
-        await self._context.turns.run(check_fit(self._context.store, make(entry.kind, entry.name)))
-        if request.op == c.DELETE_CAS:
-            await self._context.settled(MessageType.CONFIG_ENTRY, request)
-        self._require_write(entry, call)
-        if request.op == c.DELETE_CAS:
-            stored = self._context.store.config_entries.get(entry.kind, entry.name).value
-            if stored is None or stored.modify_index != entry.modify_index:
-                return ce.ConfigEntryDeleteResponse(deleted=False)
-        await commit_entry(self._context, replace(request, op=c.DELETE))
+        await context.turns.run(check_fit(context.store, make(entry.kind, entry.name)))
+        async with self._alone(entry):
+            await context.turns.run(check_chain_sizes(context.store, entry, deleted=True))
+            if request.op == c.DELETE_CAS:
+                await context.settled(MessageType.CONFIG_ENTRY, request)
+            self._require_write(entry, call)
+            if request.op == c.DELETE_CAS:
+                stored = context.store.config_entries.get(entry.kind, entry.name).value
+                if stored is None or stored.modify_index != entry.modify_index:
+                    return ce.ConfigEntryDeleteResponse(deleted=False)
+            await commit_entry(context, replace(request, op=c.DELETE))
         return ce.ConfigEntryDeleteResponse()
 
     async def get(self, request: m.ConfigEntryQuery, call: Call) -> ce.ConfigEntryResponse:
@@ -105,14 +137,15 @@ class ConfigEntries:
             raise RequestError(str(error)) from error
         if not can_read(wanted, call.authorizer):
             raise PermissionDeniedError
-        entries = self._context.store.config_entries
-        return await read(
-            self._context,
-            request,
-            lambda: entries.get(request.kind, request.name),
-            lambda entry: {"entry": entry},
-            ce.ConfigEntryResponse,
-        )
+
+        def build(entry: c.ConfigEntry | None) -> dict[str, Any]:
+            require(
+                entry is None or can_read(entry, call.authorizer)
+            )  # as the entry spells the name
+            return {"entry": entry}
+
+        query = partial(self._context.store.config_entries.get, request.kind, request.name)
+        return await read(self._context, request, query, build, ce.ConfigEntryResponse)
 
     async def list(self, request: m.ConfigEntryQuery, call: Call) -> ce.IndexedConfigEntries:
         kind = request.kind
@@ -154,21 +187,21 @@ class ConfigEntries:
         self, request: m.ServiceConfigRequest, call: Call
     ) -> ce.ServiceConfigResponse:
         """Returns the settings for a service's proxy, and the protocols of its upstreams."""
-        if not call.authorizer.service_read(request.name):
-            raise PermissionDeniedError
-        entries = self._context.store.config_entries
-        return await read(
-            self._context,
-            request,
-            lambda: entries.of_type(c.ServiceConfigEntry, request.name),
-            lambda service: self._resolved(request, service),
-            ce.ServiceConfigResponse,
-            Sharing(self._reads, "ResolveServiceConfig", call.authorizer),
-        )
+        require(call.authorizer.service_read(request.name))
+        refuse(excess(Upstreams=request.upstreams, UpstreamIDs=request.upstream_ids))
+
+        def query() -> Steps[Answer[dict[str, Any]]]:
+            entries = self._context.store.config_entries
+            index, service, watch = entries.of_type(c.ServiceConfigEntry, request.name)
+            require(service is None or can_read(service, call.authorizer))
+            return Answer(index, (yield from self._resolved(request, service)), watch)
+
+        sharing = Sharing(self._reads, "ResolveServiceConfig", call.authorizer)
+        return await scan(self._context, request, sharing, query, ce.ServiceConfigResponse)
 
     def _resolved(
         self, request: m.ServiceConfigRequest, service: c.ServiceConfigEntry | None
-    ) -> dict[str, Any]:
+    ) -> Steps[dict[str, Any]]:
         entries = self._context.store.config_entries
         found = entries.of_type(c.ProxyConfigEntry, c.PROXY_CONFIG_GLOBAL).value
         proxy = found or c.ProxyConfigEntry()
@@ -179,6 +212,7 @@ class ConfigEntries:
             own = defaults.protocol if defaults is not None else ""
             if (protocol := own or (proxy.config or {}).get("protocol")) is not None:
                 upstreams[name] = {"protocol": protocol}
+            yield
         fields = _overlaid(proxy, service or c.ServiceConfigEntry())
         if request.upstream_ids:
             by_id = [ce.UpstreamConfig(m.ServiceId(name), upstreams[name]) for name in upstreams]

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Sequence
 from functools import partial
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -18,7 +19,9 @@ from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import Progress, Replicator
+from proconsul.server.pacing import in_slices
 from proconsul.state.errors import StateError
+from proconsul.util.steps import Steps, ordered
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
@@ -62,8 +65,8 @@ class ConfigEntryReplica:
 
         The state refuses entries that do not fit to the others yet. They are tried again after the others.
         """
-        local = (await self._context.turns.run(self._context.store.config_entries.all())).value
-        gone, changed = difference(local, rows)
+        local = (await in_slices(self._context.store.config_entries.all())).value
+        gone, changed = await in_slices(difference(local, rows))
         progress.begin(len(gone) + len(changed))
         pending = [(c.DELETE, entry) for entry in reversed(in_order(gone))]
         pending += [(c.UPSERT, entry) for entry in in_order(changed)]
@@ -85,17 +88,19 @@ class ConfigEntryReplica:
 
 def difference(
     local: Iterable[c.ConfigEntry], remote: Iterable[c.ConfigEntry]
-) -> tuple[list[c.ConfigEntry], list[c.ConfigEntry]]:
+) -> Steps[tuple[list[c.ConfigEntry], list[c.ConfigEntry]]]:
     """Returns the entries that must be deleted, and those that must be written, to equal the primary."""
-    ours = {(entry.kind, entry.name): entry for entry in local}
-    theirs = {(entry.kind, entry.name): entry for entry in remote}
-    gone = [ours[key] for key in sorted(ours.keys() - theirs.keys())]
-    changed = [
-        theirs[key]
-        for key in sorted(theirs)
-        if key not in ours or _content(ours[key]) != _content(theirs[key])
-    ]
-    return gone, changed
+    key = attrgetter("kind", "name")
+    ours, changed = dict[tuple[str, str], c.ConfigEntry](), list[c.ConfigEntry]()
+    for entry in local:
+        ours[key(entry)] = entry
+        yield
+    for entry in remote:
+        known = ours.pop(key(entry), None)
+        if known is None or _content(known) != _content(entry):
+            changed.append(entry)
+        yield
+    return (yield from ordered(list(ours.values()), key)), (yield from ordered(changed, key))
 
 
 def _content(entry: c.ConfigEntry) -> c.ConfigEntry:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from endpoint_support import ServerInMemory, only_ok, registration
+from endpoint_support import ServerInMemory, may, only_ok, registration
 from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
@@ -20,6 +20,8 @@ from proconsul.domain import mesh_requests as m
 from proconsul.domain import options as o
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.discovery_chain.graph import ChainError, Graph
+from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.rpc.table import EndpointTable
@@ -281,3 +283,115 @@ def test_services_behind_gateways_are_filtered() -> None:
     for method in ("Catalog.GatewayServices", "Internal.GatewayServiceDump"):
         with pytest.raises(PermissionDeniedError):
             server.call(method, o.ServiceSpecificRequest(service_name="exit"), only_ok())
+
+
+# -- what Consul does not check
+
+_HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
+_FAR = {"Kind": "service-resolver", "Name": "far",
+        "Failover": {"*": {"Datacenters": [f"dc{number}" for number in range(2000)]}}}  # fmt: skip
+ALL_BUT_DB = may('service_prefix "" { policy = "write" } service "db" { policy = "deny" }')
+
+
+def _router(to: str) -> dict[str, Any]:
+    routes = [{"Destination": {"Service": to, "Namespace": f"n{number}"}} for number in range(100)]
+    return {"Kind": "service-router", "Name": "web", "Routes": routes}
+
+
+@pytest.mark.parametrize(
+    "entries",
+    [
+        [_FAR, _router("far")],
+        [_router("FAR"), {"Kind": "service-resolver", "Name": "a"}, _FAR],
+        [_router("a"), {"Kind": "service-resolver", "Name": "a", "Redirect": {"Service": "far"}}, _FAR],
+    ],
+    ids=["router last", "resolver last", "by way of a redirect"],
+)  # fmt: skip
+def test_a_chain_that_multiplies_does_not_reach_the_log(entries: list[dict[str, Any]]) -> None:
+    server = MeshServerInMemory()
+    for entry in (_HTTP, *entries[:-1]):
+        server.write(entry)
+    before = server.index
+    with pytest.raises(ChainError, match='discovery chain "web" is too large'):
+        server.write(entries[-1])
+    assert server.index == before
+
+
+def test_a_deletion_must_not_make_a_chain_too_large() -> None:
+    server = MeshServerInMemory()
+    splitter = {"Kind": "service-splitter", "Name": "far", "Splits": [{"Weight": 100}]}
+    for entry in (_HTTP, _FAR, splitter, _router("far")):
+        server.write(entry)
+    with pytest.raises(ChainError, match="is too large"):
+        server.call("ConfigEntry.Delete", ConfigEntryRequest("delete", "dc1", from_map(splitter)))
+
+
+def test_the_state_compiles_a_large_chain_in_steps() -> None:
+    found = {(raw["Kind"], raw["Name"]): from_map(raw) for raw in (_HTTP, _FAR)}
+    graph = Graph("far", "dc1", ChainEntries.of(lambda kind, name: found.get((kind, name))))
+    assert sum(1 for _ in graph.assemble()) > 30
+
+
+@pytest.mark.parametrize(
+    ("method", "request_"),
+    [
+        ("ConfigEntry.Get", m.ConfigEntryQuery(kind="service-defaults", name="DB")),
+        ("ConfigEntry.ResolveServiceConfig", m.ServiceConfigRequest(name="DB")),
+        ("DiscoveryChain.Get", m.DiscoveryChainRequest(name="DB")),
+        ("ConfigEntry.Apply", {"Kind": "service-resolver", "Name": "DB"}),
+        ("ConfigEntry.Apply", {"Kind": "service-resolver", "Name": "a", "Redirect": {"Service": "DB"}}),
+    ],
+)  # fmt: skip
+def test_another_spelling_does_not_get_around_a_denial(method: str, request_: Any) -> None:
+    server = MeshServerInMemory()
+    server.write(SERVICE | {"Name": "db"})
+    if isinstance(request_, dict):
+        request_ = ConfigEntryRequest("upsert", "dc1", from_map(request_))
+    with pytest.raises(PermissionDeniedError):
+        server.call(method, request_, ALL_BUT_DB)
+
+
+def test_the_first_entry_of_a_service_needs_the_rights_to_its_instances() -> None:
+    server = MeshServerInMemory()
+    server.call("Catalog.Register", registration(service=c.NodeService(service="db")))
+    request = ConfigEntryRequest("upsert", "dc1", from_map(SERVICE | {"Name": "DB"}))
+    with pytest.raises(PermissionDeniedError):
+        server.call("ConfigEntry.Apply", request, ALL_BUT_DB)
+
+
+def test_a_gateway_in_another_spelling_does_not_show_its_services() -> None:
+    server = MeshServerInMemory()
+    server.write(EXIT | {"Name": "db"})
+    request = o.ServiceSpecificRequest(service_name="DB")
+    assert server.call("Catalog.GatewayServices", request, ALL_BUT_DB).services == []
+
+
+def test_an_empty_name_does_not_reveal_the_intentions_for_all_services() -> None:
+    server = MeshServerInMemory()
+    server.create("*", "*")
+    match = m.IntentionQueryMatch("source", [m.IntentionMatchEntry("default", "")])
+    check = m.IntentionQueryCheck(source_type="consul")
+    for method in ("Intention.Match", "Intention.Check"):
+        with pytest.raises(PermissionDeniedError):
+            server.call(method, m.IntentionQueryRequest(match=match, check=check), may(""))
+
+
+def test_many_names_do_not_multiply_the_intentions_with_wildcards() -> None:
+    server = MeshServerInMemory()
+    for number in range(300):
+        server.create("*", f"s{number}")
+    match = m.IntentionQueryMatch("source", [m.IntentionMatchEntry("default", "a")] * 1000)
+    with pytest.raises(RequestError, match="ask for fewer at once"):
+        server.call("Intention.Match", m.IntentionQueryRequest(match=match))
+
+
+def test_the_many_services_of_a_gateway_are_read_in_steps_and_watched_together() -> None:
+    server, woken = MeshServerInMemory(), list[bool]()
+    server.write(EXIT | {"Services": [{"Name": f"s{number}"} for number in range(500)]})
+    assert sum(1 for _ in server.store.gateways.services_of("ok-exit")) > 7
+    first = finished(server.store.gateways.services_of("ok-exit")).watch
+    watch = server.store.catalog.merged(first, [first] * 500)
+    assert len(watch._keys) < 10
+    watch.add(lambda: woken.append(True))
+    server.call("Catalog.Register", registration(service=c.NodeService(service="s7")))
+    assert woken

@@ -38,9 +38,9 @@ def test_only_what_differs_is_written() -> None:
         entry("service-defaults", "b", Protocol="http"),
         entry("service-defaults", "c"),
     ]
-    gone, changed = difference(ours, theirs)
+    gone, changed = finished(difference(ours, theirs))
     assert (gone, [one.name for one in changed]) == ([], ["b", "c"])
-    gone, changed = difference(theirs, ours[:1])
+    gone, changed = finished(difference(theirs, ours[:1]))
     assert ([one.name for one in gone], changed) == (["b", "c"], [])
 
 

@@ -1,0 +1,57 @@
+"""What the leader checks about a config entry in addition to Consul's rules.
+
+The state machine compiles discovery chains whatever they cost, because Consul's servers do. The leader
+therefore refuses a change that makes a chain too large, before it proposes it.
+
+Entries are found in any case of letters, but ACL rules are not. A caller therefore needs its rights for
+every spelling of a name that is in use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from proconsul.domain.config_entries import kinds as c
+from proconsul.domain.discovery_chain.graph import (
+    EFFORT_MAX,
+    ChainError,
+    ChainTooLargeError,
+    Graph,
+)
+from proconsul.domain.discovery_chain.types import ChainEntries
+from proconsul.server.acl.vetting import require
+from proconsul.state.store import Store
+from proconsul.util.steps import Steps
+
+OF_CHAINS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
+_OF_SERVICES = (c.SERVICE_DEFAULTS, *OF_CHAINS)
+
+
+def require_for_entries(store: Store, service: str, allows: Callable[[str], bool]) -> None:
+    """Raises `PermissionDeniedError` unless a right holds for a service, however its entries spell it."""
+    entries = (store.config_entries.find(kind, service) for kind in _OF_SERVICES)
+    require(all(map(allows, {service, *(entry.name for entry in entries if entry is not None)})))
+
+
+def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = False) -> Steps[None]:
+    """Raises `ChainTooLargeError` if the change of a normalised entry would make a chain too large.
+
+    Other errors of chains are left to the state, which finds them at the same small cost.
+    """
+    if entry.kind not in _OF_SERVICES:
+        return
+
+    def lookup(kind: str, name: str) -> c.ConfigEntry | None:
+        if kind == entry.kind and name.lower() == entry.name.lower():
+            return None if deleted else entry
+        return store.config_entries.find(kind, name)
+
+    entries = ChainEntries.of(lookup)
+    for service in (yield from store.config_entries.leading_to(entry.name)):
+        try:
+            yield from Graph(service, "dc1", entries, effort_max=EFFORT_MAX).assemble()
+        except ChainTooLargeError:
+            raise
+        except ChainError:
+            pass
+        yield
