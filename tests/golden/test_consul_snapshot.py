@@ -111,7 +111,7 @@ def _answer(store: Store, path: str) -> tuple[int, object]:
     many: dict[str, Any] = {
         "catalog/nodes": lambda: (finished(catalog.nodes()), views.nodes),
         "catalog/service": lambda: (finished(catalog.service_nodes(name)), views.service_nodes),
-        "health/node": lambda: (catalog.node_checks(name), views.checks),
+        "health/node": lambda: (finished(catalog.node_checks(name)), views.checks),
         "health/checks": lambda: (finished(catalog.service_checks(name)), views.checks),
         "health/state": lambda: (finished(catalog.checks_in_state(name)), views.checks),
         "health/service": lambda: (
@@ -161,7 +161,7 @@ def _each(view: Callable[[Any], object]) -> Callable[[Iterable[Any]], list[objec
 
 
 def _node_answer(store: Store, name: str, *, listed: bool) -> tuple[int, object]:
-    index, found, _ = store.catalog.node_services(name)
+    index, found, _ = finished(store.catalog.node_services(name))
     if found is None:
         return index, {"Node": None, "Services": None} if listed else None
     by_id = {key: views.service(one) for key, one in sorted((found.services or {}).items())}

@@ -19,6 +19,7 @@ from proconsul.server.config import ServerConfig
 from proconsul.server.server import Server
 from proconsul.testing.ports import free_port
 from proconsul.util.metrics import Metrics
+from proconsul.util.steps import finished
 
 LOOPBACK = "127.0.0.1"
 
@@ -83,4 +84,4 @@ async def running(*cores: Server | Client) -> AsyncIterator[None]:
 
 def statuses(server: Server, node: str) -> dict[str, str]:
     """Check id to status of one node, from the server's state."""
-    return {k.check_id: k.status for k in server.store.catalog.node_checks(node).value}
+    return {k.check_id: k.status for k in finished(server.store.catalog.node_checks(node)).value}

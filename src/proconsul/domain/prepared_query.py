@@ -8,7 +8,7 @@ from msgspec import field
 
 from proconsul.domain.acl.types import REDACTED
 from proconsul.domain.base import GoStruct, Int64, Uint64
-from proconsul.domain.bounds import excess
+from proconsul.domain.bounds import SETTINGS_MAX, excess, long_name, size_of, too_long
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.options import QueryMeta, QueryOptions, QuerySource, WriteRequest
 from proconsul.domain.validate import check_node_meta
@@ -162,11 +162,16 @@ def query_problem(query: PreparedQuery) -> str | None:
         return f"Bad NearestN '{service.failover.nearest_n}', must be >= 0"
     if problem := check_node_meta(service.node_meta, allow_reserved=True):
         return problem
-    return _ttl_problem(query.dns.ttl) or excess(
-        Datacenters=service.failover.datacenters,
-        IgnoreCheckIDs=service.ignore_check_ids,
-        Tags=service.tags,
-        ServiceMeta=service.service_meta,
+    return (
+        excess(
+            Datacenters=service.failover.datacenters,
+            IgnoreCheckIDs=service.ignore_check_ids,
+            Tags=service.tags,
+            ServiceMeta=service.service_meta,
+        )
+        or too_long("its texts", size_of(query, 2 * SETTINGS_MAX).chars)
+        or long_name(TTL=query.dns.ttl)
+        or _ttl_problem(query.dns.ttl)
     )
 
 

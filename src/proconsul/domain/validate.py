@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from itertools import islice
 
 from proconsul.domain.catalog import (
     CONNECT_PROXY,
@@ -23,6 +24,8 @@ _PAIRS_MAX = 64
 _KEY_LENGTH_MAX = 128
 _VALUE_LENGTH_MAX = 512
 _PORT_MAX = 65535
+_PROBLEMS_MAX = 16
+"""How many wrong upstreams or paths an error names."""
 _UUID_LENGTH = 36
 _UUID_HYPHENS = (8, 13, 18, 23)
 _HEX_DIGITS = frozenset("0123456789abcdefABCDEF")
@@ -106,20 +109,26 @@ def free_form_problem(value: object, path: str, *, nulls: bool = True) -> str | 
     If a Consul server finds such data in the log, it stops, and stops again after every start. Without
     `nulls`, null is also an error, as in the settings of proxies (`lib.MapWalk`).
     """
+    problem = _free_form_problem(value, nulls)
+    return None if problem is None else path + problem
+
+
+def _free_form_problem(value: object, nulls: bool) -> str | None:
+    """Returns the rest of the path and the problem. Keys may be long, so paths are built only for errors."""
     if isinstance(value, dict):
         for key, item in value.items():
             if not isinstance(key, (str, bytes)):
-                return f"{path}: {key!r} is a key and no text"
-            if (problem := free_form_problem(item, f"{path}.{key!s}", nulls=nulls)) is not None:
-                return problem
+                return f": {key!r} is a key and no text"
+            if (problem := _free_form_problem(item, nulls)) is not None:
+                return f".{key[:_KEY_LENGTH_MAX]!s}{problem}"
     elif isinstance(value, list):
         for at, item in enumerate(value):
-            if (problem := free_form_problem(item, f"{path}[{at}]", nulls=nulls)) is not None:
-                return problem
+            if (problem := _free_form_problem(item, nulls)) is not None:
+                return f"[{at}]{problem}"
     elif value is None and not nulls:
-        return f"{path} is null: leave it out"
+        return " is null: leave it out"
     elif value is not None and not isinstance(value, (str, bytes, int, float)):
-        return f"{path} is neither text nor number, list nor map"
+        return " is neither text nor number, list nor map"
     return None
 
 
@@ -141,8 +150,8 @@ def check_service(service: NodeService) -> list[str]:
             wrong.append("Port must be set for a Connect proxy")
         if service.connect.native:
             wrong.append("A Proxy cannot also be Connect Native, only typical services")
-        wrong += _wrong_upstreams(proxy.upstreams or ())
-        wrong += _wrong_paths(proxy.expose.paths or ())
+        wrong += islice(_wrong_upstreams(proxy.upstreams or ()), _PROBLEMS_MAX)
+        wrong += islice(_wrong_paths(proxy.expose.paths or ()), _PROBLEMS_MAX)
     if service.is_gateway:
         if service.port == 0 and kind != INGRESS_GATEWAY:
             wrong.append(f"Port must be non-zero for a {kind}")
@@ -160,31 +169,29 @@ def check_service(service: NodeService) -> list[str]:
     return wrong
 
 
-def _wrong_upstreams(upstreams: Iterable[Upstream]) -> list[str]:
-    """Returns errors for upstreams without a destination, and for duplicates."""
-    wrong: list[str] = []
-    keys, listeners = set[str](), set[str]()
+def _wrong_upstreams(upstreams: Iterable[Upstream]) -> Iterator[str]:
+    """Yields errors for upstreams without a destination, and for duplicates."""
+    keys, listeners = set[tuple[str, ...]](), set[str]()
     for upstream in upstreams:
         if (problem := _upstream_problem(upstream)) is not None:
-            wrong.append(problem)
+            yield problem
             continue
         key = (
-            f"[type={go_quote(upstream.destination_type)}, name={go_quote(upstream.destination_name)}, "
-            f"namespace={go_quote(upstream.destination_namespace)}, "
-            f"datacenter={go_quote(upstream.datacenter)}]"
-        )
+            upstream.destination_type, upstream.destination_name,
+            upstream.destination_namespace, upstream.datacenter,
+        )  # fmt: skip
         address = host_port((upstream.local_bind_address or "127.0.0.1", upstream.local_bind_port))
         if key in keys:
-            wrong.append(f"upstreams cannot contain duplicates of {key}")
+            shown = "[type={}, name={}, namespace={}, datacenter={}]".format(*map(go_quote, key))
+            yield f"upstreams cannot contain duplicates of {shown}"
         elif address in listeners:
-            wrong.append(
+            yield (
                 "upstreams cannot contain duplicates by local bind address and port; "
                 f"{go_quote(address)} is specified twice"
             )
         else:
             listeners.add(address)
         keys.add(key)
-    return wrong
 
 
 def _upstream_problem(upstream: Upstream) -> str | None:
@@ -197,24 +204,22 @@ def _upstream_problem(upstream: Upstream) -> str | None:
     return None
 
 
-def _wrong_paths(paths: Iterable[ExposePath]) -> list[str]:
-    """Returns errors for HTTP paths that a proxy cannot expose."""
-    wrong: list[str] = []
+def _wrong_paths(paths: Iterable[ExposePath]) -> Iterator[str]:
+    """Yields errors for HTTP paths that a proxy cannot expose."""
     names, ports = set[str](), set[int]()
     for exposed in paths:
         if not exposed.path:
-            wrong.append("expose.paths: empty path exposed")
+            yield "expose.paths: empty path exposed"
         if exposed.path in names:
-            wrong.append("expose.paths: duplicate paths exposed")
+            yield "expose.paths: duplicate paths exposed"
         if exposed.listener_port in ports:
-            wrong.append("expose.paths: duplicate listener ports exposed")
+            yield "expose.paths: duplicate listener ports exposed"
         if not 0 < exposed.listener_port <= _PORT_MAX:
-            wrong.append(f"expose.paths: invalid listener port: {exposed.listener_port}")
+            yield f"expose.paths: invalid listener port: {exposed.listener_port}"
         if exposed.protocol.lower() not in {"", "http", "http2"}:
-            wrong.append(
+            yield (
                 f"protocol '{exposed.protocol.lower()}' not supported for path: {exposed.path}, "
                 "must be in: [http http2]"
             )
         names.add(exposed.path)
         ports.add(exposed.listener_port)
-    return wrong

@@ -29,6 +29,9 @@ _UNREADABLE = (
     x509.UnsupportedGeneralNameType, UserWarning,
 )  # fmt: skip
 """Errors of `cryptography` for malformed input. Includes warnings, in case they are turned into errors."""
+_REQUEST_PARTS_MAX = 2048
+"""The limit for the values in a signing request. `cryptography` converts all names in one call."""
+_DER_CONSTRUCTED, _DER_OCTETS = 0x20, 0x04
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,6 +207,10 @@ def load_request(pem: str) -> tuple[x509.CertificateSigningRequest, PublicKey]:
     """Returns a signing request and its key, which must have signed it. Raises `SigningRequestError`."""
     try:
         request = x509.load_pem_x509_csr(pem.encode("utf-8", "surrogateescape"))
+        if _has_more_parts(request.public_bytes(serialization.Encoding.DER), _REQUEST_PARTS_MAX):
+            raise SigningRequestError(
+                f"incoming CSR has more than {_REQUEST_PARTS_MAX} names or fields"
+            )
         public, proved = request.public_key(), False
         if isinstance(public, ec.EllipticCurvePublicKey | rsa.RSAPublicKey):
             proved = request.is_signature_valid
@@ -216,6 +223,21 @@ def load_request(pem: str) -> tuple[x509.CertificateSigningRequest, PublicKey]:
     if not proved:
         raise SigningRequestError("incoming CSR is not signed by the key that it holds")
     return request, public
+
+
+def _has_more_parts(der: bytes, parts_max: int) -> bool:
+    """Counts values in DER (X.690), also within strings of octets, which hold the extensions."""
+    left = [memoryview(der)]
+    for _ in range(parts_max):
+        if not left:
+            return False
+        data = left.pop()
+        width = data[1] & 0x7F if data[1] & 0x80 else 0
+        end = 2 + width + (int.from_bytes(data[2 : 2 + width], "big") if width else data[1])
+        has_parts = data[0] & _DER_CONSTRUCTED or data[0] == _DER_OCTETS
+        inner = data[2 + width : end] if has_parts else data[:0]
+        left += [part for part in (data[end:], inner) if len(part) >= 2]
+    return bool(left)
 
 
 def check_root(root_pem: str, key_pem: str) -> None:

@@ -31,6 +31,12 @@ class RequestError(DomainError):
     """A request that makes no sense. The text is the same as in Consul."""
 
 
+def refuse(problem: str | None) -> None:
+    """Raises `RequestError` if there is a problem."""
+    if problem:
+        raise RequestError(problem)
+
+
 def meta(context: ServerContext, index: int) -> dict[str, Any]:
     """Returns the fields of `QueryMeta` for an answer that is given now."""
     known_leader, last_contact_ns = context.contact()
@@ -66,14 +72,8 @@ async def read(
     query: Callable[[], Answer[T]],
     build: Callable[[T], dict[str, Any]],
     response: type[M],
-    sharing: Sharing | None = None,
 ) -> M:
-    """Answers a query over a few rows. `build` returns the fields of the response.
-
-    With `sharing`, equal requests share the results of `query` and `build`.
-    """
-    if sharing is not None:
-        return await scan(context, options, sharing, lambda: _one_step(query, build), response)
+    """Answers a query over a few rows. `build` returns the fields of the response."""
     await _make_consistent(context, options)
     if options.min_query_index:
         index, value = await _blocked(context, options, lambda: _AtOnce(query))
@@ -86,16 +86,20 @@ async def read(
 async def scan(
     context: ServerContext,
     options: QueryOptions,
-    sharing: Sharing,
+    sharing: Sharing | None,
     query: Callable[[], Steps[Answer[dict[str, Any]]]],
     response: type[M],
 ) -> M:
-    """Answers a query over many rows, in steps. `query` returns the fields of the response."""
+    """Answers a query over many rows, in steps. `query` returns the fields of the response.
+
+    Without `sharing`, each request has an evaluation of its own.
+    """
     await _make_consistent(context, options)
-    reads, method, authorizer = sharing
 
     def reading() -> Reading[dict[str, Any]]:
-        return reads.reading(method, options, authorizer, query)
+        if sharing is None:
+            return Reading(context.store, context.turns, query)
+        return sharing.reads.reading(sharing.method, options, sharing.authorizer, query)
 
     if options.min_query_index:
         index, fields = await _blocked(context, options, reading)
@@ -113,14 +117,6 @@ def _note(options: QueryOptions, index: int, watch: Watch) -> None:
     if (grounds := current()) is not None:
         source = getattr(options, "source", None)
         grounds.read(watch, None if source is not None and source.node else index)
-
-
-def _one_step(
-    query: Callable[[], Answer[T]], build: Callable[[T], dict[str, Any]]
-) -> Steps[Answer[dict[str, Any]]]:
-    yield from ()
-    index, value, watch = query()
-    return Answer(index, build(value), watch)
 
 
 async def _make_consistent(context: ServerContext, options: QueryOptions) -> None:

@@ -20,7 +20,7 @@ from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES, ROLES, TOKENS, Row, Table
 from proconsul.state.tables import Tables
 from proconsul.state.watch import Answer, Watch, WatchRegistry
-from proconsul.util.steps import Steps, chosen, mapped, ordered
+from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, mapped, ordered
 
 T = TypeVar("T")
 
@@ -61,23 +61,35 @@ class AclQueries:
             table, self._fresh(table, table.rows(self._tables()).get(row_id.lower()))
         )
 
-    def by_ids(self, table: Table[Row], ids: Iterable[str]) -> Answer[list[Row]]:
-        """The rows that exist."""
-        found = [row for row_id in ids if (row := self.by_id(table, row_id).value) is not None]
-        return self._answer(table, found)
+    def by_ids(self, table: Table[Row], ids: Iterable[str]) -> Steps[Answer[list[Row]]]:
+        """The rows that exist, each once. Tokens are found by their accessors, expired or not."""
+        answer, seen = self._answer(table, list[Row]()), set[str]()
+        for count, row_id in enumerate(ids, start=1):
+            _check_id(row_id, table)
+            if (key := row_id.lower()) not in seen:
+                t = self._tables()
+                is_token = table.record == TOKENS.record
+                row = self._fresh(
+                    table, table.named(t, key) if is_token else table.rows(t).get(key)
+                )
+                if row is not None:
+                    seen.add(key)
+                    answer.value.append(row)
+            if count % ROWS_PER_STEP == 0:
+                yield
+        return answer
 
     def by_name(self, table: Table[Row], name: str) -> Answer[Row | None]:
         return self._answer(table, self._fresh(table, table.named(self._tables(), name.lower())))
 
     def all(
         self, table: Table[Row], wanted: Callable[[Row], bool] = lambda _: True
-    ) -> Answer[list[Row]]:
+    ) -> Steps[Answer[list[Row]]]:
         """All rows that are `wanted`, by their keys: ids, names of methods, secrets of tokens."""
-        rows = table.rows(self._tables())
-        chosen = (rows[key] for key in sorted(rows) if wanted(rows[key]))
-        return self._answer(
-            table, [row for stored in chosen if (row := self._fresh(table, stored))]
-        )
+        answer = self._answer(table, list(table.rows(self._tables()).values()))
+        found = yield from ordered((yield from chosen(answer.value, wanted)), key=table.key)
+        refresh = self._refresh.get(table.record)
+        return answer._replace(value=(yield from mapped(found, refresh)) if refresh else found)
 
     def _answer(self, table: Table[Any], value: T) -> Answer[T]:
         index = max(self._tables().max_index(table.index), 1)
@@ -99,13 +111,6 @@ class AclQueries:
         _check_id(accessor, TOKENS)
         return self.by_name(TOKENS, accessor)
 
-    def tokens_by_accessors(self, accessors: Iterable[str]) -> Answer[list[ACLToken]]:
-        """Those that exist, expired or not."""
-        found = [
-            token for accessor in accessors if (token := self.token_by_accessor(accessor).value)
-        ]
-        return self._answer(TOKENS, found)
-
     def tokens(
         self, *, local: bool, global_: bool, policy: str = "", role: str = "", method: str = ""
     ) -> Steps[Answer[list[ACLToken]]]:
@@ -125,36 +130,37 @@ class AclQueries:
                 and method in ("", token.auth_method)
             )
 
-        rows = list(TOKENS.rows(self._tables()).values())
-        answer = self._answer(TOKENS, rows)
-        found = yield from chosen(rows, wanted)
-        found = yield from ordered(found, key=lambda token: token.secret_id)
-        return answer._replace(value=(yield from mapped(found, self._refreshed_token)))
+        return (yield from self.all(TOKENS, wanted))
 
-    def tokens_to_upgrade(self, limit: int) -> Answer[list[ACLToken]]:
+    def tokens_to_upgrade(self, limit: int) -> Steps[Answer[list[ACLToken]]]:
         """Tokens of before Consul 1.4, which have no accessor yet."""
-        found = self.all(TOKENS, lambda token: not token.accessor_id)
+        t = self._tables()
+        if len(TOKENS.rows(t)) == len(t.names.get(TOKENS.record, ())):  # all have an accessor
+            return self._answer(TOKENS, [])
+        found = yield from self.all(TOKENS, lambda token: not token.accessor_id)
         return found._replace(value=found.value[:limit])
 
-    def expired_tokens(self, *, local: bool, now_ns: int, limit: int) -> list[ACLToken]:
+    def expired_tokens(self, *, local: bool, now_ns: int, limit: int) -> Steps[list[ACLToken]]:
         """Tokens of one locality that have expired, the first ones first."""
-        self._find_ends()
+        yield from self._find_ends()
         ends = self._ends[local]
         return [token for _, token in ends[: min(limit, bisect_left(ends, now_ns, key=_moment))]]
 
-    def _find_ends(self) -> None:
+    def _find_ends(self) -> Steps[None]:
         """Updates `_ends` if a token has changed. This runs every second, so it must be cheap otherwise."""
         # Compared by numbers: a reference to the tables would keep them alive after a restore.
         version = (self._watches.generation, self._tables().index.get(TOKENS.index, 0))
         if self._ends_version == version:
             return
-        self._ends = {True: [], False: []}
-        for token in TOKENS.rows(self._tables()).values():
+        ends: dict[bool, list[tuple[int, ACLToken]]] = {True: [], False: []}
+        for count, token in enumerate(list(TOKENS.rows(self._tables()).values()), start=1):
             if (moment := token.expires_ns) is not None:
-                self._ends[token.local].append((moment, token))
-        for ends in self._ends.values():
-            ends.sort(key=_moment)
-        self._ends_version = version
+                ends[token.local].append((moment, token))
+            if count % ROWS_PER_STEP == 0:
+                yield
+        for local in (True, False):
+            ends[local] = yield from ordered(ends[local], key=_moment)
+        self._ends, self._ends_version = ends, version
 
     # -- links -----------------------------------------------------------------------------
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable
-from functools import partial
+from functools import partial, reduce
 from itertools import chain, groupby, islice
 from operator import itemgetter
 from typing import TypeVar
@@ -32,13 +32,20 @@ from proconsul.state.tables import (
     Tables,
 )
 from proconsul.state.watch import Answer, Watch, WatchRegistry
-from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, ordered
+from proconsul.util.steps import (
+    ROWS_PER_STEP,
+    SORTED_AT_ONCE,
+    Steps,
+    chosen,
+    chosen_by_cost,
+    mapped,
+    ordered,
+)
 
 T = TypeVar("T")
 
 _UUID_PREFIX_LENGTH_MIN = 2
-_OF_NODE_PER_STEP = 1024
-"""Services of one node, whose checks are looked through for each portion."""
+_MERGED_WATCHES_MAX = 64
 
 TAGS_PER_ROW = 16
 """Tags that cost as much as an instance. A service's instances can have a million together."""
@@ -55,15 +62,20 @@ def has_meta(meta: dict[str, str] | None, wanted: dict[str, str] | None) -> bool
     return meta is not None and all(meta.get(key) == value for key, value in wanted.items())
 
 
-def has_tags(service: NodeService, tags: Iterable[str]) -> bool:
-    """Whether the instance carries all `tags`, in any case of letters."""
-    own = {tag.lower() for tag in service.tags or ()}
-    return all(tag.lower() in own for tag in tags)
+def tags_cost(tags: list[str] | None) -> int:
+    """Returns the `Effort` of comparing an instance's tags in any case of letters."""
+    return 2 * len(tags) + sum(map(len, tags)) // 8 if tags else 0
 
 
-def _all_once(tags: Iterable[str]) -> tuple[str, ...]:
-    """Removes duplicates, because each tag is looked for in each instance."""
-    return tuple(dict.fromkeys(tag.lower() for tag in tags))
+def _with_tags(
+    rows: list[T], tags_of: Callable[[T], list[str] | None], wanted: frozenset[str]
+) -> Steps[list[T]]:
+    """Returns the rows that have all `wanted` tags, which are in lower case."""
+    return chosen_by_cost(
+        rows,
+        lambda row: wanted.issubset(map(str.lower, tags_of(row) or ())),
+        lambda row: tags_cost(tags_of(row)),
+    )
 
 
 class CatalogQueries:
@@ -91,6 +103,13 @@ class CatalogQueries:
         index, watch = self._seen((NODES, SERVICES), NODES, SERVICES)
         return Answer(index, None, watch)
 
+    def merged(self, first: Watch, of_services: list[Watch]) -> Watch:
+        """Returns a watch that fires when one of these would. For many, it fires at any change here."""
+        if len(of_services) > _MERGED_WATCHES_MAX:
+            # The first one is the oldest, and so knows of all changes since the query began.
+            of_services = [Watch(self._watches, (NODES, SERVICES, CHECKS))]
+        return reduce(Watch.merged, of_services, first)
+
     # --- nodes
 
     def nodes(
@@ -115,28 +134,34 @@ class CatalogQueries:
         index, watch = self._seen((NODES,), NODES)
         return Answer(index, row, watch)
 
-    def node_services(self, name_or_id: str) -> Answer[NodeServices | None]:
-        """A node, by name or by an unambiguous prefix of its ID, and its services."""
-        t = self._tables()
-        key = self._find_node(t, name_or_id)
-        if key is None:
-            return Answer(1, None, Watch(self._watches, (("node", name_or_id.lower()), NODES)))
-        services = t.services.get(key, {})
-        value = NodeServices(
-            t.nodes[key], {services[at].id: services[at] for at in sorted(services)}
-        )
-        index, watch = self._seen((NODES, SERVICES), ("node", key), ("node-services", key))
-        return Answer(index, value, watch)
+    def node_services(
+        self, name_or_id: str, readable: Callable[[str], bool] = _any_name
+    ) -> Steps[Answer[NodeServices | None]]:
+        """A node, by name or by an unambiguous prefix of its ID, and its services.
 
-    @staticmethod
-    def _find_node(t: Tables, name_or_id: str) -> str | None:
+        A node that is not `readable` is answered as if it did not exist, also with the same index.
+        """
         key = name_or_id.lower()
-        if key in t.nodes:
-            return key
-        if len(key) < _UUID_PREFIX_LENGTH_MIN:
-            return None
-        found = [node for node_id, node in t.node_ids.items() if node_id.startswith(key)]
-        return found[0] if len(found) == 1 else None
+        missing = Watch(self._watches, (("node", key), NODES))
+        if key not in self._tables().nodes:
+            key = yield from self._with_id_prefix(key)
+        t = self._tables()
+        node = t.nodes.get(key)
+        if node is None or not readable(node.node):
+            return Answer(1, None, missing)
+        index, watch = self._seen((NODES, SERVICES), ("node", key), ("node-services", key))
+        services = yield from _in_order(t.services.get(key, {}))
+        return Answer(index, NodeServices(node, {row.id: row for row in services}), watch)
+
+    def _with_id_prefix(self, prefix: str) -> Steps[str]:
+        """Returns the key of the only node whose ID begins with `prefix`; "" if there is none."""
+        if len(prefix) < _UUID_PREFIX_LENGTH_MIN or prefix.strip("0123456789abcdef-"):
+            return ""
+        ids, found = list(self._tables().node_ids), list[str]()
+        for start in range(0, len(ids), SORTED_AT_ONCE):
+            found += [one for one in ids[start : start + SORTED_AT_ONCE] if one.startswith(prefix)]
+            yield
+        return self._tables().node_ids.get(found[0], "") if len(found) == 1 else ""
 
     # --- one row as it is now, for those who decide on a write
 
@@ -147,6 +172,10 @@ class CatalogQueries:
     def instance_ids(self, node: str) -> list[str]:
         """The IDs of a node's services, in lower case."""
         return list(self._tables().services.get(node.lower(), ()))
+
+    def count_of_kind(self, kind: str) -> int:
+        """The number of instances of a kind, such as mesh gateways."""
+        return len(self._tables().service_kinds.get(kind, ()))
 
     def has_service(self, name: str) -> bool:
         """Whether a service has instances, in any case of letters."""
@@ -213,27 +242,29 @@ class CatalogQueries:
         Those whose service is not `readable` count for the index only.
         """
 
-        def make(rows: NodeRows, keys: list[str]) -> Iterable[ServiceNode]:
+        def make(rows: NodeRows, keys: list[str]) -> Steps[list[ServiceNode]]:
             node, services, *_ = rows
             if not has_meta(node.meta, node_meta):
-                return
-            for key in keys:
-                service = services[key]
-                if (not tags or has_tags(service, tags)) and (
-                    not address or address in own_addresses(service)
-                ):
-                    yield service_node(node, service)
+                return []
+            found = [services[key] for key in keys]
+            if address:
+                found = yield from chosen(found, lambda row: address in own_addresses(row))
+            if len(found) > ROWS_PER_STEP:
+                return (yield from mapped(found, partial(service_node, node)))
+            return [service_node(node, service) for service in found]
 
         t = self._tables()
-        tags, rows_of = _all_once(tags), t.node_views.moment().get
+        tags, rows_of = frozenset(map(str.lower, tags)), t.node_views.moment().get
         if address and not name:
-            tags, node_meta = (), None
+            tags, node_meta = frozenset(), None
             index, watch = self._seen((NODES, SERVICES), NODES, SERVICES)
             groups = [list(t.service_addresses.get(address, ()))]
         else:
             groups, names = self._instances(t, name, connect, readable, tags)
             index, watch = self._seen_service(name, names, connect, checks=False)
         rows = yield from _by_node(groups, rows_of, make)
+        if tags:
+            rows = yield from _with_tags(rows, lambda row: row.service_tags, tags)
         return Answer(index, rows, watch)
 
     def check_service_nodes(
@@ -251,12 +282,12 @@ class CatalogQueries:
         """
 
         t = self._tables()
-        tags, rows_of = _all_once(tags), t.node_views.moment().get
+        tags, rows_of = frozenset(map(str.lower, tags)), t.node_views.moment().get
         groups, names = self._instances(t, name, connect, readable, tags)
         index, watch = self._seen_service(name, names, connect, checks=True)
         rows = yield from _by_node(groups, rows_of, _instances_of)
         if tags:
-            rows = yield from chosen(rows, lambda row: has_tags(row.service, tags))
+            rows = yield from _with_tags(rows, lambda row: row.service.tags, tags)
         return Answer(index, rows, watch)
 
     @staticmethod
@@ -265,7 +296,7 @@ class CatalogQueries:
         name: str,
         connect: bool,
         readable: Callable[[str], bool],
-        tags: tuple[str, ...],
+        tags: frozenset[str],
     ) -> tuple[list[list[InstanceKey]], dict[str, None]]:
         """(keys of instances in groups that follow each other, names of all their services).
 
@@ -281,7 +312,8 @@ class CatalogQueries:
         found = [group for group in groups if group]
         names = {service: None for group in found for service in dict.fromkeys(group.values())}
         if tags and not connect:  # anybody may ask for one tag after the other
-            tagged = (t.service_tags.get((name.lower(), tag.lower()), {}) for tag in tags)
+            lower, some = name.lower(), islice(tags, ROWS_PER_STEP)
+            tagged = (t.service_tags.get((lower, tag), {}) for tag in some)
             found = [min(tagged, key=len)]
         shown = {service for service in names if readable(service)}
         if len(shown) == len(names):
@@ -348,7 +380,11 @@ class CatalogQueries:
         rows, rows_of = [], t.node_views.moment().get
         for key in list(t.node_keys) if readable else ():
             of_node = _present(rows_of(key))
-            rows += _instances_of(of_node, sorted(of_node[1]))
+            if len(of_node[1]) > SORTED_AT_ONCE:
+                in_order = yield from ordered(list(of_node[1]))
+                rows += yield from _instances_of(_present(rows_of(key)), in_order)
+            else:
+                rows += yield from _instances_of(of_node, sorted(of_node[1]))
             yield
         return Answer(index, rows, watch)
 
@@ -369,17 +405,17 @@ class CatalogQueries:
 
     # --- checks
 
-    def node_checks(self, node: str) -> Answer[list[HealthCheck]]:
-        t = self._tables()
-        checks = t.checks.get(node.lower(), {})
-        rows = [checks[key] for key in sorted(checks)]
+    def node_checks(self, node: str, *, readable: bool = True) -> Steps[Answer[list[HealthCheck]]]:
+        """The checks of a node and of its services; if they are not `readable`, only their index."""
         index, watch = self._seen((CHECKS,), ("node-checks", node.lower()))
-        return Answer(index, rows, watch)
+        checks = self._tables().checks.get(node.lower(), {}) if readable else {}
+        return Answer(index, (yield from _in_order(checks)), watch)
 
-    def nodes_with_check(self, check_id: str) -> list[str]:
+    def nodes_with_check(self, check_id: str) -> Steps[list[str]]:
         """The names of the nodes that have such a check of their own or of a service."""
-        t, key = self._tables(), check_id.lower()
-        return [t.nodes[node].node for node, checks in t.checks.items() if key in checks]
+        nodes = list(self._tables().nodes.values())
+        found = yield from chosen(nodes, lambda row: self.check(row.node, check_id) is not None)
+        return [row.node for row in found]
 
     def service_checks(
         self, name: str, node_meta: dict[str, str] | None = None, *, readable: bool = True
@@ -416,12 +452,9 @@ class CatalogQueries:
             node, _, checks, _ = _present(rows_of(key))
             if not has_meta(node.meta, node_meta):
                 continue
-            rows += [
-                checks[at]
-                for at in (sorted(checks) if len(checks) > 1 else checks)
-                if state in {ANY_STATE, checks[at].status}
-            ]
             seen += 1 + len(checks)
+            found = (yield from _in_order(checks)) if len(checks) > 1 else checks.values()
+            rows += found if state == ANY_STATE else [row for row in found if row.status == state]
             if seen >= ROWS_PER_STEP:
                 seen = 0
                 yield
@@ -447,7 +480,7 @@ class CatalogQueries:
         rows: list[NodeInfo] = []
         seen = 0
         for key in keys if readable else ():
-            rows.append(_node_info(_present(rows_of(key))))
+            rows.append((yield from _node_info(_present(rows_of(key)))))
             seen += 1 + len(rows[-1].services or ()) + len(rows[-1].checks or ())
             if seen >= ROWS_PER_STEP:
                 seen = 0
@@ -462,53 +495,67 @@ def _present(rows: NodeRows | None) -> NodeRows:
     return rows
 
 
-def _node_info(rows: NodeRows) -> NodeInfo:
+def _in_order(rows: dict[str, T]) -> Steps[list[T]]:
+    """Returns the rows of one node, as they are at the first step, in the order of their keys."""
+    if len(rows) <= SORTED_AT_ONCE:
+        return [rows[key] for key in sorted(rows)]
+    rows = dict(rows)
+    return (yield from mapped((yield from ordered(list(rows))), rows.__getitem__))
+
+
+def _node_info(rows: NodeRows) -> Steps[NodeInfo]:
     node, services, checks, _ = rows
+    if len(services) > SORTED_AT_ONCE:
+        checks = dict(checks)  # they may change while the services are sorted
     return NodeInfo(
         node.id,
         node.node,
         node.address,
         node.tagged_addresses,
         node.meta,
-        [services[at] for at in sorted(services)] or None,
-        [checks[at] for at in sorted(checks)] or None,
+        (yield from _in_order(services)) or None,
+        (yield from _in_order(checks)) or None,
     )
 
 
-def _instances_of(rows: NodeRows, keys: Iterable[str]) -> Iterable[CheckServiceNode]:
+def _instances_of(rows: NodeRows, keys: list[str]) -> Steps[list[CheckServiceNode]]:
     """Services of one node with it and their checks: those of the node first, then their own."""
     node, services, checks, made = rows
-    by_service: dict[str, list[HealthCheck]] | None = None
-    for key in keys:
-        instance = made.get(key)
-        if instance is None:
-            if by_service is None:
-                by_service = {"": []}
-                for at in sorted(checks):
-                    check = checks[at]
-                    by_service.setdefault(check.service_id.lower(), []).append(check)
+    missing = {key: services[key] for key in keys if key not in made}
+    if missing:
+        by_service: dict[str, list[HealthCheck]] = {"": []}
+        for count, check in enumerate((yield from _in_order(checks)), start=1):
+            by_service.setdefault(check.service_id.lower(), []).append(check)
+            if count % ROWS_PER_STEP == 0:
+                yield
+        for count, (key, service) in enumerate(missing.items(), start=1):
             own = by_service[""] + by_service.get(key, [])
-            instance = made[key] = CheckServiceNode(node, services[key], own or None)
-        yield instance
+            made[key] = CheckServiceNode(node, service, own or None)
+            if count % ROWS_PER_STEP == 0 or len(own) > SORTED_AT_ONCE:
+                yield
+    return [made[key] for key in keys]
 
 
 def _by_node(
     groups: Iterable[list[InstanceKey]],
     rows_of: Callable[[str], NodeRows | None],
-    make: Callable[[NodeRows, list[str]], Iterable[T]],
+    make: Callable[[NodeRows, list[str]], Steps[list[T]]],
 ) -> Steps[list[T]]:
-    """What `make` gives for each node and its services among the instances; each group in order."""
+    """What `make` gives for each node and its services among the instances; each group in order.
+
+    `make` must take what it needs from the rows in its first step, because they may change afterwards.
+    """
     found: list[T] = []
     for group in groups:
         keys = yield from ordered(group)
         made = 0
         for node_key, of_node in groupby(keys, key=itemgetter(0)):
-            while services := [key for _, key in islice(of_node, _OF_NODE_PER_STEP)]:
-                found += make(_present(rows_of(node_key)), services)
-                made += len(services)
-                if made >= ROWS_PER_STEP:
-                    made = 0
-                    yield
+            services = [key for _, key in of_node]
+            found += yield from make(_present(rows_of(node_key)), services)
+            made += len(services)
+            if made >= ROWS_PER_STEP:
+                made = 0
+                yield
     return found
 
 

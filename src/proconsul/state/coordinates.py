@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from itertools import chain
 
 from proconsul.domain.coordinate import Coordinate, NodeCoordinate
 from proconsul.state.tables import COORDINATES, Tables, Transaction
@@ -51,10 +52,10 @@ class CoordinateQueries:
         """All, by node and segment; if they are not `readable`, only their index."""
         t = self._tables()
         index, watch = max(t.max_index(COORDINATES), 1), Watch(self._watches, (COORDINATES,))
-        found = [row for of_node in t.coordinates.values() for row in of_node.values()]
-        rows = yield from ordered(
-            found if readable else [], key=lambda row: (row.node.lower(), row.segment)
+        found = (
+            list(chain.from_iterable(map(dict.values, t.coordinates.values()))) if readable else []
         )
+        rows = yield from ordered(found, key=lambda row: (row.node.lower(), row.segment))
         return Answer(index, rows, watch)
 
     def set_of(self, node: str) -> dict[str, Coordinate]:

@@ -18,7 +18,7 @@ from proconsul.state.catalog_queries import CatalogQueries
 from proconsul.state.config_entries import ConfigEntryQueries
 from proconsul.state.tables import GATEWAY_SERVICES, Tables
 from proconsul.state.watch import Answer, Watch, WatchRegistry
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, chosen, ordered
 
 
 class GatewayQueries:
@@ -47,30 +47,32 @@ class GatewayQueries:
                 index = max(index, row.modify_index)
                 names[row.gateway.name] = None
         rows: list[CheckServiceNode] = []
+        watches = []
         for name in names:
             found = yield from self._catalog.check_service_nodes(name)
-            index, watch = max(index, found.index), watch.merged(found.watch)
+            index = max(index, found.index)
+            watches.append(found.watch)
             rows += found.value
-        return Answer(index, rows, watch)
+            yield
+        return Answer(index, rows, self._catalog.merged(watch, watches))
 
-    def services_of(self, gateway: str) -> Answer[list[GatewayService]]:
+    def services_of(self, gateway: str) -> Steps[Answer[list[GatewayService]]]:
         """Returns the services behind a gateway. A wildcard means all that have the listener's protocol."""
-        t = self._tables()
-        index, watch = (
-            max(t.max_index(GATEWAY_SERVICES), 1),
-            Watch(self._watches, (GATEWAY_SERVICES,)),
-        )
-        rows = []
-        for key in sorted(key for key in t.gateway_services if key[0] == gateway.lower()):
-            row = t.gateway_services[key]
-            if row.service.name == WILDCARD:
-                continue
-            if row.gateway_kind == INGRESS_GATEWAY and row.from_wildcard:
-                protocol = self._protocol(row.service.name)
-                index, watch = max(index, protocol.index), watch.merged(protocol.watch)
-                if protocol.value != row.protocol:
-                    continue
-            rows.append(row)
+        t, name = self._tables(), gateway.lower()
+        index = max(t.max_index(GATEWAY_SERVICES), 1)
+        watch = Watch(self._watches, (GATEWAY_SERVICES,))
+        entries = self._protocol(name)  # all entries have the same index and watch
+        stored, rows, uses_entries = dict(t.gateway_services), [], False
+        keys = yield from chosen(stored, lambda key: key[0] == name and key[1] != WILDCARD)
+        for key in (yield from ordered(keys)):
+            row = stored[key]
+            is_wildcard = row.gateway_kind == INGRESS_GATEWAY and row.from_wildcard
+            uses_entries |= is_wildcard
+            if not is_wildcard or self._protocol(row.service.name).value == row.protocol:
+                rows.append(row)
+            yield
+        if uses_entries:
+            index, watch = max(index, entries.index), watch.merged(entries.watch)
         return Answer(index, rows, watch)
 
     def _protocol(self, service: str) -> Answer[str]:

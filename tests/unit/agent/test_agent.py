@@ -39,6 +39,7 @@ from proconsul.testing.durations import assert_brief
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from proconsul.util.metrics import Metrics
+from proconsul.util.steps import finished
 
 TTL = 30_000_000_000
 WEB = ServiceDefinition(c.NodeService(service="web", port=80), (CheckType(ttl_ns=TTL),))
@@ -449,5 +450,5 @@ def test_what_the_catalog_has_otherwise_is_mended_after_it(
 
 
 def _services(server: Server) -> set[str]:
-    found = server.store.catalog.node_services("s1").value
+    found = finished(server.store.catalog.node_services("s1")).value
     return {one.service for one in (found.services or {}).values()} if found else set()

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from proconsul.domain.acl.legacy import legacy_policy
-from proconsul.domain.acl.rules import RulesError, Syntax, merge, parse_rules
+from proconsul.domain.acl.rules import RulesError, Syntax, merged_in_steps, parse_rules
 from proconsul.domain.acl.translate import translate_legacy_rules
+from proconsul.util.steps import finished
 
 LEGACY = """
 # comments are lost
@@ -48,9 +49,12 @@ def test_what_old_agents_are_sent() -> None:
     rules = parse_rules(
         'key "a" { policy = "read" } key_prefix "b" { policy = "write" } acl = "read"'
     )
-    policy = legacy_policy([("p", 3)], merge([rules]))
+    policy = finished(legacy_policy([("p", 3)], finished(merged_in_steps([rules]))))
     assert policy["Keys"] == [
         {"Prefix": "a", "Policy": "read"}, {"Prefix": "b", "Policy": "write"},
     ]  # fmt: skip
     assert (policy["KeyPrefixes"], policy["Services"], policy["ACL"]) == (None, None, "read")
-    assert policy["ID"] != legacy_policy([("p", 4)], merge([rules]))["ID"]
+    assert (
+        policy["ID"]
+        != finished(legacy_policy([("p", 4)], finished(merged_in_steps([rules]))))["ID"]
+    )

@@ -27,6 +27,7 @@ from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.util.metrics import Metrics
+from proconsul.util.steps import finished
 
 
 @pytest.fixture(autouse=True)
@@ -60,7 +61,7 @@ def test_a_server_alone_leads_registers_itself_and_answers() -> None:
         server = Server(server_config("s1", connect_enabled=True), Metrics())
         async with running(server):
             await until(lambda: statuses(server, "s1").get("serfHealth") == c.PASSING)
-            services = server.store.catalog.node_services("s1").value
+            services = finished(server.store.catalog.node_services("s1")).value
             assert services is not None
             assert services.services is not None
             assert services.services["consul"].port == server.config.rpc_bind[1]

@@ -20,7 +20,7 @@ from proconsul.domain.messages import MessageType, encode_command
 from proconsul.state.acl_queries import leads_to
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
-from proconsul.state.table import POLICIES, ROLES
+from proconsul.state.table import POLICIES, ROLES, TOKENS
 from proconsul.util.steps import ROWS_PER_STEP, finished
 from proconsul.wire.gotime import encode_time
 
@@ -67,7 +67,8 @@ def test_links_show_todays_names_and_only_what_is_there() -> None:
     assert role is not None
     assert role.policies == [ACLLink(P1, "uno")]
     assert [
-        row.id for row in world.acl.all(ROLES, lambda role: leads_to(role.policies, P1)).value
+        row.id
+        for row in finished(world.acl.all(ROLES, lambda role: leads_to(role.policies, P1))).value
     ] == [R1]
 
 
@@ -93,7 +94,7 @@ def test_tokens_by_accessor_policy_and_locality() -> None:
     assert secrets(local=True, global_=True, policy=P1) == ["c"]
     with pytest.raises(StateError, match="can only filter by one of policy, role, or methodName"):
         finished(acl.tokens(local=True, global_=True, policy=P1, role=R1))
-    assert [t.secret_id for t in acl.tokens_by_accessors([A3, R1, A2]).value] == ["b", "a"]
+    assert [t.secret_id for t in finished(acl.by_ids(TOKENS, [A3, R1, A2])).value] == ["b", "a"]
     world.apply(MessageType.ACL_TOKEN_DELETE, r.ACLTokenBatchDeleteRequest([A1]))
     assert acl.token_by_accessor(A1).value is None
     with pytest.raises(StateError, match="failed acl token lookup: index error: UUID must be 36"):
@@ -133,7 +134,7 @@ def test_expired_tokens_come_in_the_order_of_their_ends() -> None:
         world.tokens(_token(accessor, secret, raw_expiration_time=raw))
 
     def expired(limit: int, *, local: bool = False) -> list[str]:
-        found = world.acl.expired_tokens(local=local, now_ns=50_000_000_000, limit=limit)
+        found = finished(world.acl.expired_tokens(local=local, now_ns=50_000_000_000, limit=limit))
         return [token.secret_id for token in found]
 
     assert expired(9) == ["b", "a"]
@@ -145,8 +146,8 @@ def test_expired_tokens_come_in_the_order_of_their_ends() -> None:
 
 def test_a_write_wakes_who_waits_for_its_table_alone() -> None:
     world, woken = World(), list[str]()
-    world.acl.all(POLICIES).watch.add(lambda: woken.append("policies"))
-    world.acl.all(ROLES).watch.add(lambda: woken.append("roles"))
+    finished(world.acl.all(POLICIES)).watch.add(lambda: woken.append("policies"))
+    finished(world.acl.all(ROLES)).watch.add(lambda: woken.append("roles"))
     world.policies(ACLPolicy(id=P1, name="one"))
     assert woken == ["policies"]
 

@@ -140,11 +140,6 @@ def takes_precedence(policy: str, other: str) -> bool:
     return _PRECEDENCE.get(policy, 0) > _PRECEDENCE.get(other, 0)
 
 
-def merge(policies: Iterable[PolicyRules]) -> PolicyRules:
-    """Merges the policies of a token."""
-    return finished(merged_in_steps(policies))
-
-
 def merged_in_steps(policies: Iterable[PolicyRules]) -> Steps[PolicyRules]:
     """Merges the policies of a token in steps (acl/policy_merger.go)."""
     acl = keyring = operator = ""

@@ -19,7 +19,7 @@ from proconsul.domain.acl.types import (
     ACLNodeIdentity,
     ACLServiceIdentity,
 )
-from proconsul.domain.bounds import excess
+from proconsul.domain.bounds import SETTINGS_MAX, excess, holds_more
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.validate import is_uuid
 from proconsul.server.reads import RequestError
@@ -28,6 +28,7 @@ from proconsul.state.acl_queries import AclQueries
 from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES, Table
 from proconsul.util.goquote import go_quote
+from proconsul.util.steps import SORTED_AT_ONCE, Steps
 
 T = TypeVar("T")
 
@@ -101,14 +102,18 @@ def identified(rows: AclQueries, table: Table[Named], row: Named) -> Named:
 # --- rights
 
 
-def rows_of_token(ids: list[str] | None, rows: Mapping[str, T | None]) -> list[T] | None:
-    """The rows with these ids, for agents that want to judge a token. None stands for an invalid row.
+def rows_of_token(ids: list[str] | None, rows: Mapping[str, T | None]) -> Steps[list[T] | None]:
+    """The rows with these ids, each once, for agents that judge a token. None stands for an invalid row.
 
     Raises `PermissionDeniedError` if one of the ids does not belong to the token, that is, to `rows`.
     """
-    if any(row_id not in rows for row_id in ids or ()):
-        raise PermissionDeniedError
-    return [row for row_id in ids or () if (row := rows[row_id]) is not None] or None
+    asked: dict[str, None] = {}
+    for start in range(0, len(ids or ()), SORTED_AT_ONCE):
+        asked |= dict.fromkeys((ids or [])[start : start + SORTED_AT_ONCE])
+        if not asked.keys() <= rows.keys():
+            raise PermissionDeniedError
+        yield
+    return [row for row_id in asked if (row := rows[row_id]) is not None] or None
 
 
 # --- links
@@ -154,6 +159,8 @@ def service_identities(
 ) -> list[ACLServiceIdentity] | None:
     """Each service once, sorted. `noun` says what has them, and `local` that it is a local token."""
     _check_length("ServiceIdentities", identities)
+    if holds_more(identities, 2 * SETTINGS_MAX):
+        raise RequestError(f"ServiceIdentities: they hold more than {2 * SETTINGS_MAX} values")
     merged: dict[str, list[str]] = {}
     for identity in identities or ():
         name, datacenters = identity.service_name, identity.datacenters or []

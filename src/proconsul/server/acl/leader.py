@@ -25,6 +25,7 @@ from proconsul.rpc.blocking import next_change
 from proconsul.server.acl.replication import BATCH_DELETES_MAX
 from proconsul.server.acl.resolver import ANONYMOUS
 from proconsul.server.acl.system import AclSystem
+from proconsul.server.pacing import in_slices
 from proconsul.server.subject import Work
 from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES
@@ -155,7 +156,7 @@ async def _upgrade_forever(system: AclSystem) -> None:
     """Give accessors to tokens of before Consul 1.4, whenever there are any."""
     while True:
         await asyncio.sleep(ROUND_S)
-        found = system.rows.tokens_to_upgrade(UPGRADES_MAX)
+        found = await in_slices(system.rows.tokens_to_upgrade(UPGRADES_MAX))
         if not found.value:
             await next_change((found.watch,), WATCH_S)
             continue
@@ -193,8 +194,9 @@ async def _reap_forever(system: AclSystem) -> None:
 
 
 async def _reap(system: AclSystem, *, local: bool) -> None:
-    tokens = system.rows.expired_tokens(
-        local=local, now_ns=system.context.unix_ns(), limit=BATCH_DELETES_MAX
+    now_ns = system.context.unix_ns()
+    tokens = await in_slices(
+        system.rows.expired_tokens(local=local, now_ns=now_ns, limit=BATCH_DELETES_MAX)
     )
     if not tokens:
         return

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL, legacy_of, legacy_policy
-from proconsul.domain.acl.rules import Syntax, merge, parse_rules
+from proconsul.domain.acl.rules import Syntax
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
@@ -24,7 +24,6 @@ from proconsul.server.acl.resolver import ANONYMOUS, ROOTS
 from proconsul.server.acl.system import AclDisabledError, AclSystem
 from proconsul.server.acl.vetting import require
 from proconsul.server.reads import RequestError, meta, read
-from proconsul.util.steps import finished
 
 
 class Legacy:
@@ -93,17 +92,13 @@ class Legacy:
     async def list(self, request: DCSpecificRequest, call: Call) -> r.IndexedACLs:
         require(call.authorizer.acl_write())
 
-        def build(tokens: list[t.ACLToken]) -> dict[str, Any]:
-            now_ns = self._context.unix_ns()
-            alive = (token for token in tokens if not token.is_expired(now_ns))
-            return {"acls": [acl for one in alive if (acl := legacy_of(one))] or None}
-
-        return await read(
-            self._context,
+        now_ns = self._context.unix_ns
+        return await self._system.listed(
             request,
-            lambda: finished(self._rows.tokens(local=False, global_=True)),
-            build,
+            lambda: self._rows.tokens(local=False, global_=True),
+            lambda acls: {"acls": acls or None},
             r.IndexedACLs,
+            lambda token: None if token.is_expired(now_ns()) else legacy_of(token),
         )
 
     async def get_policy(
@@ -115,8 +110,9 @@ class Legacy:
         token, _, policies = await self._system.resolver.rows_of(request.acl)
         if not policies:
             raise AclNotFoundError
-        merged = merge([parse_rules(row.rules, Syntax(row.syntax)) for row in policies])
-        policy = legacy_policy([(row.id, row.modify_index) for row in policies], merged)
+        turns, versions = self._context.turns, [(row.id, row.modify_index) for row in policies]
+        merged = await turns.run(self._system.resolver.merged_rules(policies))
+        policy = await turns.run(legacy_policy(versions, merged))
         settings = self._system.settings
         parent = "manage" if token.type == t.TYPE_MANAGEMENT else settings.default_policy
         tag = f"{parent}:{policy['ID']}"
@@ -144,7 +140,7 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
         Endpoint(METHODS["ACL.Apply"], Cost.WRITE, legacy.apply, check),
         Endpoint(METHODS["ACL.Get"], Cost.POINT, legacy.get, check, needs_token=False),
         Endpoint(METHODS["ACL.List"], Cost.ROWS, legacy.list, check),
-        Endpoint(METHODS["ACL.GetPolicy"], Cost.POINT, legacy.get_policy, needs_token=False),
+        Endpoint(METHODS["ACL.GetPolicy"], Cost.ROWS, legacy.get_policy, needs_token=False),
         Endpoint(
             METHODS["ACL.ReplicationStatus"],
             Cost.POINT,

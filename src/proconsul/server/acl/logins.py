@@ -24,7 +24,7 @@ _UNSUPPORTED = (
 
 class Logins:
     def __init__(self, system: AclSystem) -> None:
-        self._context, self._rows = system.context, system.rows
+        self._system, self._context, self._rows = system, system.context, system.rows
 
     async def rule(
         self, request: r.ACLBindingRuleGetRequest, call: Call
@@ -46,8 +46,7 @@ class Logins:
         def wanted(rule: t.ACLBindingRule) -> bool:
             return request.auth_method in ("", rule.auth_method)
 
-        return await read(
-            self._context,
+        return await self._system.listed(
             request,
             lambda: self._rows.all(BINDING_RULES, wanted),
             lambda rows: {"binding_rules": rows},
@@ -70,8 +69,7 @@ class Logins:
         self, request: r.ACLAuthMethodListRequest, call: Call
     ) -> r.ACLAuthMethodListResponse:
         require(call.authorizer.acl_read())
-        return await read(
-            self._context,
+        return await self._system.listed(
             request,
             lambda: self._rows.all(AUTH_METHODS),
             lambda rows: {

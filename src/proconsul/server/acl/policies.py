@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.rules import Syntax
@@ -39,27 +37,22 @@ class Policies:
 
     async def list(self, request: r.ACLPolicyListRequest, call: Call) -> r.ACLPolicyListResponse:
         require(call.authorizer.acl_read())
-        return await read(
-            self._context,
+        return await self._system.listed(
             request,
             lambda: self._rows.all(POLICIES),
-            lambda rows: {
-                "policies": [t.stub_of(row, t.ACLPolicyListStub) for row in rows] or None
-            },
+            lambda stubs: {"policies": stubs or None},
             r.ACLPolicyListResponse,
+            lambda row: t.stub_of(row, t.ACLPolicyListStub),
         )
 
     async def batch_read(
         self, request: r.ACLPolicyBatchGetRequest, call: Call
     ) -> r.ACLPolicyBatchResponse:
-        def build(rows: list[t.ACLPolicy]) -> dict[str, Any]:
-            return {"policies": rows if call.authorizer.acl_read() else []}
-
-        return await read(
-            self._context,
+        ids = request.policy_ids if call.authorizer.acl_read() else None
+        return await self._system.listed(
             request,
-            lambda: self._rows.by_ids(POLICIES, request.policy_ids or ()),
-            build,
+            lambda: self._rows.by_ids(POLICIES, ids or ()),
+            lambda rows: {"policies": rows},
             r.ACLPolicyBatchResponse,
         )
 
@@ -73,9 +66,8 @@ class Policies:
             **{link.id: None for links in linked for link in links or ()},
             **{policy.id: policy for policy in valid},
         }
-        return r.ACLPolicyBatchResponse(
-            policies=rows_of_token(request.policy_ids, rows), **meta(self._context, 0)
-        )
+        found = await self._context.turns.run(rows_of_token(request.policy_ids, rows))
+        return r.ACLPolicyBatchResponse(policies=found, **meta(self._context, 0))
 
     async def set(self, request: r.ACLPolicySetRequest, call: Call) -> t.ACLPolicy:
         require(call.authorizer.acl_write())

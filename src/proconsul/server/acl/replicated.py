@@ -6,7 +6,7 @@ Each class reads one kind in the primary and in our own state, and makes the com
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 from msgspec import Raw
@@ -17,10 +17,12 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.messages import MessageType
 from proconsul.rpc.methods import METHODS
 from proconsul.server.context import ServerContext
+from proconsul.server.pacing import in_slices
 from proconsul.state.acl import Named
-from proconsul.state.table import POLICIES, ROLES
+from proconsul.state.acl_queries import AclQueries
+from proconsul.state.table import POLICIES, ROLES, Table
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import finished
+from proconsul.util.steps import Steps, chosen, mapped
 
 
 class ReplicationError(ProconsulError):
@@ -41,7 +43,7 @@ class Kind(Protocol):
         """The primary's complete rows with these ids, all of which were `listed`."""
         ...
 
-    def mine(self) -> Iterable[tuple[str, Raw]]:
+    def mine(self) -> Steps[list[tuple[str, Raw]]]:
         """Id and hash of each row that we have."""
         ...
 
@@ -49,7 +51,7 @@ class Kind(Protocol):
         """The id of a listed row."""
         ...
 
-    def displaced(self, rows: Sequence[Any]) -> Sequence[Any]:
+    def displaced(self, rows: Sequence[Any]) -> Steps[list[Any]]:
         """Our rows whose names `rows` are about to take, with temporary names. To be written first.
 
         Names are unique, so of two rows that changed names with each other, neither could be written.
@@ -75,14 +77,14 @@ class Policies:
         answer = await _ask(self._context, "ACL.PolicyBatchRead", policy_ids=ids)
         return answer.policies or ()
 
-    def mine(self) -> Iterable[tuple[str, Raw]]:
-        return ((row.id, row.raw_hash) for row in self._rows.all(POLICIES).value)
+    def mine(self) -> Steps[list[tuple[str, Raw]]]:
+        return _hashes(self._rows, POLICIES)
 
     def key(self, row: t.ACLPolicyListStub) -> str:
         return row.id
 
-    def displaced(self, rows: Sequence[t.ACLPolicy]) -> Sequence[t.ACLPolicy]:
-        return _displaced(self._rows.all(POLICIES).value, rows)
+    def displaced(self, rows: Sequence[t.ACLPolicy]) -> Steps[list[t.ACLPolicy]]:
+        return _displaced(self._rows, POLICIES, rows)
 
     def deletion(self, ids: list[str]) -> tuple[MessageType, Any]:
         return MessageType.ACL_POLICY_DELETE, r.ACLPolicyBatchDeleteRequest(ids)
@@ -105,16 +107,16 @@ class Roles:
 
     async def whole(self, ids: list[str], listed: Sequence[t.ACLRole]) -> Sequence[t.ACLRole]:
         wanted = set(ids)
-        return [row for row in listed if row.id in wanted]
+        return await in_slices(chosen(listed, lambda row: row.id in wanted))
 
-    def mine(self) -> Iterable[tuple[str, Raw]]:
-        return ((row.id, row.raw_hash) for row in self._rows.all(ROLES).value)
+    def mine(self) -> Steps[list[tuple[str, Raw]]]:
+        return _hashes(self._rows, ROLES)
 
     def key(self, row: t.ACLRole) -> str:
         return row.id
 
-    def displaced(self, rows: Sequence[t.ACLRole]) -> Sequence[t.ACLRole]:
-        return _displaced(self._rows.all(ROLES).value, rows)
+    def displaced(self, rows: Sequence[t.ACLRole]) -> Steps[list[t.ACLRole]]:
+        return _displaced(self._rows, ROLES, rows)
 
     def deletion(self, ids: list[str]) -> tuple[MessageType, Any]:
         return MessageType.ACL_ROLE_DELETE, r.ACLRoleBatchDeleteRequest(ids)
@@ -143,23 +145,25 @@ class Tokens:
     async def whole(self, ids: list[str], _listed: Sequence[Any]) -> Sequence[t.ACLToken]:
         answer = await _ask(self._context, "ACL.TokenBatchRead", accessor_ids=ids)
         tokens: list[t.ACLToken] = answer.tokens or []
-        if answer.redacted or any(token.secret_id == t.REDACTED for token in tokens):
+        hidden = await in_slices(chosen(tokens, lambda token: token.secret_id == t.REDACTED))
+        if answer.redacted or hidden:
             raise ReplicationError(
                 "failed to retrieve unredacted tokens - replication token in use does not grant "
                 "acl:write"
             )
         return tokens
 
-    def mine(self) -> Iterable[tuple[str, Raw]]:
-        tokens = finished(self._rows.tokens(local=False, global_=True)).value
-        return ((row.accessor_id, row.raw_hash) for row in tokens)
+    def mine(self) -> Steps[list[tuple[str, Raw]]]:
+        tokens = (yield from self._rows.tokens(local=False, global_=True)).value
+        return (yield from mapped(tokens, lambda row: (row.accessor_id, row.raw_hash)))
 
     def key(self, row: t.ACLTokenListStub) -> str:
         return row.accessor_id
 
-    def displaced(self, _rows: Sequence[t.ACLToken]) -> Sequence[t.ACLToken]:
+    def displaced(self, _rows: Sequence[t.ACLToken]) -> Steps[list[t.ACLToken]]:
         """Tokens have no names."""
-        return ()
+        yield from ()
+        return []
 
     def deletion(self, ids: list[str]) -> tuple[MessageType, Any]:
         return MessageType.ACL_TOKEN_DELETE, r.ACLTokenBatchDeleteRequest(ids)
@@ -182,10 +186,16 @@ async def _ask(context: ServerContext, method: str, **fields: Any) -> Any:
     return await context.call(method, request)
 
 
-def _displaced(mine: Iterable[Named], rows: Sequence[Named]) -> Sequence[Named]:
-    wanted = {row.name.lower(): row.id for row in rows}
-    return [
-        replace(row, name=row.id).hashed()
-        for row in mine
-        if wanted.get(row.name.lower(), row.id) != row.id
-    ]
+def _hashes(mine: AclQueries, table: Table[Named]) -> Steps[list[tuple[str, Raw]]]:
+    rows = (yield from mine.all(table)).value
+    return (yield from mapped(rows, lambda row: (row.id, row.raw_hash)))
+
+
+def _displaced(mine: AclQueries, table: Table[Named], rows: Sequence[Named]) -> Steps[list[Named]]:
+    found = []
+    for row in rows:
+        holder = mine.by_name(table, row.name).value
+        if holder is not None and holder.id != row.id:
+            found.append(replace(holder, name=holder.id).hashed())
+        yield
+    return found

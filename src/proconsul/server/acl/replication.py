@@ -23,7 +23,9 @@ from proconsul.drivers.timing import timed
 from proconsul.federation.replicator import Pace, Progress, Replicator
 from proconsul.server.acl.replicated import Kind, Policies, ReplicationError, Roles, Tokens
 from proconsul.server.context import ServerContext
+from proconsul.server.pacing import in_slices
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import Steps, ordered
 
 S = TypeVar("S")
 
@@ -42,22 +44,23 @@ class Difference(NamedTuple):
 
 def difference(
     local: Iterable[tuple[str, Raw]], remote: Iterable[tuple[str, int, Raw]], last_index: int
-) -> Difference:
+) -> Steps[Difference]:
     """Compare (id, hash) of ours with (id, modify index, hash) of the primary's rows.
 
     We have seen all up to `last_index`. Rows without an id (tokens that are not upgraded yet) are
     passed over.
     """
-    ours = {row_id: bytes_of(digest) for row_id, digest in local if row_id}
-    theirs = {row_id: (index, bytes_of(digest)) for row_id, index, digest in remote if row_id}
-    return Difference(
-        sorted(ours.keys() - theirs.keys()),
-        [
-            row_id
-            for row_id, (index, digest) in sorted(theirs.items())
-            if row_id not in ours or (index > last_index and ours[row_id] != digest)
-        ],
-    )
+    ours, upserts = dict[str, bytes](), list[str]()
+    for row_id, digest in local:
+        ours[row_id] = bytes_of(digest)
+        yield
+    ours.pop("", None)
+    for row_id, index, digest in remote:
+        known = ours.pop(row_id, None)
+        if row_id and (known is None or (index > last_index and known != bytes_of(digest))):
+            upserts.append(row_id)
+        yield
+    return Difference((yield from ordered(list(ours))), (yield from ordered(upserts)))
 
 
 def batches(rows: Sequence[S], size: Callable[[S], int]) -> Iterator[Sequence[S]]:
@@ -97,7 +100,7 @@ class AclReplica:
     async def _commit(self, rows: Sequence[Any], last_index: int, progress: Progress) -> None:
         kind = self._kind
         remote = ((kind.key(row), row.modify_index, row.raw_hash) for row in rows)
-        todo = difference(kind.mine(), remote, last_index)
+        todo = await in_slices(difference(await in_slices(kind.mine()), remote, last_index))
         progress.begin(len(todo.deletes) + len(todo.upserts))
         updates: Sequence[Any] = ()
         if todo.upserts:
@@ -107,7 +110,7 @@ class AclReplica:
             for start in range(0, len(todo.deletes), BATCH_DELETES_MAX):
                 ids = todo.deletes[start : start + BATCH_DELETES_MAX]
                 await progress.apply(partial(self._context.apply, *kind.deletion(ids)), len(ids))
-        updates = [*kind.displaced(updates), *updates]
+        updates = [*await in_slices(kind.displaced(updates)), *updates]
         with _naming(f"update local ACL {kind.plural}"):
             for batch in batches(updates, lambda row: len(encode(row))):
                 await progress.apply(partial(self._context.apply, *kind.upsert(batch)), len(batch))

@@ -12,7 +12,14 @@ import logging
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer, authorizer_in_steps
-from proconsul.domain.acl.rules import NO_RULES, PolicyRules, RulesError, Syntax, rules_in_steps
+from proconsul.domain.acl.rules import (
+    NO_RULES,
+    PolicyRules,
+    RulesError,
+    Syntax,
+    merged_in_steps,
+    rules_in_steps,
+)
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.drivers.turns import unlimited
 from proconsul.server.acl.remote_rows import AclRemoteError, Environment, RemoteRows, Until
@@ -163,12 +170,20 @@ class TokenResolver:
             found = self._authorizers.setdefault(key, made)  # others may have been faster
         return found
 
+    def merged_rules(self, policies: list[ACLPolicy]) -> Steps[PolicyRules]:
+        """Returns the rules of all these policies together. Raises `RulesError`."""
+        return (yield from merged_in_steps((yield from self._all_rules(policies))))
+
     def _made(self, policies: list[ACLPolicy]) -> Steps[Authorizer]:
+        rules = yield from self._all_rules(policies)
+        return (yield from authorizer_in_steps(rules, default_allow=self._default_allow))
+
+    def _all_rules(self, policies: list[ACLPolicy]) -> Steps[list[PolicyRules]]:
         rules = list[PolicyRules]()
         for policy in policies:
             one = yield from self._rules(policy)
             rules.append(one)
-        return (yield from authorizer_in_steps(rules, default_allow=self._default_allow))
+        return rules
 
     def _rules(self, policy: ACLPolicy) -> Steps[PolicyRules]:
         key = policy.rules, policy.syntax

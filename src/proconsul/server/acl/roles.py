@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
@@ -49,8 +47,7 @@ class Roles:
         def wanted(role: t.ACLRole) -> bool:
             return not request.policy or leads_to(role.policies, request.policy)
 
-        return await read(
-            self._context,
+        return await self._system.listed(
             request,
             lambda: self._rows.all(ROLES, wanted),
             lambda rows: {"roles": rows},
@@ -60,14 +57,11 @@ class Roles:
     async def batch_read(
         self, request: r.ACLRoleBatchGetRequest, call: Call
     ) -> r.ACLRoleBatchResponse:
-        def build(rows: list[t.ACLRole]) -> dict[str, Any]:
-            return {"roles": rows if call.authorizer.acl_read() else []}
-
-        return await read(
-            self._context,
+        ids = request.role_ids if call.authorizer.acl_read() else None
+        return await self._system.listed(
             request,
-            lambda: self._rows.by_ids(ROLES, request.role_ids or ()),
-            build,
+            lambda: self._rows.by_ids(ROLES, ids or ()),
+            lambda rows: {"roles": rows},
             r.ACLRoleBatchResponse,
         )
 
@@ -80,9 +74,8 @@ class Roles:
             **{link.id: None for link in token.roles or ()},
             **{role.id: role for role in valid},
         }
-        return r.ACLRoleBatchResponse(
-            roles=rows_of_token(request.role_ids, rows), **meta(self._context, 0)
-        )
+        found = await self._context.turns.run(rows_of_token(request.role_ids, rows))
+        return r.ACLRoleBatchResponse(roles=found, **meta(self._context, 0))
 
     async def set(self, request: r.ACLRoleSetRequest, call: Call) -> t.ACLRole:
         require(call.authorizer.acl_write())

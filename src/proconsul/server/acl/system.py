@@ -8,6 +8,7 @@ request is forwarded.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
@@ -16,12 +17,17 @@ from proconsul.domain.acl.rules import RulesError, Syntax, rules_in_steps
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import ACL_DISABLED, DomainError
 from proconsul.domain.messages import MessageType
+from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.server.acl.replication import AclReplication
 from proconsul.server.acl.resolver import TokenResolver
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import RequestError
+from proconsul.server.reads import RequestError, scan
+from proconsul.state.watch import Answer
+from proconsul.util.steps import Steps, mapped
 
 Request = TypeVar("Request", bound=GoStruct)
+T = TypeVar("T")
+M = TypeVar("M", bound=QueryMeta)
 
 
 class AclDisabledError(DomainError):
@@ -83,6 +89,29 @@ class AclSystem:
         return await self.context.call_datacenter(
             method, self.primary_datacenter, self.moved(request)
         )
+
+    # -- reads -----------------------------------------------------------------------------
+
+    async def listed(
+        self,
+        request: QueryOptions,
+        rows: Callable[[], Steps[Answer[list[T]]]],
+        build: Callable[[list[Any]], dict[str, Any]],
+        response: type[M],
+        shown: Callable[[T], Any] = lambda row: row,
+    ) -> M:
+        """Answers with many rows, in steps. `shown` converts a row, and returns None to leave it out.
+
+        Callers do not share the evaluation, because tokens expire without a commit.
+        """
+
+        def query() -> Steps[Answer[dict[str, Any]]]:
+            index, found, watch = yield from rows()
+            return Answer(
+                index, build(list(filter(None, (yield from mapped(found, shown))))), watch
+            )
+
+        return await scan(self.context, request, None, query, response)
 
     # -- writes ----------------------------------------------------------------------------
 

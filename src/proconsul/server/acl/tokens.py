@@ -6,6 +6,7 @@ Everybody who knows a token's secret may read the token. Other reads need `acl:r
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -17,7 +18,6 @@ from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import is_uuid
 from proconsul.rpc.methods import METHODS
-from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import (
     links_by_id,
@@ -28,13 +28,11 @@ from proconsul.server.acl.checks import (
 from proconsul.server.acl.resolver import ROOTS
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.acl.vetting import require
-from proconsul.server.reads import RequestError, Sharing, read, scan
+from proconsul.server.reads import RequestError, read
 from proconsul.state.errors import StateError
-from proconsul.state.table import POLICIES, ROLES
-from proconsul.state.watch import Answer
+from proconsul.state.table import POLICIES, ROLES, TOKENS
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps, chosen, mapped
 from proconsul.wire.gotime import encode_time
 
 
@@ -77,43 +75,40 @@ class Tokens:
     async def list(self, request: r.ACLTokenListRequest, call: Call) -> r.ACLTokenListResponse:
         require(call.authorizer.acl_read())
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
-            index, found, watch = yield from self._rows.tokens(
-                local=request.include_local,
-                global_=request.include_global,
-                policy=request.policy,
-                role=request.role,
-                method=request.auth_method,
-            )
-            now_ns = self._context.unix_ns()
-            alive = yield from chosen(found, lambda token: not token.is_expired(now_ns))
-            stubs = yield from mapped(alive, lambda token: t.stub_of(token, t.ACLTokenListStub))
-            return Answer(index, {"tokens": stubs}, watch)
+        def shown(token: t.ACLToken) -> t.ACLTokenListStub | None:
+            is_expired = token.is_expired(self._context.unix_ns())
+            return None if is_expired else t.stub_of(token, t.ACLTokenListStub)
 
-        # Each call has an evaluation of its own, because tokens expire without a commit
-        reads = SharedReads(self._context.store, self._context.turns)
-        sharing = Sharing(reads, "TokenList", call.authorizer)
-        return await scan(self._context, request, sharing, query, r.ACLTokenListResponse)
+        rows = partial(
+            self._rows.tokens,
+            local=request.include_local,
+            global_=request.include_global,
+            policy=request.policy,
+            role=request.role,
+            method=request.auth_method,
+        )
+        return await self._system.listed(
+            request, rows, lambda stubs: {"tokens": stubs}, r.ACLTokenListResponse, shown
+        )
 
     async def batch_read(
         self, request: r.ACLTokenBatchGetRequest, call: Call
     ) -> r.ACLTokenBatchResponse:
-        """For replication: expired tokens too, until the primary deletes them."""
+        """For replication: expired tokens too, until the primary deletes them.
 
-        def build(tokens: list[t.ACLToken]) -> dict[str, Any]:
-            seen = [one for token in tokens if (one := _visible(token, call)) is not None]
-            return {
-                "tokens": seen,
-                "redacted": any(one.secret_id == t.REDACTED for one in seen),
-                "removed": len(seen) < len(tokens),
-            }
-
-        return await read(
-            self._context,
+        For callers who may not read them, all count as removed, whether they exist or not.
+        """
+        asked, authorizer = request.accessor_ids or (), call.authorizer
+        return await self._system.listed(
             request,
-            lambda: self._rows.tokens_by_accessors(request.accessor_ids or ()),
-            build,
+            lambda: self._rows.by_ids(TOKENS, asked if authorizer.acl_read() else ()),
+            lambda tokens: {
+                "tokens": tokens,
+                "redacted": bool(tokens) and not authorizer.acl_write(),
+                "removed": bool(asked) and not authorizer.acl_read(),
+            },
             r.ACLTokenBatchResponse,
+            lambda token: _visible(token, call),
         )
 
     # -- writes ----------------------------------------------------------------------------

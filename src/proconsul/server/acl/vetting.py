@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
@@ -11,7 +10,7 @@ from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.state.catalog_queries import CatalogQueries
-from proconsul.util.steps import Steps, chosen, mapped
+from proconsul.util.steps import Steps, chosen
 
 NO_SERVICE = "\0"
 """The name of a service that cannot exist."""
@@ -89,31 +88,18 @@ def allowed_dump(rows: list[c.NodeInfo], authorizer: Authorizer) -> Steps[list[c
     """The nodes that the caller may read, each with its visible services and checks."""
     if authorizer.is_unrestricted():
         return rows
-    rows = yield from chosen(rows, lambda row: authorizer.node_read(row.node))
-    return (yield from mapped(rows, lambda row: _allowed_parts(row, authorizer)))
+    shown = []
+    for row in (yield from chosen(rows, lambda row: authorizer.node_read(row.node))):
+        services = yield from allowed_services(row.services or (), authorizer)
+        checks = yield from chosen(
+            row.checks or (), lambda check: sees_service(authorizer, check.service_name)
+        )
+        shown.append(replace(row, services=row.services and services, checks=row.checks and checks))
+    return shown
 
 
-def _allowed_parts(row: c.NodeInfo, authorizer: Authorizer) -> c.NodeInfo:
-    changes: dict[str, Any] = {}
-    if row.services:
-        changes["services"] = [s for s in row.services if sees_service(authorizer, s.service)]
-    if row.checks:
-        changes["checks"] = [s for s in row.checks if sees_service(authorizer, s.service_name)]
-    return replace(row, **changes)
-
-
-def allowed_node_services(
-    found: c.NodeServices | None, authorizer: Authorizer
-) -> c.NodeServices | None:
-    """The visible services of a node. None if the node itself is hidden."""
-    if found is None or found.node is None or authorizer.is_unrestricted():
-        return found
-    if not authorizer.node_read(found.node.node):
-        return None
-    services = found.services or {}
-    visible = {
-        key: service
-        for key, service in services.items()
-        if sees_service(authorizer, service.service)
-    }
-    return replace(found, services=visible)
+def allowed_services(
+    rows: Iterable[c.NodeService], authorizer: Authorizer
+) -> Steps[list[c.NodeService]]:
+    """The visible services among those of a visible node."""
+    return chosen(rows, lambda row: sees_service(authorizer, row.service))

@@ -84,8 +84,10 @@ class ConnectCa:
 
     async def sign(self, request: ca.CASignRequest, call: Call) -> ca.IssuedCert:
         self._enabled()
-        identity = await self._signer.identify(request.csr)
         rights = call.authorizer
+        if not rights.writes_anything():  # before the work of reading the request
+            raise PermissionDeniedError
+        identity = await self._signer.identify(request.csr)
         if isinstance(identity, ServiceId):
             allowed = rights.service_write(identity.service)
         else:

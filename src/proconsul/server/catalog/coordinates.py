@@ -12,6 +12,7 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.core.gossip.serf import Coordinate, Member, MemberStatus
 from proconsul.domain import coordinate as co
 from proconsul.domain import options as o
+from proconsul.domain.bounds import long_name, too_long
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.drivers.gossip.pool import GossipPool
@@ -20,7 +21,7 @@ from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import RequestError, Sharing, read, scan
+from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
 from proconsul.state.coordinates import is_valid
 from proconsul.state.watch import Answer
 from proconsul.util.errors import ProconsulError
@@ -32,6 +33,8 @@ DIMENSIONALITY = 8
 """The size of all Vivaldi coordinates, as Consul configures Serf."""
 COORDINATE_BATCH = 128
 COORDINATE_BATCHES_MAX = 5
+SEGMENTS_MAX = SEGMENT_CHARS_MAX = 64
+"""The limits of Consul Enterprise. Other agents use only the segment without a name."""
 
 
 class Coordinates:
@@ -46,17 +49,28 @@ class Coordinates:
     async def update(self, request: co.CoordinateUpdateRequest, call: Call) -> Empty:
         if not is_valid(request.coord):
             raise RequestError("invalid coordinate")
+        refuse(long_name(Node=request.node))
+        refuse(too_long("Segment", len(request.segment), SEGMENT_CHARS_MAX))
         if request.coord is None or len(request.coord.vec or ()) != DIMENSIONALITY:
             raise RequestError("incompatible coordinate")
         if not call.authorizer.node_write(request.node):
             raise PermissionDeniedError
-        key = (request.node, request.segment)
+        key = (request.node.lower(), request.segment)
+        if request.segment:
+            self._check_segment(*key)
         full = len(self._pending) >= COORDINATE_BATCH * COORDINATE_BATCHES_MAX
         if key in self._pending or not full:
             self._pending[key] = co.NodeCoordinate(request.node, request.segment, request.coord)
         else:
             self._discarded += 1
         return Empty()
+
+    def _check_segment(self, node: str, segment: str) -> None:
+        """Limits the segments of a node, since its coordinates stay until it is deregistered."""
+        known = {*self._context.store.coordinates.set_of(node)}
+        known.update(other for of, other in self._pending if of == node)
+        if segment not in known and len(known) >= SEGMENTS_MAX:
+            raise RequestError(f"the node has coordinates in {SEGMENTS_MAX} segments already")
 
     async def flush_forever(self) -> None:
         """Commits the collected updates every few seconds (`coordinate_update_s`)."""

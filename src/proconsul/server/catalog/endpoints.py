@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.bounds import excess, excess_in_service
+from proconsul.domain.bounds import excess, excess_in_checks, excess_in_node, excess_in_service
 from proconsul.domain.definitions import multierror
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.messages import MessageType
@@ -21,10 +21,9 @@ from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.vetting import (
     allowed_instances,
-    allowed_node_services,
     allowed_service_nodes,
+    allowed_services,
     readable_services,
-    sees_service,
     visible_name,
 )
 from proconsul.server.catalog.coordinates import Coordinates
@@ -35,12 +34,14 @@ from proconsul.server.catalog.near import near
 from proconsul.server.catalog.removal import deregister_node
 from proconsul.server.catalog.write_rights import vet_deregister, vet_register
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import RequestError, Sharing, count_query, scan
+from proconsul.server.reads import RequestError, Sharing, count_query, refuse, scan
 from proconsul.server.subject import Subject
-from proconsul.state.catalog_queries import has_meta, service_node
+from proconsul.state.catalog_queries import CatalogQueries, has_meta, service_node
 from proconsul.state.watch import Answer
 from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, mapped, ordered
 
+MESH_GATEWAYS_MAX = 512
+"""Every server compares all of them after each change, and the leader sends them to all datacenters."""
 _ANY_ADDRESSES = frozenset({"0.0.0.0", "::", "[::]"})
 
 
@@ -56,12 +57,7 @@ class Catalog:
         check_node(request.node, request.id)
         if not request.address and not request.skip_node_update:
             raise RequestError("Must provide address if SkipNodeUpdate is not set")
-        if problem := excess(
-            Checks=request.checks,
-            NodeMeta=request.node_meta,
-            TaggedAddresses=request.tagged_addresses,
-        ):
-            raise RequestError(problem)
+        refuse(excess(Checks=request.checks) or excess_in_node(request.as_node(), "NodeMeta"))
         service = request.service
         if service is not None:
             service = prepared_service(service)
@@ -74,13 +70,18 @@ class Catalog:
                 node=check.node or request.node,
                 check_id=check.check_id or check.name,
                 type=check.type or check.definition.kind,
+                # The state copies them from the service, so the log need not repeat them.
+                service_tags=None if check.service_id else check.service_tags,
             )
             for check in checks
         ]
+        refuse(excess_in_checks(checks))
         request = replace(request, service=service, check=None, checks=checks or None)
         if not call.authorizer.is_unrestricted():
             await self._context.settled(MessageType.REGISTER, request)
         vet_register(request, call.authorizer, self._context.store.catalog)
+        if service is not None:
+            refuse_surplus_gateway(request.node, service, self._context.store.catalog)
         await self._context.apply(MessageType.REGISTER, request)
         return Empty()
 
@@ -194,26 +195,17 @@ class Catalog:
 
         def query() -> Steps[Answer[dict[str, Any]]]:
             wanted = yield from filter_in_steps(request.filter, c.NodeService)
-            index, found, watch = self._services_of(request.node, authorizer)
-            found = allowed_node_services(found, authorizer)
-            if found is None or found.node is None:
+            index, found, watch = yield from self._context.store.catalog.node_services(
+                request.node, authorizer.node_read
+            )
+            if found is None:
                 return Answer(index, {"node_services": None}, watch)
-            services = yield from wanted.values_in_steps(found.services or {})
+            allowed = yield from allowed_services((found.services or {}).values(), authorizer)
+            services = yield from wanted.values_in_steps({row.id: row for row in allowed})
             return Answer(index, {"node_services": replace(found, services=services)}, watch)
 
         sharing = Sharing(self._reads, "NodeServices", authorizer)
         return await scan(self._context, request, sharing, query, c.IndexedNodeServices)
-
-    def _services_of(self, node: str, authorizer: Authorizer) -> Answer[c.NodeServices | None]:
-        """Answers for a hidden node as if it did not exist, also with the same index."""
-        catalog = self._context.store.catalog
-        found = catalog.node_services(node)
-        known = found.value.node if found.value is not None else None
-        return (
-            found
-            if known is None or authorizer.node_read(known.node)
-            else catalog.node_services("")
-        )
 
     async def node_service_list(
         self, request: o.NodeSpecificRequest, call: Call
@@ -224,13 +216,13 @@ class Catalog:
 
         def query() -> Steps[Answer[dict[str, Any]]]:
             wanted = yield from filter_in_steps(request.filter, c.NodeService)
-            index, found, watch = self._services_of(request.node, authorizer)
-            if found is None or found.node is None or not authorizer.node_read(found.node.node):
+            index, found, watch = yield from self._context.store.catalog.node_services(
+                request.node, authorizer.node_read
+            )
+            if found is None:
                 return Answer(index, {"node_services": c.NodeServiceList()}, watch)
             services = (found.services or {}).values()
-            allowed = yield from chosen(
-                services, lambda service: sees_service(authorizer, service.service)
-            )
+            allowed = yield from allowed_services(services, authorizer)
             shown = yield from wanted.rows_in_steps(allowed)
             # null if the node has no services, an empty list if all of them are hidden or filtered out
             some = shown if services or request.filter else None
@@ -263,9 +255,13 @@ def _names_and_tags(rows: list[c.ServiceNode]) -> Steps[dict[str, list[str]]]:
     found: dict[str, set[str]] = {}
     for at, row in enumerate(rows):
         found.setdefault(row.service_name, set()).update(row.service_tags or ())
-        if not at % ROWS_PER_STEP:
+        if not at % ROWS_PER_STEP or len(row.service_tags or ()) > ROWS_PER_STEP:
             yield
-    return {name: sorted(found[name]) for name in (yield from ordered(list(found)))}
+    names = {}
+    for name in (yield from ordered(list(found))):
+        names[name] = yield from ordered(list(found[name]))
+        yield
+    return names
 
 
 def _of_node(request: c.DeregisterRequest) -> c.DeregisterRequest:
@@ -285,8 +281,7 @@ def check_node(name: str, node_id: str) -> None:
 
 def prepared_service(service: c.NodeService) -> c.NodeService:
     """Returns the service with its defaults. Raises `RequestError`. The state checks metadata and weights."""
-    if problem := excess_in_service(service):
-        raise RequestError(problem)
+    refuse(excess_in_service(service))
     if problems := check_service(service):
         raise RequestError(multierror(problems))
     if not service.id and service.service:
@@ -296,6 +291,16 @@ def prepared_service(service: c.NodeService) -> c.NodeService:
     if service.address in _ANY_ADDRESSES:
         raise RequestError("Invalid service address")
     return service
+
+
+def refuse_surplus_gateway(node: str, service: c.NodeService, stored: CatalogQueries) -> None:
+    """Raises `RequestError` if the service would be one mesh gateway too many."""
+    if service.kind == c.MESH_GATEWAY and stored.count_of_kind(service.kind) >= MESH_GATEWAYS_MAX:
+        known = stored.instance(node, service.id)
+        if known is None or known.kind != service.kind:
+            raise RequestError(
+                f"the datacenter has {MESH_GATEWAYS_MAX} mesh gateways already: deregister unused ones"
+            )
 
 
 def catalog(

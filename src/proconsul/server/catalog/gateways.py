@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.gateways import (
     GatewayService,
@@ -17,9 +19,9 @@ from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import RequestError, Sharing, read, scan
+from proconsul.server.reads import RequestError, Sharing, scan
 from proconsul.state.watch import Answer
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps, chosen, mapped
 
 
 class Gateways:
@@ -36,14 +38,18 @@ class Gateways:
         authorizer = call.authorizer
         if not authorizer.service_read(request.service_name):
             raise PermissionDeniedError
-        return await read(
-            self._context,
-            request,
-            lambda: self._context.store.gateways.services_of(request.service_name),
-            lambda rows: {"services": _shown(rows, authorizer)},
-            IndexedGatewayServices,
-            Sharing(self._reads, "GatewayServices", authorizer),
-        )
+
+        def query() -> Steps[Answer[dict[str, Any]]]:
+            index, rows, watch = yield from self._context.store.gateways.services_of(
+                request.service_name
+            )
+            shown = yield from chosen(rows, lambda row: _sees_names(authorizer, row))
+            # Consul answers null only if ACLs are off and there are no services.
+            is_null = not rows and authorizer.is_unrestricted()
+            return Answer(index, {"services": None if is_null else shown}, watch)
+
+        sharing = Sharing(self._reads, "GatewayServices", authorizer)
+        return await scan(self._context, request, sharing, query, IndexedGatewayServices)
 
     async def dump(self, request: o.ServiceSpecificRequest, call: Call) -> IndexedServiceDump:
         """Returns the same services with their instances."""
@@ -64,17 +70,19 @@ class Gateways:
         self, gateway: str, authorizer: Authorizer
     ) -> Steps[Answer[dict[str, Any]]]:
         store = self._context.store
-        index, services, watch = store.gateways.services_of(gateway)
+        index, services, watch = yield from store.gateways.services_of(gateway)
+        watches = []
         rows: list[ServiceInfo] = []
         for service in services:
             found = yield from store.catalog.check_service_nodes(service.service.name)
-            index, watch = max(index, found.index), watch.merged(found.watch)
-            rows += [ServiceInfo(r.node, r.service, r.checks, service) for r in found.value]
+            index = max(index, found.index)
+            watches.append(found.watch)
+            rows += yield from mapped(found.value, partial(_behind, service))
             if not found.value:
                 rows.append(ServiceInfo(gateway_service=service))
             yield
         rows = yield from chosen(rows, lambda row: _sees(authorizer, row))
-        return Answer(index, {"dump": rows or None}, watch)
+        return Answer(index, {"dump": rows or None}, store.catalog.merged(watch, watches))
 
     def endpoints(self) -> list[Endpoint]:
         """The methods of `Catalog` and `Internal` about gateways."""
@@ -84,16 +92,15 @@ class Gateways:
         ]
 
 
-def _shown(rows: list[GatewayService], authorizer: Authorizer) -> list[GatewayService] | None:
-    """None becomes null in JSON. Consul gives null only if ACLs are off and there are no services."""
-    if authorizer.is_unrestricted():
-        return rows or None
-    return [row for row in rows if authorizer.service_read(row.service.name)]
+def _behind(gateway: GatewayService, row: CheckServiceNode) -> ServiceInfo:
+    return ServiceInfo(row.node, row.service, row.checks, gateway)
+
+
+def _sees_names(authorizer: Authorizer, row: GatewayService) -> bool:
+    """The gateway was found in any case of letters, so its stored name is checked, too."""
+    return authorizer.service_read(row.gateway.name) and authorizer.service_read(row.service.name)
 
 
 def _sees(authorizer: Authorizer, row: ServiceInfo) -> bool:
-    behind = row.gateway_service or GatewayService()
-    named = authorizer.service_read(behind.gateway.name) and authorizer.service_read(
-        behind.service.name
-    )
+    named = _sees_names(authorizer, row.gateway_service or GatewayService())
     return named and (row.node is None or authorizer.node_read(row.node.node))

@@ -72,8 +72,8 @@ class Health:
         self, request: o.NodeSpecificRequest, call: Call
     ) -> c.IndexedHealthChecks:
         def query() -> Steps[Answer[list[c.HealthCheck]]]:
-            yield from ()
-            return self._context.store.catalog.node_checks(request.node)
+            readable = call.authorizer.node_read_any()
+            return self._context.store.catalog.node_checks(request.node, readable=readable)
 
         return await self._checks("NodeChecks", request, call.authorizer, query)
 
@@ -120,7 +120,7 @@ class Health:
             wanted = yield from filter_in_steps(request.filter, c.CheckServiceNode)
             index, rows, watch = yield from found()
             if meta:
-                rows = [row for row in rows if meta <= (row.node.meta or {}).items()]
+                rows = yield from chosen(rows, lambda row: meta <= (row.node.meta or {}).items())
             rows = yield from allowed_instances(rows, authorizer)
             rows = yield from wanted.rows_in_steps(rows)
             rows = yield from near(self._context, request.source, rows, lambda row: row.node.node)

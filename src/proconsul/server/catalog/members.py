@@ -20,8 +20,9 @@ from proconsul.server.catalog import reconcile
 from proconsul.server.catalog.removal import deregister_node
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.raft_members import RaftMembers
+from proconsul.server.pacing import in_slices
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import ROWS_PER_STEP
+from proconsul.util.steps import ROWS_PER_STEP, chosen
 
 log = logging.getLogger("proconsul.server")
 
@@ -56,7 +57,7 @@ class MemberReconciler:
     async def _compare_all(self, *, reap: bool) -> None:
         context = self._context
         members = self._lan.members()
-        succeeded = reconcile.succeeded_names(members, context.store)
+        succeeded = await in_slices(reconcile.succeeded_names(members, context.store))
         for number, member in enumerate(members, 1):
             if number % ROWS_PER_STEP == 0:
                 await asyncio.sleep(0)  # most are in the catalog already, and then nothing waits
@@ -68,10 +69,16 @@ class MemberReconciler:
             await self._guarded(self._reconcile, member, False)
         if not reap:
             return
-        names = [member.name for member in self._lan.members()]  # some may have returned meanwhile
-        for node in reconcile.reaped_nodes(context.store, names):
-            if node != context.config.identity.node_name:
+        for node in await in_slices(reconcile.reaped_nodes(context.store, self._is_member)):
+            # It may have returned meanwhile.
+            if node != context.config.identity.node_name and not self._is_member(node):
                 await self._guarded(self._reaped, node)
+
+    def _is_member(self, name: str) -> bool:
+        return self._lan.member(name) is not None
+
+    async def _is_renamed(self, name: str) -> bool:
+        return await in_slices(reconcile.is_renamed(name, self._lan.members()))
 
     async def _work_off(self, period_s: float) -> None:
         deadline = asyncio.get_running_loop().time() + period_s
@@ -108,7 +115,7 @@ class MemberReconciler:
             await self._alive(member)
         elif member.status is MemberStatus.FAILED:
             request = reconcile.failed(member, context.store, context.datacenter)
-            if request is not None and not reconcile.is_renamed(member.name, self._lan.members()):
+            if request is not None and not await self._is_renamed(member.name):
                 log.info("member failed, marking health critical: member=%s", member.name)
                 await context.apply(MessageType.REGISTER, request)
 
@@ -117,8 +124,13 @@ class MemberReconciler:
 
         The comparison of all members does not need this.
         """
-        members = self._lan.members()
-        owner = reconcile.live_owner(gone.tags.get("id", ""), members)
+        node_id = gone.tags.get("id", "").lower()
+
+        def is_related(other: Member) -> bool:
+            return other.address == gone.address or other.tags.get("id", "").lower() == node_id
+
+        members = await in_slices(chosen(self._lan.members(), is_related))
+        owner = reconcile.live_owner(node_id, members)
         for member in members:
             has_address = member.address == gone.address and member.status is MemberStatus.ALIVE
             if member.name != gone.name and (member is owner or has_address):
@@ -174,6 +186,6 @@ class MemberReconciler:
     async def _deregister(self, node: str, reason: str) -> None:
         context = self._context
         request = reconcile.gone(node, context.store, context.datacenter)
-        if request is not None and not reconcile.is_renamed(node, self._lan.members()):
+        if request is not None and not await self._is_renamed(node):
             log.info("deregistering member: member=%s reason=%s", node, reason)
             await deregister_node(context, request)

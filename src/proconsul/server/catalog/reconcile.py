@@ -25,6 +25,7 @@ from proconsul.domain.catalog import (
     RegisterRequest,
     Weights,
 )
+from proconsul.util.steps import Steps, chosen, ordered
 
 if TYPE_CHECKING:
     from proconsul.state.store import Store
@@ -65,20 +66,17 @@ def live_owner(node_id: str, members: Iterable[Member]) -> Member | None:
     )
 
 
-def is_renamed(name: str, members: Iterable[Member]) -> bool:
+def is_renamed(name: str, members: Iterable[Member]) -> Steps[bool]:
     """Returns True if the catalog's row for a member that is gone belongs to one that is alive.
 
     This happens if a machine changes only the case of its name, which the catalog ignores.
     """
-    return any(
-        other.status is MemberStatus.ALIVE
-        and other.name != name
-        and other.name.lower() == name.lower()
-        for other in members
-    )
+    lower = name.lower()
+    namesakes = yield from chosen(members, lambda other: other.name.lower() == lower)
+    return any(other.status is MemberStatus.ALIVE and other.name != name for other in namesakes)
 
 
-def succeeded_names(members: Iterable[Member], store: Store) -> set[str]:
+def succeeded_names(members: Iterable[Member], store: Store) -> Steps[set[str]]:
     """Returns the old names of machines that were killed and started under a new name.
 
     Until gossip notices, such a machine has two members that seem alive. The name that was registered last
@@ -88,18 +86,15 @@ def succeeded_names(members: Iterable[Member], store: Store) -> set[str]:
     for member in members:
         if member.status is MemberStatus.ALIVE and (node_id := member.tags.get("id", "")):
             names.setdefault(node_id.lower(), []).append(member.name)
-    return {
-        name
-        for node_id, twins in names.items()
-        if len(twins) > 1
-        for name in twins
-        if any(
-            other != name
-            and (node := store.catalog.node(other).value) is not None
-            and node.id.lower() == node_id
-            for other in twins
-        )
-    }
+        yield
+    found: set[str] = set()
+    for node_id, twins in (yield from chosen(names.items(), lambda item: len(item[1]) > 1)):
+        owner = store.catalog.node_by_id(node_id).value
+        registered = [name for name in twins if owner and name.lower() == owner.node.lower()]
+        if registered:
+            found.update(name for name in twins if registered != [name])
+        yield
+    return found
 
 
 def original_of(
@@ -168,9 +163,7 @@ def alive(member: Member, store: Store, datacenter: str) -> RegisterRequest | No
         node.address != member.address[0] or _is_another(node, member)
     )
     if node is not None and not has_moved:
-        registered = store.catalog.node_services(member.name).value
-        known = (registered.services or {}) if registered is not None else {}
-        current = known.get(CONSUL_SERVICE)
+        current = store.catalog.instance(member.name, CONSUL_SERVICE)
         service_right = service is None or (
             current is not None and current.meta == service.meta and current.port == service.port
         )
@@ -236,10 +229,10 @@ def gone(name: str, store: Store, datacenter: str) -> DeregisterRequest | None:
     return DeregisterRequest(datacenter=datacenter, node=name)
 
 
-def reaped_nodes(store: Store, members: Iterable[str]) -> list[str]:
+def reaped_nodes(store: Store, is_member: Callable[[str], bool]) -> Steps[list[str]]:
     """Returns the nodes that have a serf check but are not in the pool."""
-    known = set(members)
-    return sorted(set(store.catalog.nodes_with_check(SERF_CHECK_ID)) - known)
+    nodes = yield from store.catalog.nodes_with_check(SERF_CHECK_ID)
+    return (yield from ordered((yield from chosen(nodes, lambda node: not is_member(node)))))
 
 
 def _is_another(node: Node, member: Member) -> bool:
@@ -249,5 +242,5 @@ def _is_another(node: Node, member: Member) -> bool:
 
 
 def _serf_status(store: Store, node: str) -> str:
-    checks = store.catalog.node_checks(node).value
-    return next((c.status for c in checks if c.check_id == SERF_CHECK_ID), "")
+    check = store.catalog.check(node, SERF_CHECK_ID)
+    return check.status if check is not None and check.check_id == SERF_CHECK_ID else ""

@@ -22,8 +22,8 @@ from proconsul.federation.routed import RoutedDatacenters
 from proconsul.federation.wan_transport import WanTransport
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.dialer import Destination
+from proconsul.server.pacing import in_slices
 from proconsul.util.address import host_port
-from proconsul.util.steps import finished
 
 if TYPE_CHECKING:
     from proconsul.drivers.gossip.transport import SocketTransport
@@ -160,8 +160,8 @@ class Federation:
     async def _follow_gateways(self, limiter: ConnectionLimiter) -> None:
         store = self._context.store
         while True:
+            local = await in_slices(store.catalog.service_dump(MESH_GATEWAY))
             states = store.federation.all()
-            local = finished(store.catalog.service_dump(MESH_GATEWAY))
             # The catalog is more recent than the federation state, which comes back from the primary. But
             # after a start, the catalog may still be empty.
             catalog = local.value if local.value else None

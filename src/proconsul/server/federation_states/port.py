@@ -29,6 +29,7 @@ from proconsul.rpc.blocking import next_change
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
+from proconsul.server.pacing import in_slices
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import finished
@@ -81,9 +82,11 @@ class FederationPort:
         before = seen()
         deadline = asyncio.get_running_loop().time() + timeout_s
         while (left := deadline - asyncio.get_running_loop().time()) > 0:
+            # This joins the gateways with their checks in steps. The catalog keeps the result for `seen`.
+            await in_slices(store.catalog.service_dump(MESH_GATEWAY))
             watches = (
                 store.federation.all().watch,
-                finished(store.catalog.service_dump(MESH_GATEWAY)).watch,
+                finished(store.catalog.service_dump(MESH_GATEWAY, readable=False)).watch,
             )
             if seen() != before:
                 return

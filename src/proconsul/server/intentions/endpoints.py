@@ -15,6 +15,7 @@ from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests as m
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.bounds import excess, long_name
 from proconsul.domain.config_entries.services import can_read
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.filters.filter import filter_in_steps
@@ -27,13 +28,15 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.intentions.entries import change_source
 from proconsul.server.intentions.replication import replicator, write_datacenter
-from proconsul.server.reads import RequestError, Sharing, scan
+from proconsul.server.reads import RequestError, Sharing, refuse, scan
 from proconsul.server.subject import Subject
 from proconsul.state.watch import Answer
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, chosen
 
 NOT_FOUND = "Intention not found"
+MATCHES_MAX = 200_000
+"""The most intentions that a request for several names may return. Wildcards match each of them."""
 
 
 class Intentions:
@@ -47,6 +50,9 @@ class Intentions:
 
     async def apply(self, request: ixn.IntentionRequest, call: Call) -> str:
         intention = request.intention or ixn.Intention()
+        refuse(
+            long_name(SourceName=intention.source_name, DestinationName=intention.destination_name)
+        )
         authorizer = call.authorizer
         intentions = self._context.store.intentions
         old = None
@@ -176,15 +182,20 @@ class Intentions:
         if match is None or match.type not in {ixn.MATCH_SOURCE, ixn.MATCH_DESTINATION}:
             raise RequestError("must specify a match type of source or destination")
         entries = match.entries or []
-        for entry in entries:
-            if entry.name and not call.authorizer.intention_read(entry.name):
-                raise PermissionDeniedError
+        refuse(excess(Entries=entries))
+        if not all(call.authorizer.intention_read(entry.name) for entry in entries):
+            raise PermissionDeniedError
 
         def query() -> Steps[Answer[dict[str, Any]]]:
             index, found, watch = yield from self._context.store.intentions.all()
-            matches = []
+            matches, count = list[list[ixn.Intention] | None](), 0
             for entry in entries:
+                if count > MATCHES_MAX:
+                    raise RequestError(
+                        f"the names match more than {MATCHES_MAX} intentions: ask for fewer at once"
+                    )
                 matches.append(found.matching(match.type, entry) or None)
+                count += len(matches[-1] or ())
                 yield
             return Answer(index, {"matches": matches}, watch)
 
@@ -201,7 +212,7 @@ class Intentions:
         if query.source_type != ixn.SOURCE_CONSUL:
             raise RequestError(f"unsupported SourceType: {go_quote(query.source_type)}")
         to = query.destination_name
-        if to and not call.authorizer.service_read(to):
+        if not call.authorizer.service_read(to):
             raise PermissionDeniedError
         entry = m.IntentionMatchEntry(query.destination_namespace, to)
         found = (await self._context.turns.run(self._context.store.intentions.all())).value

@@ -26,10 +26,11 @@ from proconsul.federation.replicator import Pace, Progress, Replicator
 from proconsul.server.acl.replication import batches
 from proconsul.server.config_entries.replication import primary_query
 from proconsul.server.intentions.entries import commit_entry
+from proconsul.server.pacing import in_slices
 from proconsul.state.intentions import Stored
 from proconsul.state.txn import Outcome
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, chosen
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
@@ -74,9 +75,9 @@ class IntentionReplica:
         """Writes entries, then rows, and deletes entries last. Beside Consul, everything becomes a row."""
         context, wanted = self._context, rows
         if wanted.entries and context.has_consul_servers():
-            wanted = Stored(await context.turns.run(as_rows(*wanted)), [])
-        local = (await context.turns.run(context.store.intentions.stored())).value
-        gone, changed = await context.turns.run(_difference(local.entries, wanted.entries))
+            wanted = Stored(await in_slices(as_rows(*wanted)), [])
+        local = (await in_slices(context.store.intentions.stored())).value
+        gone, changed = await in_slices(_difference(local.entries, wanted.entries))
         await self._commit_entries(c.UPSERT, changed, progress)
         await self._commit_rows(local.rows, wanted.rows, progress)
         await self._commit_entries(c.DELETE, gone, progress)
@@ -103,16 +104,7 @@ class IntentionReplica:
         If another intention now has the services of a local one, the local one is deleted first, and written
         again later. Otherwise, two intentions could not exchange their services.
         """
-        known = {intention.id: intention.hash for intention in local}
-        theirs = {intention.sides: intention.id for intention in rows}
-        ids = set(theirs.values())
-        gone = [
-            intention for intention in local
-            if intention.id not in ids or theirs.get(intention.sides, intention.id) != intention.id
-        ]  # fmt: skip
-        for intention in gone:
-            known.pop(intention.id)
-        changed = [intention for intention in rows if known.get(intention.id) != intention.hash]
+        gone, changed = await in_slices(_changed_rows(local, rows))
         progress.begin(len(gone) + len(changed))
         ops = [(ixn.DELETE, intention) for intention in gone]
         ops += ((ixn.UPDATE, intention) for intention in changed)
@@ -127,6 +119,24 @@ class IntentionReplica:
         answer = await self._context.apply(MessageType.TXN, TxnRequest(ops=ops))
         if isinstance(answer, Outcome) and answer.errors:
             raise ProconsulError("; ".join(error.what for error in answer.errors))
+
+
+def _changed_rows(
+    local: Sequence[Intention], remote: Sequence[Intention]
+) -> Steps[tuple[list[Intention], list[Intention]]]:
+    """Returns the rows to delete and to write."""
+    theirs: dict[tuple[str, ...], str] = {}
+    for row in remote:
+        theirs[row.sides] = row.id
+        yield
+    ids, known, gone = set(theirs.values()), dict[str, bytes](), list[Intention]()
+    for row in local:
+        if row.id in ids and theirs.get(row.sides, row.id) == row.id:
+            known[row.id] = row.hash
+        else:
+            gone.append(row)
+        yield
+    return gone, (yield from chosen(remote, lambda row: known.get(row.id) != row.hash))
 
 
 def _difference(

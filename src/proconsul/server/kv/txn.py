@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import is_byte_field, is_nil
-from proconsul.domain.bounds import excess
+from proconsul.domain.bounds import excess_in_checks, excess_in_node
 from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.txn import (
@@ -29,17 +29,19 @@ from proconsul.domain.txn import (
 )
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.catalog.endpoints import check_node, prepared_service
+from proconsul.server.catalog.endpoints import check_node, prepared_service, refuse_surplus_gateway
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.leader import LockDelays
 from proconsul.server.kv.txn_rights import GET, TxnRights
-from proconsul.server.reads import RequestError, meta
+from proconsul.server.reads import RequestError, meta, refuse
 from proconsul.state.txn import Outcome, Results, Tree
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen
 
 TREES_KEYS_MAX = 200_000
 """The most keys that several `get-tree` operations of a transaction may return. One alone has no limit."""
+REPEATED_BYTES_MAX = 64 << 20
+"""The limit for the values that a transaction returns more than once."""
 _WRITES = "cannot write in a read-only transaction"
 
 
@@ -50,34 +52,55 @@ class Txn:
         self._context, self._lock_delays = context, lock_delays
 
     async def apply(self, request: TxnRequest, call: Call) -> TxnResponse:
-        ops = _bounded(request.ops)
+        checked = await self._all_checked(_bounded(request.ops))
         if not call.authorizer.is_unrestricted():
             await self._context.settled(MessageType.TXN, request)
-        prepared, errors = self._prepared(ops, call.authorizer)
+        prepared, errors = self._prepared(checked, call.authorizer)
         if errors:
             return TxnResponse(None, errors)
         self._check_trees(prepared.values())
-        request = replace(request, ops=list(prepared.values()) or None)
-        answer = await self._context.apply(MessageType.TXN, request)
+        ops = list(prepared.values())
+        if any(map(_changes, ops)):
+            answer = await self._context.apply(MessageType.TXN, replace(request, ops=ops))
+        else:  # it needs no right to write, and so must not reach the log
+            await self._context.consistent_read()
+            answer = self._context.store.read_transaction(ops)
         if not isinstance(answer, Outcome):
             raise RequestError(f"unexpected return type {type(answer).__name__}")
         if answer.errors:
             return TxnResponse(None, _numbered(answer.errors, prepared))
-        allowed = _allowed(answer.results, call.authorizer)
+        allowed = _allowed(answer.results, call.authorizer, "is done, but ")
         return TxnResponse(await self._context.turns.run(allowed))
 
+    async def _all_checked(self, ops: list[TxnOp]) -> list[TxnOp | str]:
+        """Returns each operation with its defaults, or the error that it has."""
+
+        def steps() -> Steps[list[TxnOp | str]]:
+            found: list[TxnOp | str] = []
+            for op in ops:
+                try:
+                    found.append(self._checked(op))
+                except DomainError as error:
+                    found.append(str(error))
+                if op.kv is None:
+                    yield
+            return found
+
+        return await self._context.turns.run(steps())
+
     def _prepared(
-        self, ops: list[TxnOp], authorizer: Authorizer
+        self, ops: list[TxnOp | str], authorizer: Authorizer
     ) -> tuple[dict[int, TxnOp], list[TxnError]]:
         """Returns the operations to execute, by their place in the request, and the errors of the others."""
         prepared, errors = dict[int, TxnOp](), list[TxnError]()
         rights = TxnRights(authorizer, self._context.store)
         for at, op in enumerate(ops):
             try:
-                checked = self._checked(op)
-                if rights.keeps(checked):
-                    self._check_delay(checked)
-                    prepared[at] = checked
+                if isinstance(op, str):
+                    errors.append(TxnError(at, op))
+                elif rights.keeps(op):
+                    self._check_state(op)
+                    prepared[at] = op
             except DomainError as error:
                 errors.append(TxnError(at, str(error)))
         return prepared, errors
@@ -93,14 +116,14 @@ class Txn:
         elif op.node is not None and op.node.verb != GET:
             node = op.node.node
             check_node(node.node, node.id)
-            if problem := excess(Meta=node.meta, TaggedAddresses=node.tagged_addresses):
-                raise RequestError(problem)
+            refuse(excess_in_node(node))
         elif op.service is not None and op.service.verb != GET:
             service = prepared_service(op.service.service)
             return replace(op, service=replace(op.service, service=service))
         elif op.check is not None and op.check.verb != GET:
             check = op.check.check
             check = replace(check, check_id=check.check_id or check.name)
+            refuse(excess_in_checks([check]))
             return replace(op, check=replace(op.check, check=check))
         return op
 
@@ -113,7 +136,10 @@ class Txn:
                 f"the trees of the transaction have more than {TREES_KEYS_MAX} keys: read them one by one"
             )
 
-    def _check_delay(self, op: TxnOp) -> None:
+    def _check_state(self, op: TxnOp) -> None:
+        """Raises `RequestError` for a key with a lock delay, and for one mesh gateway too many."""
+        if op.service is not None and op.service.verb in {"set", "cas"}:
+            refuse_surplus_gateway(op.service.node, op.service.service, self._context.store.catalog)
         if op.kv is None or op.kv.verb != kv.KV_LOCK:
             return
         key = op.kv.dir_ent.key
@@ -124,8 +150,9 @@ class Txn:
         ops = _bounded(request.ops)
         if request.require_consistent:
             await self._context.consistent_read()
+        checked = await self._all_checked(ops)
         head = meta(self._context, 0)
-        prepared, errors = self._prepared(ops, call.authorizer)
+        prepared, errors = self._prepared(checked, call.authorizer)
         errors += [TxnError(at, _WRITES) for at, op in enumerate(ops) if writes(op)]
         if errors:
             return TxnReadResponse(errors=errors, **head)
@@ -150,6 +177,11 @@ def _bounded(ops: list[TxnOp] | None) -> list[TxnOp]:
     return ops or []
 
 
+def _changes(op: TxnOp) -> bool:
+    """Returns True for a write. An empty operation is none, although `Txn.Read` refuses it."""
+    return writes(op) and any((op.kv, op.node, op.service, op.check, op.session))
+
+
 def _numbered(errors: list[TxnError], prepared: dict[int, TxnOp]) -> list[TxnError]:
     """Returns the errors with the places that their operations had in the request."""
     places = list(prepared)
@@ -163,13 +195,29 @@ def _check_kv(op: TxnKVOp) -> None:
         raise RequestError("Must provide key")
 
 
-def _allowed(results: Results, authorizer: Authorizer) -> Steps[list[TxnResult]]:
-    """Returns the results that the caller may see."""
+def _allowed(results: Results, authorizer: Authorizer, done: str = "") -> Steps[list[TxnResult]]:
+    """Returns the results that the caller may see. `done` tells in an error what has happened already."""
     shown: list[TxnResult] = []
     for result in results:
         found = (yield from result.results()) if isinstance(result, Tree) else [result]
         shown += yield from chosen(found, lambda row: _shown(row, authorizer))
+    if len(results) > 1 and (yield from _repeated_bytes(shown)) > REPEATED_BYTES_MAX:
+        raise RequestError(
+            f"the transaction {done}reads more than {REPEATED_BYTES_MAX} bytes of values twice: "
+            "read each key once"
+        )
     return shown
+
+
+def _repeated_bytes(results: list[TxnResult]) -> Steps[int]:
+    keys, repeated = set[str](), 0
+    for count, result in enumerate(results, start=1):
+        if (entry := result.kv) is not None:
+            repeated += len(entry.key) + len(entry.raw_value) if entry.key in keys else 0
+            keys.add(entry.key)
+        if count % (4 * ROWS_PER_STEP) == 0:
+            yield
+    return repeated
 
 
 def _shown(result: TxnResult, authorizer: Authorizer) -> bool:

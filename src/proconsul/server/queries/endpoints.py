@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import uuid
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any
 
 from msgspec.structs import replace
@@ -26,7 +26,7 @@ from proconsul.server.reads import RequestError, Sharing, meta, read, scan
 from proconsul.server.subject import Subject
 from proconsul.state.prepared_queries import QueryError
 from proconsul.state.watch import Answer
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, mapped
 
 log = logging.getLogger("proconsul.prepared_query")
 
@@ -50,6 +50,9 @@ class PreparedQueries:
         if request.op in {q.CREATE, q.UPDATE}:
             if problem := q.query_problem(query):
                 raise RequestError(f"Invalid prepared query: {problem}")
+            if query.session and self._context.store.sessions.get(query.session).value is None:
+                # The state refuses it, too. But without a name it needs no rights to reach the log.
+                raise RequestError(f'invalid session "{query.session}"')
             if query.is_template:
                 await self._check_template(query)
                 if request.op == q.UPDATE:  # the stored query may have changed in the meantime
@@ -109,7 +112,8 @@ class PreparedQueries:
     async def every(self, request: DCSpecificRequest, call: Call) -> q.IndexedPreparedQueries:
         def query() -> Steps[Answer[dict[str, Any]]]:
             index, found, watch = yield from self._context.store.queries.all()
-            return Answer(index, {"queries": _allowed(call.authorizer, found) or None}, watch)
+            shown = yield from mapped(found, lambda row: _visible(call.authorizer, row))
+            return Answer(index, {"queries": list(filter(None, shown)) or None}, watch)
 
         sharing = Sharing(self._reads, "List", call.authorizer)
         return await scan(self._context, request, sharing, query, q.IndexedPreparedQueries)
@@ -135,23 +139,20 @@ def _redacted(authorizer: Authorizer, query: q.PreparedQuery) -> q.PreparedQuery
     return replace(query, token=REDACTED)
 
 
-def _allowed(authorizer: Authorizer, queries: Iterable[q.PreparedQuery]) -> list[q.PreparedQuery]:
-    """Returns the queries that the caller may read. Callers who may write ACLs see all, with their tokens."""
-    if authorizer.acl_write():
-        return list(queries)
-    return [
-        _redacted(authorizer, query)
-        for query in queries
-        if query.acl_prefix is not None and authorizer.prepared_query_read(query.acl_prefix)
-    ]
+def _visible(authorizer: Authorizer, query: q.PreparedQuery) -> q.PreparedQuery | None:
+    """Returns the query if the caller may read it. Callers who may write ACLs see all, with their tokens."""
+    prefix = query.acl_prefix
+    if authorizer.acl_write() or (prefix is not None and authorizer.prepared_query_read(prefix)):
+        return _redacted(authorizer, query)
+    return None
 
 
 def _shown(authorizer: Authorizer, query: q.PreparedQuery) -> q.PreparedQuery:
-    allowed = _allowed(authorizer, [query])
-    if not allowed:
+    visible = _visible(authorizer, query)
+    if visible is None:
         log.warning("Request to get prepared query denied due to ACLs: query=%s", query.id)
         raise PermissionDeniedError
-    return allowed[0]
+    return visible
 
 
 def _by_itself(_request: object) -> bool:

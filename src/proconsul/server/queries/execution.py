@@ -18,7 +18,7 @@ from proconsul.domain.errors import QUERY_NOT_FOUND, DomainError
 from proconsul.domain.options import QueryOptions, QuerySource
 from proconsul.rpc.table import Call
 from proconsul.server.acl.resolver import TokenResolver
-from proconsul.server.acl.vetting import allowed_instances
+from proconsul.server.acl.vetting import allowed_instances, readable_services
 from proconsul.server.catalog.near import nearest_first
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.selection import node_first, selected, shuffled
@@ -95,7 +95,8 @@ class Execution:
             authorizer = await self._tokens.resolve(token)
 
         def found() -> Steps[list[CheckServiceNode]]:
-            rows = yield from selected(context.store, query, connect=connect)
+            readable = readable_services(authorizer)
+            rows = yield from selected(context.store, query, readable, connect=connect)
             rows = yield from allowed_instances(rows, authorizer)
             return (yield from shuffled(rows, context.rng))
 

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable
 from operator import itemgetter
 from typing import TypeVar
 
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
-from proconsul.state.catalog_queries import has_meta
+from proconsul.state.catalog_queries import has_meta, tags_cost
 from proconsul.state.store import Store
 from proconsul.util.clock import Rng
-from proconsul.util.steps import SORTED_AT_ONCE, Steps, chosen, mapped, ordered
+from proconsul.util.steps import SORTED_AT_ONCE, Steps, chosen_by_cost, mapped, ordered
 
 T = TypeVar("T")
 
@@ -19,13 +19,21 @@ FIRST_WITHIN = 10
 """The requested node is put first only if it is among so many."""
 
 
-def selected(store: Store, query: PreparedQuery, *, connect: bool) -> Steps[list[CheckServiceNode]]:
-    """Returns the healthy instances that the query selects, in the catalog's order."""
+def selected(
+    store: Store, query: PreparedQuery, readable: Callable[[str], bool], *, connect: bool
+) -> Steps[list[CheckServiceNode]]:
+    """Returns the healthy instances of `readable` services that the query selects, in the catalog's order."""
     wanted = query.service
     found = yield from store.catalog.check_service_nodes(
-        wanted.service, connect=wanted.connect or connect
+        wanted.service, connect=wanted.connect or connect, readable=readable
     )
-    return (yield from chosen(found.value, lambda row: is_wanted(wanted, row)))
+    if not found.value:
+        return []
+
+    def cost(row: CheckServiceNode) -> int:
+        return 2 * len(row.checks or ()) + (tags_cost(row.service.tags) if wanted.tags else 0)
+
+    return (yield from chosen_by_cost(found.value, Selector(wanted).selects, cost))
 
 
 def shuffled(rows: list[T], rng: Rng) -> Steps[list[T]]:
@@ -39,28 +47,34 @@ def shuffled(rows: list[T], rng: Rng) -> Steps[list[T]]:
     return [row for _, row in drawn]
 
 
-def is_wanted(wanted: ServiceQuery, row: CheckServiceNode) -> bool:
-    """Returns True if the instance is healthy enough for the query, and has its tags and metadata."""
-    ignored = wanted.ignore_check_ids or ()
-    for check in row.checks or ():
-        if check.check_id in ignored:
-            continue
-        if check.status == "critical" or (wanted.only_passing and check.status != "passing"):
-            return False
-    return (
-        has_meta(row.node.meta, wanted.node_meta)
-        and has_meta(row.service.meta, wanted.service_meta)
-        and _has_tags(row.service.tags, wanted.tags)
-    )
+class Selector:
+    """Judges instances for one query. The time for an instance does not depend on the size of the query."""
 
+    __slots__ = ("_excluded", "_ignored", "_query", "_required")
 
-def _has_tags(tags: Iterable[str] | None, wanted: Iterable[str] | None) -> bool:
-    """True if there are all wanted tags, and none of those with `!`. The case of letters does not matter."""
-    own = {tag.lower() for tag in tags or ()}
-    return all(
-        tag[1:].lower() not in own if tag.startswith("!") else tag.lower() in own
-        for tag in wanted or ()
-    )
+    def __init__(self, query: ServiceQuery) -> None:
+        tags = set(map(str.lower, query.tags or ()))
+        self._query, self._ignored = query, set(query.ignore_check_ids or ())
+        self._required = {tag for tag in tags if tag[:1] != "!"}
+        self._excluded = {tag[1:] for tag in tags - self._required}
+
+    def selects(self, row: CheckServiceNode) -> bool:
+        """Returns True if the instance is healthy enough, and has the metadata and the tags.
+
+        It must have no tag that the query names with `!`. The case of letters does not matter in tags.
+        """
+        query = self._query
+        for check in row.checks or ():
+            fails = check.status == "critical" or (query.only_passing and check.status != "passing")
+            if fails and check.check_id not in self._ignored:
+                return False
+        own = set(map(str.lower, row.service.tags or ())) if query.tags else set()
+        return (
+            has_meta(row.node.meta, query.node_meta)
+            and has_meta(row.service.meta, query.service_meta)
+            and self._required <= own
+            and own.isdisjoint(self._excluded)
+        )
 
 
 def node_first(node: str, rows: list[CheckServiceNode]) -> list[CheckServiceNode]:

@@ -11,14 +11,14 @@ from msgspec.structs import replace
 from proconsul.domain import options as o
 from proconsul.domain import session as s
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.bounds import excess
+from proconsul.domain.bounds import excess, long_name, size_of, too_long
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import RequestError, Sharing, meta, read, scan
+from proconsul.server.reads import RequestError, Sharing, meta, read, refuse, scan
 from proconsul.server.sessions.timers import SessionTimers
 from proconsul.server.subject import Subject
 from proconsul.state.watch import Answer
@@ -26,6 +26,8 @@ from proconsul.util.goduration import format_duration_ns, parse_duration_ns
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, chosen
 
+SESSION_CHARS_MAX = 256 * 1024
+"""The limit for its name and the IDs of its checks together."""
 TTL_NS_MAX = 24 * 3600 * 1_000_000_000
 
 
@@ -64,13 +66,15 @@ class Sessions:
 
     def _completed(self, session: s.Session) -> s.Session:
         """Returns the session with its defaults and a new ID. All servers have to apply the same ID."""
-        problem = excess(
-            NodeChecks=session.node_checks,
-            ServiceChecks=session.service_checks,
-            Checks=session.checks,
+        refuse(
+            excess(
+                NodeChecks=session.node_checks,
+                ServiceChecks=session.service_checks,
+                Checks=session.checks,
+            )
+            or long_name(TTL=session.ttl)
+            or too_long("Session", size_of(session).chars, SESSION_CHARS_MAX)
         )
-        if problem is not None:
-            raise RequestError(problem)
         behavior = session.behavior or s.BEHAVIOR_RELEASE
         if behavior not in {s.BEHAVIOR_RELEASE, s.BEHAVIOR_DELETE}:
             raise RequestError(f"Invalid Behavior setting '{behavior}'")

@@ -11,10 +11,12 @@ import logging
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import SESSION_DESTROY, Session, SessionRequest
 from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.turns import Crowd
 from proconsul.server.context import ServerContext
+from proconsul.server.pacing import in_slices
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration
-from proconsul.util.steps import finished
+from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.server.session")
 
@@ -32,6 +34,8 @@ class SessionTimers:
         self._context = context
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._scope: TaskScope | None = None
+        self._expiring = Crowd()
+        """After an election, all sessions that nobody renews expire at about the same time."""
 
     def __len__(self) -> int:
         return len(self._timers)
@@ -41,14 +45,20 @@ class SessionTimers:
         async with TaskScope("sessions") as scope:
             self._scope = scope
             try:
-                for session in finished(self._context.store.sessions.all()).value:
-                    self.reset(session)
+                await in_slices(self._time_all())
                 await asyncio.Event().wait()
             finally:
                 self._scope = None
                 for timer in self._timers.values():
                     timer.cancel()
                 self._timers.clear()
+
+    def _time_all(self) -> Steps[None]:
+        sessions = self._context.store.sessions
+        for session in (yield from sessions.all()).value:
+            if sessions.get(session.id).value is not None:  # it may have ended meanwhile
+                self.reset(session)
+            yield
 
     def reset(self, session: Session) -> None:
         """Gives a session its whole time to live again, if it has one."""
@@ -80,6 +90,7 @@ class SessionTimers:
         request = SessionRequest(
             datacenter=self._context.datacenter, op=SESSION_DESTROY, session=Session(id=session_id)
         )
+        await self._expiring.turn()
         for attempt in range(ATTEMPTS_MAX):
             try:
                 await self._context.apply(MessageType.SESSION, request)

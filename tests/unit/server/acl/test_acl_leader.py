@@ -16,6 +16,7 @@ from proconsul.domain.base import raw_bytes
 from proconsul.domain.messages import MessageType
 from proconsul.server.acl import leader as acl_leader
 from proconsul.state.table import POLICIES, TOKENS
+from proconsul.util.steps import finished
 from proconsul.wire.gotime import encode_time
 
 MASTER = "11111111-2222-3333-4444-555555555555"
@@ -31,7 +32,7 @@ class Leader(AclInMemory):
         asyncio.run(acl_leader.initialize(self.system))
 
     def secrets(self) -> list[str]:
-        return [row.secret_id for row in self.system.rows.all(TOKENS).value]
+        return [row.secret_id for row in finished(self.system.rows.all(TOKENS)).value]
 
 
 def test_a_new_system_gets_its_rows_once() -> None:
@@ -112,7 +113,7 @@ def test_loops_upgrade_and_delete(primary: bool, monkeypatch: pytest.MonkeyPatch
         try:
             async with asyncio.timeout(30):
                 while leader.secrets() != expected or (  # noqa: ASYNC110
-                    primary and leader.system.rows.tokens_to_upgrade(1).value
+                    primary and finished(leader.system.rows.tokens_to_upgrade(1)).value
                 ):
                     await asyncio.sleep(0.001)
         finally:

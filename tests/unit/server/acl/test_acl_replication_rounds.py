@@ -32,10 +32,12 @@ def _id(number: int) -> str:
 
 @given(_rows, _rows)
 def test_the_difference_makes_them_equal(ours: dict[str, bytes], theirs: dict[str, bytes]) -> None:
-    found = acl.difference(
-        [(key, raw_bytes(digest)) for key, digest in ours.items()],
-        [(key, 5, raw_bytes(digest)) for key, digest in theirs.items()],
-        0,
+    found = finished(
+        acl.difference(
+            [(key, raw_bytes(digest)) for key, digest in ours.items()],
+            [(key, 5, raw_bytes(digest)) for key, digest in theirs.items()],
+            0,
+        )
     )
     result = {key: digest for key, digest in ours.items() if key not in found.deletes}
     result.update({key: theirs[key] for key in found.upserts})
@@ -46,8 +48,8 @@ def test_the_difference_makes_them_equal(ours: dict[str, bytes], theirs: dict[st
 def test_what_was_seen_is_not_compared_again_and_rows_without_an_id_not_at_all() -> None:
     local = [("a", raw_bytes(b"1")), ("", raw_bytes(b"2"))]
     remote = [("a", 5, raw_bytes(b"9")), ("", 9, raw_bytes(b"2"))]
-    assert acl.difference(local, remote, 5) == ([], [])
-    assert acl.difference(local, remote, 4) == ([], ["a"])
+    assert finished(acl.difference(local, remote, 5)) == ([], [])
+    assert finished(acl.difference(local, remote, 4)) == ([], ["a"])
 
 
 @given(st.lists(st.integers(1, acl.BATCH_BYTES), max_size=20))
@@ -127,7 +129,7 @@ def test_rounds_copy_and_the_status_says_up_to_where() -> None:
             lambda all_: all(loop.status.committed_index for loop in all_.loops.values()),
         )
     )
-    assert [row.name for row in secondary.rows.all(POLICIES).value] == ["p1", "p2"]
+    assert [row.name for row in finished(secondary.rows.all(POLICIES)).value] == ["p1", "p2"]
     token = secondary.rows.token_by_secret("s").value
     assert token is not None
     assert token.policies == [t.ACLLink(_id(1), "p1")]
@@ -181,7 +183,7 @@ def test_policies_that_change_names_with_each_other_are_followed() -> None:
                 0,
                 Progress(ReplicationStatus(), RateLimiter(100.0, 10)),
             )
-            found = secondary.rows.all(POLICIES).value
+            found = finished(secondary.rows.all(POLICIES)).value
             assert [(row.id, row.name, row.rules) for row in found] == [
                 (row.id, row.name, row.rules) for row in secondary.policies
             ]
@@ -198,7 +200,9 @@ def test_a_role_takes_the_name_of_another() -> None:
         after = [replace(before[0], name="r2").hashed(), replace(before[1], name="r3").hashed()]
         for rows in (before, after):
             await roles.commit(rows, 0, Progress(ReplicationStatus(), RateLimiter(100.0, 10)))
-            assert [row.name for row in secondary.rows.all(ROLES).value] == [r.name for r in rows]
+            assert [row.name for row in finished(secondary.rows.all(ROLES)).value] == [
+                r.name for r in rows
+            ]
 
     asyncio.run(test())
 

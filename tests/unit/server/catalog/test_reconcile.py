@@ -16,6 +16,7 @@ from proconsul.domain.messages import MessageType, encode_command
 from proconsul.server.catalog import reconcile
 from proconsul.server.fsm import RaftFsm
 from proconsul.server.tags import server_tags
+from proconsul.util.steps import finished
 
 CONFIG = server_config("s1", bootstrap_expect=3)
 
@@ -119,8 +120,8 @@ def test_what_members_need_written() -> None:
         back = reconcile.alive(member, store, "dc1")
         assert back is not None
         assert (back.node_meta, back.tagged_addresses) == ({"a": "b"}, {"wan": "192.0.2.1"})
-        assert reconcile.reaped_nodes(store, ["s1"]) == []
-        assert reconcile.reaped_nodes(store, []) == ["s1"]
+        assert finished(reconcile.reaped_nodes(store, lambda _name: True)) == []
+        assert finished(reconcile.reaped_nodes(store, lambda _name: False)) == ["s1"]
         gone = reconcile.gone("s1", store, "dc1")
         assert gone is not None
         await state.apply(MessageType.DEREGISTER, gone)
@@ -161,12 +162,12 @@ def test_a_machine_keeps_its_new_name_while_gossip_still_believes_in_the_old_one
             request = reconcile.alive(member, state.store, "dc1")
             assert request is not None
             assert await state.apply(MessageType.REGISTER, request) is None
-        assert reconcile.succeeded_names(members, state.store) == {"old"}
+        assert finished(reconcile.succeeded_names(members, state.store)) == {"old"}
 
     asyncio.run(run())
 
 
 def test_what_became_of_a_name_in_other_letters_is_no_matter_of_the_live_node() -> None:
     alive, gone = _server("web-1"), _member("WEB-1", {}, MemberStatus.LEFT)
-    assert reconcile.is_renamed(gone.name, [gone, alive])
-    assert not reconcile.is_renamed(gone.name, [gone, _server("web-2")])
+    assert finished(reconcile.is_renamed(gone.name, [gone, alive]))
+    assert not finished(reconcile.is_renamed(gone.name, [gone, _server("web-2")]))

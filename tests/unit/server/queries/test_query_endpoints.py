@@ -241,3 +241,12 @@ def test_a_query_that_changes_hands_while_a_template_is_checked_is_not_overwritt
         server.call(
             "PreparedQuery.Apply", q.PreparedQueryRequest(op=q.UPDATE, query=stored), only_ok()
         )
+
+
+def test_a_query_for_an_unknown_session_does_not_reach_the_log() -> None:
+    """Without a name, it needs no rights."""
+    server = QueryServerInMemory()
+    before = server.index
+    with pytest.raises(RequestError, match='invalid session "none"'):
+        server.create(only_ok(), session="none")
+    assert server.index == before

@@ -1,0 +1,101 @@
+"""Thousands of tokens, or of IDs in a request, are worked on in steps."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+from acl_in_memory import NOW_NS, AclInMemory
+from endpoint_support import may
+from msgspec.structs import replace
+
+from proconsul.domain.acl import requests as r
+from proconsul.domain.acl import types as t
+from proconsul.domain.base import NIL
+from proconsul.domain.federation import raw_time
+from proconsul.domain.messages import MessageType
+from proconsul.rpc.table import Call
+from proconsul.server import pacing
+from proconsul.server.acl import resolver
+from proconsul.server.acl.checks import rows_of_token
+from proconsul.server.acl.legacy import Legacy
+from proconsul.server.acl.replicated import Tokens as ReplicatedTokens
+from proconsul.server.acl.replication import difference
+from proconsul.server.acl.tokens import Tokens
+from proconsul.state.table import TOKENS
+from proconsul.util.steps import Steps, finished
+
+IDS = [f"5a000000-0000-0000-0000-{number:012}" for number in range(2000)]
+NOBODY = Call(may(""), None)
+
+
+def steps_of(steps: Steps[Any]) -> int:
+    return sum(1 for _ in steps)
+
+
+def _write(acl: AclInMemory, tokens: list[t.ACLToken]) -> None:
+    asyncio.run(acl.server.apply(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest(tokens)))
+
+
+@pytest.fixture(scope="module")
+def acl() -> AclInMemory:
+    acl, token = AclInMemory(), t.ACLToken(raw_expiration_time=raw_time(NOW_NS + 1))
+    _write(acl, [replace(token, accessor_id=one, secret_id=f"s{one}") for one in IDS])
+    return acl
+
+
+def test_lists_batches_and_the_duties_of_the_leader_take_steps(acl: AclInMemory) -> None:
+    rows = acl.system.rows
+    for steps in (
+        rows.all(TOKENS),
+        rows.by_ids(TOKENS, IDS),
+        rows.expired_tokens(local=False, now_ns=0, limit=1),
+        ReplicatedTokens(acl.server).mine(),
+        difference([], [(one, 1, NIL) for one in IDS], 0),
+    ):
+        assert steps_of(steps) > 30
+
+
+def test_tokens_are_not_searched_for_old_ones_if_all_have_an_accessor(acl: AclInMemory) -> None:
+    assert steps_of(acl.system.rows.tokens_to_upgrade(1)) == 0
+
+
+def test_a_repeated_id_is_answered_once(acl: AclInMemory) -> None:
+    assert len(finished(acl.system.rows.by_ids(TOKENS, [IDS[0], IDS[0].upper()] * 99)).value) == 1
+    assert finished(rows_of_token(["a"] * 28_000, {"a": "policy"})) == ["policy"]
+
+
+def test_a_caller_without_rights_does_not_learn_whether_an_accessor_exists(
+    acl: AclInMemory,
+) -> None:
+    def answer(accessor: str) -> r.ACLTokenBatchResponse:
+        request = r.ACLTokenBatchGetRequest(accessor_ids=[accessor])
+        return asyncio.run(Tokens(acl.system).batch_read(request, NOBODY))
+
+    assert answer(IDS[0]) == answer(IDS[0].replace("5a", "5b"))
+
+
+def test_the_rules_of_a_legacy_token_are_parsed_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    acl = AclInMemory()
+    _write(acl, [t.ACLToken(IDS[0], "old", type="client", rules='key "a" { policy = "read" }')])
+    request, legacy = r.ACLPolicyResolveLegacyRequest(acl="old"), Legacy(acl.system)
+    first = asyncio.run(legacy.get_policy(request, NOBODY))
+    assert acl.system.resolver._parsed
+    monkeypatch.delattr(resolver, "rules_in_steps")
+    assert asyncio.run(legacy.get_policy(request, NOBODY)) == first
+
+
+def test_a_duty_lets_others_run_between_its_slices(
+    acl: AclInMemory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pacing, "SLICE_S", 0.0)
+
+    async def turns() -> int:
+        duty, count = asyncio.ensure_future(pacing.in_slices(acl.system.rows.all(TOKENS))), 0
+        while not duty.done():
+            await asyncio.sleep(0)
+            count += 1
+        return count
+
+    assert asyncio.run(turns()) > 30

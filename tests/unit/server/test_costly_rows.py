@@ -1,0 +1,195 @@
+"""Requests whose parts multiply with each other or with the state are refused, or answered in steps."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from endpoint_support import ServerInMemory, may, registration
+from msgspec.structs import replace
+
+from proconsul.domain import catalog as c
+from proconsul.domain import coordinate as co
+from proconsul.domain import kv, txn
+from proconsul.domain import options as o
+from proconsul.domain import prepared_query as q
+from proconsul.domain import session as s
+from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.definitions import ServiceDefinition
+from proconsul.domain.registration import service_problem
+from proconsul.domain.validate import free_form_problem
+from proconsul.rpc.shared_reads import SharedReads
+from proconsul.server.catalog import endpoints, reconcile
+from proconsul.server.queries.selection import selected
+from proconsul.server.reads import RequestError
+from proconsul.util.goquote import go_quote
+from proconsul.util.steps import Steps, finished
+
+WEB = c.NodeService(id="web", service="web")
+LONG = "x" * 3000
+
+
+def steps_of(steps: Steps[Any]) -> int:
+    return sum(1 for _ in steps)
+
+
+@pytest.mark.parametrize(
+    ("fields", "text"),
+    [
+        ({"tags": [LONG] * 22}, "Name, ID and Tags: 66006 characters are too many"),
+        ({"service": LONG}, "Name: 3000 characters are too many, at most 1024"),
+        ({"kind": "mine"}, 'Kind: "mine" is unknown'),
+        ({"proxy": c.ConnectProxyConfig(config={"a": [LONG] * 400})}, "Proxy: 1200001 characters"),
+    ],
+)
+def test_servers_and_agents_refuse_the_same_services(fields: dict[str, Any], text: str) -> None:
+    service = replace(WEB, **fields)
+    assert text in (service_problem(ServiceDefinition(service)) or "")
+    with pytest.raises(RequestError, match=text):
+        ServerInMemory().call("Catalog.Register", registration(service=service))
+
+
+def test_long_tags_many_checks_and_kinds_of_later_versions_are_accepted() -> None:
+    server, service = ServerInMemory(), replace(WEB, kind="api-gateway", tags=[LONG] * 20)
+    check = c.HealthCheck(service_id="web", service_tags=service.tags, output=LONG * 10)
+    checks = [replace(check, check_id=str(number)) for number in range(300)]
+    server.call("Catalog.Register", registration(service=service, checks=checks))
+    assert server.store.tables.checks["ok-node"]["299"].service_tags == service.tags
+
+
+@pytest.mark.parametrize(
+    ("fields", "text"),
+    [
+        ({"node": LONG}, "Node: 3000 characters"),
+        ({"node_meta": {str(n): LONG for n in range(30)}}, "NodeMeta and TaggedAddresses"),
+        ({"check": c.HealthCheck(name=LONG)}, "CheckID: 3000 characters"),
+        ({"check": c.HealthCheck(name="a", service_tags=["t"] * 5000)}, "more than 4096 values"),
+    ],
+)
+def test_what_other_rows_repeat_is_limited(fields: dict[str, Any], text: str) -> None:
+    with pytest.raises(RequestError, match=text):
+        ServerInMemory().call("Catalog.Register", registration(**fields))
+
+
+def test_a_session_has_a_limited_size() -> None:
+    request = s.SessionRequest(op="create", session=s.Session(node="n", checks=[LONG] * 100))
+    with pytest.raises(RequestError, match="Session: 300001 characters"):
+        ServerInMemory().call("Session.Apply", request)
+
+
+def test_known_mesh_gateways_may_change_when_no_more_are_admitted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(endpoints, "MESH_GATEWAYS_MAX", 1)
+    server, gateway = ServerInMemory(), replace(WEB, kind=c.MESH_GATEWAY, port=1)
+    server.call("Catalog.Register", registration(service=gateway))
+    server.call("Catalog.Register", registration(service=replace(gateway, port=2)))
+    with pytest.raises(RequestError, match="has 1 mesh gateways already"):
+        server.call("Catalog.Register", registration(service=replace(gateway, id="other")))
+    op = txn.TxnOp(service=txn.TxnServiceOp("set", "ok-node", replace(gateway, id="other")))
+    assert "mesh gateways" in server.call("Txn.Apply", txn.TxnRequest(ops=[op])).errors[0].what
+
+
+def test_a_node_has_coordinates_in_few_segments_with_short_names() -> None:
+    server = ServerInMemory()
+
+    def update(segment: str) -> None:
+        request = co.CoordinateUpdateRequest(
+            node="n", segment=segment, coord=co.Coordinate([0.0] * 8)
+        )
+        server.call("Coordinate.Update", request)
+
+    for number in (*range(64), 0):
+        update(str(number))
+    with pytest.raises(RequestError, match="in 64 segments already"):
+        update("another")
+    with pytest.raises(RequestError, match="Segment: 3000 characters"):
+        update(LONG)
+
+
+def test_a_transaction_does_not_return_a_large_value_many_times() -> None:
+    server = ServerInMemory()
+    server.call("KVS.Apply", kv.KVSRequest(op="set", dir_ent=kv.DirEntry.of("k", bytes(2 << 20))))
+    get = txn.TxnOp(kv=txn.TxnKVOp("get", kv.DirEntry.of("k")))
+    assert len(server.call("Txn.Read", txn.TxnReadRequest(ops=[get] * 3)).results) == 3
+    with pytest.raises(RequestError, match="read each key once"):
+        server.call("Txn.Read", txn.TxnReadRequest(ops=[get] * 64))
+
+
+@pytest.mark.parametrize("op", [txn.TxnOp(), txn.TxnOp(kv=txn.TxnKVOp("get", kv.DirEntry.of("k")))])
+def test_a_transaction_without_a_write_does_not_reach_the_log(op: txn.TxnOp) -> None:
+    server = ServerInMemory()
+    before, reader = server.index, may('key "k" { policy = "read" }')
+    assert server.call("Txn.Apply", txn.TxnRequest(ops=[op]), reader).errors
+    assert server.index == before
+
+
+def test_large_questions_are_not_kept() -> None:
+    server = ServerInMemory()
+    reads, authorizer = SharedReads(server.store, server.turns), AllowAll()
+    for tags in (["a"], ["a"] * 5000, [LONG] * 20):
+        request = o.ServiceSpecificRequest(service_tags=tags)
+        reads.reading("m", request, authorizer, server.store.catalog.nodes)
+    assert len(reads) == 1
+
+
+def test_errors_do_not_repeat_long_texts() -> None:
+    assert go_quote("\u0101" * 100_000) == '"' + "\u0101" * 1024 + '"...'
+    problem = free_form_problem({LONG: [0, None]}, "Config", nulls=False)
+    assert problem == f"Config.{LONG[:128]}[1] is null: leave it out"
+
+
+@pytest.fixture(scope="module")
+def large() -> ServerInMemory:
+    """One node has 3,000 instances of `web` with a check each, and 20 of `tagged` with 1,000 tags each."""
+    server, tags = ServerInMemory(), [str(number) for number in range(1000)]
+    services = [replace(WEB, id=f"w{number}") for number in range(3000)]
+    services += [
+        c.NodeService(id=f"t{number}", service="tagged", tags=tags) for number in range(20)
+    ]
+    for service in services:
+        check = c.HealthCheck(check_id=service.id, service_id=service.id, status=c.PASSING)
+        server.call("Catalog.Register", registration(service=service, check=check))
+    return server
+
+
+def test_one_large_node_is_read_in_steps(large: ServerInMemory) -> None:
+    rows = large.store.catalog
+    for steps in (
+        rows.node_services("ok-node"),
+        rows.node_checks("ok-node"),
+        rows.node_dump("ok-node"),
+        rows.checks_in_state(c.ANY_STATE),
+        rows.service_dump(),
+        rows.service_nodes("web"),
+    ):
+        assert steps_of(steps) > 40
+
+
+def test_a_hidden_node_is_not_sorted(large: ServerInMemory) -> None:
+    assert steps_of(large.store.catalog.node_services("ok-node", lambda _node: False)) == 0
+    assert steps_of(large.store.catalog.node_checks("ok-node", readable=False)) == 0
+
+
+def test_a_large_node_is_read_as_it_was_at_the_first_step(large: ServerInMemory) -> None:
+    steps = large.store.catalog.node_dump("ok-node")
+    next(steps)
+    large.call("Catalog.Deregister", c.DeregisterRequest(node="ok-node", service_id="w999"))
+    (node,) = finished(steps).value
+    assert len(node.services or ()) == len(node.checks or ()) == 3020
+
+
+def test_instances_with_many_tags_are_compared_a_few_at_a_time(large: ServerInMemory) -> None:
+    finished(large.store.catalog.check_service_nodes("tagged"))
+    query = q.PreparedQuery(service=q.ServiceQuery(service="tagged", tags=["!x", "7"] * 4000))
+    assert steps_of(large.store.catalog.check_service_nodes("tagged", tags=["7"])) >= 10
+    assert steps_of(selected(large.store, query, lambda _name: True, connect=False)) >= 10
+    assert len(finished(selected(large.store, query, lambda _name: True, connect=False))) == 20
+
+
+def test_the_leader_looks_for_reaped_nodes_in_steps() -> None:
+    server = ServerInMemory()
+    for number in range(1000):
+        check = c.HealthCheck(check_id=c.SERF_CHECK_ID)
+        server.call("Catalog.Register", registration(node=f"n{number}", check=check))
+    assert steps_of(reconcile.reaped_nodes(server.store, lambda _name: True)) > 15

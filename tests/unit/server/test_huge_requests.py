@@ -1,0 +1,204 @@
+"""No field of any request holds the loop of a server, whether it is huge or the largest that is accepted.
+
+Work is counted in calls of functions. A call with a huge argument would be missed, so a second test shows
+that no huge text, list or map gets past the decoder.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Callable, Iterator
+from functools import cache, partial
+from types import FrameType
+from typing import Any, get_args, get_origin
+
+import msgspec
+import pytest
+from msgspec import Raw
+from server_support import running, server_config
+
+from proconsul.domain import decode_steps as limits
+from proconsul.domain.base import certain, encode, raw_bytes
+from proconsul.domain.bounds import ITEMS_MAX, NAME_CHARS_MAX
+from proconsul.domain.config_entries import kinds
+from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.options import QueryOptions
+from proconsul.drivers.stream import PeerInfo
+from proconsul.rpc.methods import METHODS
+from proconsul.rpc.table import Method
+from proconsul.server.acl.settings import AclSettings
+from proconsul.server.server import Server
+from proconsul.state import fsm
+from proconsul.testing.waiting import until
+from proconsul.util.errors import ProconsulError, WireError
+from proconsul.util.metrics import Metrics
+from proconsul.util.steps import finished
+
+MASTER = "5a000000-0000-0000-0000-000000000001"
+CALLS_MAX = 40_000
+"""The limit for one turn of the loop. A row is checked and encoded at once, and may be large."""
+JUDGED_AT_ONCE = {"Catalog.Register.Checks of 1024": 100_000}
+"""The rights for all rows of a write are checked in one step, so that none of the rows changes meanwhile."""
+CALL_S = 1e-6
+"""The server's slices are measured with a clock that advances by this much at each call."""
+
+_SERVICE = {"Service": "web", "Port": 1}
+_PROXY = {**_SERVICE, "Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "web"}}
+_NAMED = {"Node": "n", "Name": "web", "ServiceName": "web", "Key": "k", "TagFilter": True}
+_QUERY = {"Name": "q", "Service": {"Service": "web"}}
+_INTENTION = {"SourceName": "a", "DestinationName": "b", "Action": "allow"}
+VALID: dict[str, dict[str, Any]] = {
+    "Catalog.Register": {"Address": "10.0.0.1", "Service": _PROXY},
+    "KVS.Apply": {"Op": "set", "DirEnt": {"Key": "k"}},
+    "Session.Apply": {"Op": "create", "Session": {"Node": "n"}},
+    "Coordinate.Update": {"Coord": {"Vec": [0.0] * 8}},
+    "FederationState.Apply": {"Op": "upsert", "State": {"Datacenter": "dc2"}},
+    "ACL.PolicySet": {"Policy": {"Name": "p"}},
+    "ACL.RoleSet": {"Role": {"Name": "r"}},
+    "ACL.Apply": {"Op": "set", "ACL": {"Type": "client"}},
+    "ConfigEntry.Get": {"Kind": "service-defaults"},
+    "Intention.Apply": {"Op": "create", "Intention": _INTENTION},
+    "Intention.Match": {"Match": {"Type": "source"}},
+    "Intention.Check": {"Check": {"SourceType": "consul"}},
+    "PreparedQuery.Apply": {"Op": "create", "Query": _QUERY},
+    "PreparedQuery.ExecuteRemote": {"Query": _QUERY},
+}
+"""Fields that lead a request past the first checks of its endpoint."""
+VALID_ITEMS: dict[str, dict[str, Any]] = {
+    "TxnKVOp": {"Verb": "set", "DirEnt": {"Key": "k"}},
+    "TxnNodeOp": {"Verb": "set", "Node": {"Node": "n"}},
+    "TxnServiceOp": {"Verb": "set", "Node": "n", "Service": _PROXY},
+    "TxnCheckOp": {"Verb": "set", "Check": {"Node": "n", "CheckID": "c"}},
+    "HealthCheck": {"CheckID": "c"},
+    "Upstream": {"DestinationName": "db", "LocalBindPort": 1},
+    "ACLServiceIdentity": {"ServiceName": "web"},
+}
+
+Variants = Iterator[tuple[str, Any]]
+TEXTS = (
+    "\u0101" * (NAME_CHARS_MAX - 1) + "\udcff",
+    "\u2028" * (limits.TEXT_BYTES_MAX // 3),
+    "1s" * (limits.TEXT_BYTES_MAX // 2),
+)
+COUNTS = (ITEMS_MAX, limits.ITEMS_MAX)
+
+
+def variants(type_: Any, valid: Any, texts: tuple[str, ...], counts: tuple[int, ...]) -> Variants:
+    """Yields (path, value) for values that are `valid`, except for one large text, list or map."""
+    type_ = certain(type_)
+    deeper = partial(variants, texts=texts, counts=counts)
+    if type_ in {str, Any}:
+        yield from ((f" of {len(text)}", text) for text in texts)
+    elif get_origin(type_) in {list, dict}:
+        inner, is_list = get_args(type_)[-1], get_origin(type_) is list
+        yield from ((f" of {count}", _many(type_, count)) for count in counts)
+        for path, value in deeper(inner, _item(inner, 0)):
+            yield f"[]{path}", [value] if is_list else {"a": value}
+        if not is_list:
+            yield from ((f"{{}} of {len(text)}", {text: _item(inner, 0)}) for text in texts)
+    elif isinstance(type_, type) and issubclass(type_, msgspec.Struct):
+        valid = valid or VALID_ITEMS.get(type_.__name__, {})
+        for field in msgspec.structs.fields(type_):
+            key = field.encode_name
+            for path, value in deeper(field.type, valid.get(key)):
+                yield f".{key}{path}", {**valid, key: value}
+
+
+@cache
+def _many(type_: Any, count: int) -> Raw:
+    items = {str(number): _item(get_args(type_)[-1], number) for number in range(count)}
+    return Raw(encode(list(items.values()) if get_origin(type_) is list else items))
+
+
+def _item(type_: Any, number: int) -> Any:
+    type_ = certain(type_)
+    if type_ in {str, Any}:
+        return f"!{number}\udcff"
+    if isinstance(type_, type) and issubclass(type_, msgspec.Struct):
+        return VALID_ITEMS.get(type_.__name__, {})
+    return [] if get_origin(type_) is list else {} if get_origin(type_) is dict else 0
+
+
+def requests(method: Method, token: str, **sizes: Any) -> Iterator[tuple[str, bytes]]:
+    """Yields the encoded requests of a method. The options of reads are varied for one method only."""
+    if method.request is ConfigEntryRequest:
+        for kind, type_ in kinds.ENTRY_TYPES.items():
+            for path, entry in variants(type_, {"Name": "web"}, **sizes):
+                body = encode({"Op": "upsert", "Entry": Raw(encode(entry)), "Token": token})
+                yield f"{kind}{path}", bytes(raw_bytes(encode(kind) + body))
+        return
+    valid = {**_NAMED, "Token": token, **VALID.get(method.name, {})}
+    options = tuple(f".{name} " for name in QueryOptions.__struct_encode_fields__)
+    for path, request in variants(method.request, valid, **sizes):
+        if method.name == "Catalog.ListNodes" or not path.startswith(options):
+            yield path, encode(request)
+
+
+def test_no_huge_text_list_or_map_reaches_an_endpoint() -> None:
+    sizes = {"texts": ("x" * (limits.LONG_TEXT_BYTES_MAX + 1),), "counts": (limits.ITEMS_MAX + 1,)}
+    accepted = set()
+    for method in METHODS.values():
+        for path, body in requests(method, "", **sizes):
+            try:
+                finished(limits.decode_steps(body, method.request))
+            except WireError:
+                continue
+            accepted.add(path)
+    assert accepted == {f".{name}IDs of 8193" for name in ("Accessor", "Policy", "Role")}
+
+
+class Calls:
+    """Counts the calls of functions on this thread, except for those that apply commands to the state."""
+
+    def __init__(self) -> None:
+        self.count = self._applying = 0
+
+    def note(self, frame: FrameType, event: str, _argument: object) -> None:
+        if frame.f_code.co_filename == fsm.__file__:
+            self._applying += (event == "call") - (event == "return")
+        elif not self._applying and event in {"call", "c_call"}:
+            self.count += 1
+
+    async def most_in_a_turn(self, work: Callable[[], Any]) -> int:
+        """Returns the most calls in one turn of the loop while `work` runs, which may be refused."""
+        task, most = asyncio.ensure_future(work()), 0
+        sys.setprofile(self.note)
+        try:
+            while not task.done():
+                before = self.count
+                await asyncio.sleep(0)
+                most = max(most, self.count - before)
+        finally:
+            sys.setprofile(None)
+        assert isinstance(task.exception(), ProconsulError | None), task.exception()
+        return most
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("token", ["", MASTER], ids=["anonymous", "management"])
+def test_no_field_of_any_request_holds_the_loop(token: str) -> None:
+    async def run() -> None:
+        acl = AclSettings(enabled=True, default_policy="deny", master_token=MASTER)
+        config = server_config("s1", bootstrap=True, acl=acl, connect_enabled=True, reconcile_s=600)
+        server, calls, long = Server(config, Metrics()), Calls(), dict[str, int]()
+        server.context.turns._clock = lambda: calls.count * CALL_S
+        async with running(server):
+            await until(lambda: server.ready_for_consistent_reads and _is_quiet(server))
+            peer, before = PeerInfo(("10.0.0.2", 1)), server.store.version
+            for name, method in METHODS.items():
+                for path, body in requests(method, token, texts=TEXTS, counts=COUNTS):
+                    work = partial(server._forwarder.dispatch, name, body, peer)
+                    most = await calls.most_in_a_turn(work)
+                    if most > JUDGED_AT_ONCE.get(name + path, CALLS_MAX):
+                        long[name + path] = most
+                    assert token or server.store.version == before, f"{name}{path} reached the log"
+            assert long == {}
+
+    asyncio.run(run())
+
+
+def _is_quiet(server: Server) -> bool:
+    """Returns True once the leader has written what it writes by itself."""
+    store = server.store
+    return store.catalog.node("s1").value is not None and bool(store.federation.all().value)
