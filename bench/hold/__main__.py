@@ -30,6 +30,7 @@ from bench.hold.http_reads import HTTP_READS
 from bench.hold.http_writes import HTTP_WRITES
 from bench.hold.large_commands import LARGE_COMMANDS
 from bench.hold.rpc_calls import RPC_CALLS
+from bench.hold.rpc_endpoints import RPC_ENDPOINTS
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Target
 from bench.hold.state import READER, fill
@@ -42,7 +43,7 @@ OURS = (sys.executable, "-m", "proconsul.cli.main")
 CONSUL = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))
 SCENARIOS = (
     *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *DNS_QUESTIONS, *GOSSIP_MESSAGES,
-    *TLS_HANDSHAKES, *XDS_REQUESTS, *LARGE_COMMANDS,
+    *TLS_HANDSHAKES, *XDS_REQUESTS, *LARGE_COMMANDS, *RPC_ENDPOINTS,
 )  # fmt: skip
 
 

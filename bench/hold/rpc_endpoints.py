@@ -1,0 +1,115 @@
+"""Calls by RPC whose fields are huge, or multiply with each other or with the state.
+
+Each scenario deletes its rows again, so that later requests find the same state.
+"""
+
+from __future__ import annotations
+
+import json
+import uuid
+from collections.abc import Callable
+
+import msgpack
+from bench.hold.cluster import RPC_PORT
+from bench.hold.http_writes import entry, in_turn
+from bench.hold.scenario import Scenario
+from bench.hold.senders import RPC_ANSWER, Send, Target, exchange
+from bench.hold.state import MANAGER, NOBODY, OWN_KEYS, READER, WRITER
+
+from proconsul.wire.netrpc import encode_request
+
+
+def _packed(value: object) -> bytes:
+    packed: bytes = msgpack.packb(value, use_bin_type=False, unicode_errors="surrogateescape")
+    return packed
+
+
+def _send(target: Target, method: str, body: bytes, count: int = 1) -> str:
+    packets = [b"\x00" + encode_request(method, 1, body)] * count
+    return exchange({target.leader: packets}, RPC_PORT, RPC_ANSWER, 1)
+
+
+def _call(method: str, fields: Callable[[], dict[str, object]], who: str = NOBODY) -> Send:
+    """The same call on four connections. Its fields are made only when it is sent."""
+
+    def send(target: Target) -> str:
+        body = {"Datacenter": "dc1", "Token": target.token(who), **fields()}
+        return _send(target, method, _packed(body), 4)
+
+    return send
+
+
+def _one_field_repeated(target: Target) -> str:
+    pairs = 500_000
+    return _send(target, "Status.Ping", b"\xdf" + pairs.to_bytes(4, "big") + b"\xa0\xc0" * pairs)
+
+
+def _kind_of_lists(target: Target) -> str:
+    return _send(target, "ConfigEntry.Apply", _packed(_packed([[[]] * 1000] * 1000) + b"\x80"))
+
+
+def _multiplying_chain(target: Target) -> str:
+    far = {"*": {"Datacenters": [f"dc-{number}" for number in range(4000)]}}
+    routes = [{"Destination": {"Namespace": f"n{number}"}} for number in range(1024)]
+    entries = {
+        "service-defaults": entry("service-defaults", "web", Protocol="http"),
+        "service-resolver": entry("service-resolver", "web", Failover=far),
+        "service-router": entry("service-router", "web", Routes=routes),
+    }
+    made = in_turn(target, list(entries.values()), 1, WRITER)
+    ended = [("DELETE", f"/v1/config/{kind}/web", b"") for kind in reversed(entries)]
+    in_turn(target, ended, 1, WRITER)
+    return made
+
+
+def _large_values(target: Target) -> str:
+    prefix, value = f"{OWN_KEYS}large/", bytes(500_000)
+    in_turn(target, [("PUT", f"/v1/kv/{prefix}{n}", value) for n in range(100)], 1, WRITER)
+    read = _send(target, "KVS.List", _packed({"Token": target.token(READER), "Key": prefix}))
+    in_turn(target, [("DELETE", f"/v1/kv/{prefix}?recurse", b"")], 1, WRITER)
+    return read
+
+
+def _large_node(target: Target) -> str:
+    node = {"Node": "many-checks", "Address": "10.255.0.2"}
+    bodies = [
+        json.dumps({**node, "Checks": [{"CheckID": f"{part}-{n}"} for n in range(100)]}).encode()
+        for part in range(100)
+    ]
+    in_turn(target, [("PUT", "/v1/catalog/register", body) for body in bodies], 1, MANAGER)
+    body = _packed({"Token": target.token(READER), **node})
+    read = [_send(target, method, body) for method in ("Health.NodeChecks", "Internal.NodeInfo")]
+    in_turn(target, [("PUT", "/v1/catalog/deregister", json.dumps(node).encode())], 1, MANAGER)
+    return ", ".join(read)
+
+
+def _accessors() -> dict[str, object]:
+    return {"AccessorIDs": [str(uuid.UUID(int=number)) for number in range(200_000)]}
+
+
+def _excluded_tags() -> dict[str, object]:
+    return {"Query": {"Service": {"Service": "web", "Tags": [f"!{n}" for n in range(8000)]}}}
+
+
+def _long_key() -> dict[str, object]:
+    proxy = {"Config": {"k" * 1_000_000: [0] * 4000}}
+    return {"Node": "n", "Address": "10.0.0.1", "Service": {"Service": "web", "Proxy": proxy}}
+
+
+RPC_ENDPOINTS = (
+    Scenario("RPC: a query that excludes 8,000 tags", READER,
+             _call("PreparedQuery.ExecuteRemote", _excluded_tags, READER), short=True),
+    Scenario("RPC: settings with a key of 1 MB", NOBODY, _call("Catalog.Register", _long_key), short=True),
+    Scenario("RPC: 200,000 accessors, without rights", NOBODY, _call("ACL.TokenBatchRead", _accessors)),
+    Scenario("RPC: 200,000 accessors, with rights", MANAGER,
+             _call("ACL.TokenBatchRead", _accessors, MANAGER)),
+    Scenario("RPC: a long text that an error quotes", NOBODY,
+             _call("Session.Apply", lambda: {"Op": "\u0101" * 30_000})),
+    Scenario("RPC: a million tags", NOBODY,
+             _call("Health.ServiceNodes", lambda: {"ServiceName": "web", "ServiceTags": [""] * 1_000_000})),
+    Scenario("RPC: one field 500,000 times", NOBODY, _one_field_repeated),
+    Scenario("RPC: a million lists as the kind of an entry", NOBODY, _kind_of_lists),
+    Scenario("RPC: 100 values of 500 KB in one answer", READER, _large_values),
+    Scenario("RPC: a node with 10,000 checks, read", READER, _large_node),
+    Scenario("1,024 routes to 4,000 failover datacenters", WRITER, _multiplying_chain),
+)  # fmt: skip
