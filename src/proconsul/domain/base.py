@@ -22,7 +22,7 @@ from msgspec import UNSET, Raw, UnsetType
 
 from proconsul.util.errors import WireError
 from proconsul.util.naming import go_name
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, finished
 from proconsul.wire.msgpack import unpack, unpack_text
 
 T = TypeVar("T")
@@ -62,8 +62,8 @@ class SelfMarshalled(GoStruct, frozen=True, gc=False):
 
     @classmethod
     def from_wire(cls, data: bytes | memoryview) -> Self:
-        """Decodes the result of `to_wire`. Raises `WireError`."""
-        raise NotImplementedError
+        """Decodes the result of `to_wire`. Raises `WireError`. A subclass implements this or `wire_steps`."""
+        return finished(cls.wire_steps(data))
 
     @classmethod
     def wire_steps(cls, data: bytes | memoryview) -> Steps[Self]:

@@ -116,13 +116,11 @@ def _question_of(request: type[QueryOptions]) -> Callable[[QueryOptions], tuple[
 
 def _rows_of(value: Any) -> int:
     """Returns the number of rows in the fields of an answer, and in a struct such as `NodeServices`."""
-    if isinstance(value, msgspec.Struct):
-        parts: Any = msgspec.structs.astuple(value)
-        return sum(len(part) for part in parts if isinstance(part, (list, dict)))
-    return sum(
-        len(part) if isinstance(part, (list, dict, tuple)) else _rows_of(part)
-        for part in (value.values() if isinstance(value, dict) else ())
-    )
+    count = 0
+    for field in value.values() if isinstance(value, dict) else (value,):
+        parts = msgspec.structs.astuple(field) if isinstance(field, msgspec.Struct) else (field,)
+        count += sum(len(part) for part in parts if isinstance(part, (list, dict, tuple)))
+    return count
 
 
 def _hashable(value: Any) -> Hashable:

@@ -18,13 +18,13 @@ SLICE_S = 0.001
 
 async def in_slices(steps: Steps[T]) -> T:
     """Returns the result of `steps`. It does not suspend if they end within one slice."""
-    until = time.perf_counter() + SLICE_S
-    while True:
-        try:
-            next(steps)
-        except StopIteration as done:
-            result: T = done.value
-            return result
-        if time.perf_counter() >= until:
-            await asyncio.sleep(0)
+    try:
+        while True:
             until = time.perf_counter() + SLICE_S
+            next(steps)
+            while time.perf_counter() < until:
+                next(steps)
+            await asyncio.sleep(0)
+    except StopIteration as done:
+        result: T = done.value
+        return result

@@ -107,11 +107,6 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
 
     @classmethod
     @override
-    def from_wire(cls, data: bytes | memoryview) -> Self:
-        return finished(cls.wire_steps(data))
-
-    @classmethod
-    @override
     def wire_steps(cls, data: bytes | memoryview) -> Steps[Self]:
         values = Reader(view_of(data), trusted=False)
         kind = yield from values.value(str, "Kind")
@@ -152,21 +147,6 @@ class _Answer(QueryMeta, SelfMarshalled, frozen=True, gc=False):
         return QueryMeta(**_fields_of(self))
 
 
-class _Listing(_Answer, frozen=True, gc=False):
-    """An answer with any number of entries. Subclasses implement `wire_parts` and `wire_steps`."""
-
-    entries: tuple[c.ConfigEntry, ...] = ()
-
-    @override
-    def to_wire(self) -> bytes:
-        return b"".join(finished(self.wire_parts()))
-
-    @classmethod
-    @override
-    def from_wire(cls, data: bytes | memoryview) -> Self:
-        return finished(cls.wire_steps(data))
-
-
 def _as_byte_field(parts: list[bytes]) -> list[bytes]:
     return [raw_head(sum(map(len, parts))) + parts[0], *parts[1:]]
 
@@ -201,10 +181,15 @@ class _ListBody(QueryMeta, frozen=True):
     entries: list[Raw] | None = None
 
 
-class IndexedConfigEntries(_Listing, frozen=True, gc=False):
+class IndexedConfigEntries(_Answer, frozen=True, gc=False):
     """All entries of one kind. With kind "", these are all entries, which Go sends, but cannot decode."""
 
     kind: str = ""
+    entries: tuple[c.ConfigEntry, ...] = ()
+
+    @override
+    def to_wire(self) -> bytes:
+        return b"".join(finished(self.wire_parts()))
 
     @override
     def wire_parts(self) -> Steps[list[bytes]]:
@@ -237,8 +222,14 @@ def _kind_in(raw: Raw) -> str:
     return decode(raw, _Kind).kind if _is_map(raw) else c.PROXY_DEFAULTS
 
 
-class IndexedGenericConfigEntries(_Listing, frozen=True, gc=False):
+class IndexedGenericConfigEntries(_Answer, frozen=True, gc=False):
     """Entries of all kinds."""
+
+    entries: tuple[c.ConfigEntry, ...] = ()
+
+    @override
+    def to_wire(self) -> bytes:
+        return b"".join(finished(self.wire_parts()))
 
     @override
     def wire_parts(self) -> Steps[list[bytes]]:
