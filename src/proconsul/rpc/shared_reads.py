@@ -19,7 +19,6 @@ import msgspec
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.answer_steps import PORTION_BYTES, encode_steps, is_short, members
 from proconsul.domain.base import SelfMarshalled, encode
-from proconsul.domain.bounds import Size, size_of
 from proconsul.domain.options import QueryOptions
 from proconsul.drivers.joint import Joint
 from proconsul.drivers.turns import Turns
@@ -33,8 +32,8 @@ ENTRIES_MAX = 512
 """How many answers are kept between two commits."""
 ROWS_MAX = 250_000
 """The limit for all answers together. Some are built for each question, at half a kilobyte per row."""
-QUESTION_SIZE_MAX = Size(values=256, chars=32 * 1024)
-"""Larger questions are not kept, since anybody may ask them."""
+QUESTION_BYTES_MAX = 4096
+"""Larger questions are not kept, since anybody may ask them. This is their encoded size."""
 _NOT_PART_OF_QUESTION = frozenset({"token", "min_query_index", "max_query_time_ns"})
 
 
@@ -98,8 +97,7 @@ class SharedReads:
             key = (method, identity, tuple(map(_hashable, question)))
             reading = self._readings.get(key)
         if reading is None or not reading.is_current:
-            size = size_of(request, QUESTION_SIZE_MAX.values)
-            if size.values > QUESTION_SIZE_MAX.values or size.chars > QUESTION_SIZE_MAX.chars:
+            if len(encode(request)) > QUESTION_BYTES_MAX:
                 return Reading(self._store, self._turns, evaluate)
             if sum(kept.rows for kept in self._readings.values()) > ROWS_MAX:
                 self._readings.clear()
