@@ -32,6 +32,7 @@ from bench.hold.http_reads import HTTP_READS
 from bench.hold.http_writes import HTTP_WRITES
 from bench.hold.large_commands import LARGE_COMMANDS
 from bench.hold.rpc_calls import RPC_CALLS
+from bench.hold.rpc_endpoints import RPC_ENDPOINTS
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Target
 from bench.hold.state import READER, fill
@@ -43,8 +44,8 @@ ROOT = Path(__file__).parents[2]
 OURS = (sys.executable, "-m", "proconsul.cli.main")
 CONSUL = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))
 SCENARIOS = (
-    *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *DNS_QUESTIONS, *LARGE_COMMANDS,
-    *AGENT_REQUESTS, *TLS_HANDSHAKES, *XDS_REQUESTS, *HOSTILE_PEERS, *GOSSIP_MESSAGES,
+    *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *RPC_ENDPOINTS, *DNS_QUESTIONS,
+    *LARGE_COMMANDS, *AGENT_REQUESTS, *TLS_HANDSHAKES, *XDS_REQUESTS, *HOSTILE_PEERS, *GOSSIP_MESSAGES,
 )  # fmt: skip
 
 
