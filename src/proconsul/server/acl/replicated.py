@@ -15,9 +15,9 @@ from msgspec.structs import replace
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.messages import MessageType
+from proconsul.drivers.slices import in_slices
 from proconsul.rpc.methods import METHODS
 from proconsul.server.context import ServerContext
-from proconsul.server.pacing import in_slices
 from proconsul.state.acl import Named
 from proconsul.state.acl_queries import AclQueries
 from proconsul.state.table import POLICIES, ROLES, Table

@@ -19,11 +19,11 @@ from msgspec import Raw
 from proconsul.domain.acl.requests import ACLReplicationStatus
 from proconsul.domain.base import bytes_of, encode
 from proconsul.domain.federation import ZERO_TIME, raw_time
+from proconsul.drivers.slices import in_slices
 from proconsul.drivers.timing import timed
 from proconsul.federation.replicator import Pace, Progress, Replicator
 from proconsul.server.acl.replicated import Kind, Policies, ReplicationError, Roles, Tokens
 from proconsul.server.context import ServerContext
-from proconsul.server.pacing import in_slices
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, ordered
 

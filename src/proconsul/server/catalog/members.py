@@ -15,12 +15,12 @@ from proconsul.domain.messages import MessageType
 from proconsul.drivers.channel import Channel, Overflow
 from proconsul.drivers.gossip.pool import GossipPool
 from proconsul.drivers.raft.node import RaftNode
+from proconsul.drivers.slices import in_slices
 from proconsul.drivers.timing import timed
 from proconsul.server.catalog import reconcile
 from proconsul.server.catalog.removal import deregister_node
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.raft_members import RaftMembers
-from proconsul.server.pacing import in_slices
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import ROWS_PER_STEP, chosen
 

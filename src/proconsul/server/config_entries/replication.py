@@ -18,8 +18,8 @@ from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.drivers.slices import in_slices
 from proconsul.federation.replicator import Progress, Replicator
-from proconsul.server.pacing import in_slices
 from proconsul.state.errors import StateError
 from proconsul.util.steps import Steps, ordered
 

@@ -14,6 +14,7 @@ from proconsul.core.gossip.serf import MemberStatus
 from proconsul.domain.catalog import MESH_GATEWAY
 from proconsul.drivers.loops import EventLoop
 from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.slices import in_slices
 from proconsul.federation.dialer import FederationDialer
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.joining import Greeter, PrimaryGatewayRefresher, WanJoiner
@@ -22,7 +23,6 @@ from proconsul.federation.routed import RoutedDatacenters
 from proconsul.federation.wan_transport import WanTransport
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.dialer import Destination
-from proconsul.server.pacing import in_slices
 from proconsul.util.address import host_port
 
 if TYPE_CHECKING:

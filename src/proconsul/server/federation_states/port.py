@@ -19,6 +19,7 @@ from proconsul.domain.federation import (
 )
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.drivers.slices import in_slices
 from proconsul.drivers.tls_config import TlsContexts
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.replication import federation_state_replicator
@@ -29,7 +30,6 @@ from proconsul.rpc.blocking import next_change
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
-from proconsul.server.pacing import in_slices
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import finished

@@ -22,11 +22,11 @@ from proconsul.domain.intention import Intention
 from proconsul.domain.intention_entries import as_rows
 from proconsul.domain.messages import MessageType
 from proconsul.domain.txn import TxnOp, TxnRequest
+from proconsul.drivers.slices import in_slices
 from proconsul.federation.replicator import Pace, Progress, Replicator
 from proconsul.server.acl.replication import batches
 from proconsul.server.config_entries.replication import primary_query
 from proconsul.server.intentions.entries import commit_entry
-from proconsul.server.pacing import in_slices
 from proconsul.state.intentions import Stored
 from proconsul.state.txn import Outcome
 from proconsul.util.errors import ProconsulError

@@ -11,9 +11,9 @@ import logging
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import SESSION_DESTROY, Session, SessionRequest
 from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.slices import in_slices
 from proconsul.drivers.turns import Crowd
 from proconsul.server.context import ServerContext
-from proconsul.server.pacing import in_slices
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration
 from proconsul.util.steps import Steps

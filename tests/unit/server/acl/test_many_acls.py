@@ -15,8 +15,8 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.base import NIL
 from proconsul.domain.federation import raw_time
 from proconsul.domain.messages import MessageType
+from proconsul.drivers import slices
 from proconsul.rpc.table import Call
-from proconsul.server import pacing
 from proconsul.server.acl import resolver
 from proconsul.server.acl.checks import rows_of_token
 from proconsul.server.acl.legacy import Legacy
@@ -89,10 +89,10 @@ def test_the_rules_of_a_legacy_token_are_parsed_once(monkeypatch: pytest.MonkeyP
 def test_a_duty_lets_others_run_between_its_slices(
     acl: AclInMemory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pacing, "SLICE_S", 0.0)
+    monkeypatch.setattr(slices, "SLICE_S", 0.0)
 
     async def turns() -> int:
-        duty, count = asyncio.ensure_future(pacing.in_slices(acl.system.rows.all(TOKENS))), 0
+        duty, count = asyncio.ensure_future(slices.in_slices(acl.system.rows.all(TOKENS))), 0
         while not duty.done():
             await asyncio.sleep(0)
             count += 1
