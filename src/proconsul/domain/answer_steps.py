@@ -17,10 +17,12 @@ from msgspec import UNSET
 
 from proconsul.domain.base import certain, encode
 from proconsul.domain.catalog import HealthCheck, Node, NodeService, ServiceNode
+from proconsul.domain.kv import DirEntry
 from proconsul.util.steps import Steps
 
 FEW_ROWS = 16
-"""Even if each has a value of 512 KiB, so many are copied in a few milliseconds."""
+VALUES_BYTES_MAX = 256 * 1024
+"""The values of several keys are short up to this size together."""
 PORTION_BYTES = 32 * 1024
 """The size of one step, which takes a fraction of a millisecond."""
 _ROWS = frozenset({Node, NodeService, ServiceNode, HealthCheck})
@@ -47,6 +49,8 @@ def _are_short(rows: Collection[Any]) -> bool:
     if len(types) != 1:
         return all(map(is_short, rows))
     (type_,) = types
+    if type_ is DirEntry:
+        return sum(len(row.raw_value) for row in rows) <= VALUES_BYTES_MAX
     if type_ in _CONTAINERS:
         inner = chain.from_iterable(map(dict.values, rows) if type_ is dict else rows)
         return max(map(len, rows)) <= FEW_ROWS and _are_short(list(inner))
@@ -118,7 +122,7 @@ def _nested_fields(type_: type) -> tuple[str, ...]:
 
 def _nests(type_: Any) -> bool:
     type_ = certain(type_)
-    if get_origin(type_) in _CONTAINERS:
+    if get_origin(type_) in _CONTAINERS or type_ is DirEntry:
         return True
     return isinstance(type_, type) and bool(_nested_fields(type_))
 

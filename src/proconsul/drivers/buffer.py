@@ -109,6 +109,8 @@ class ReceiveBuffer:
             self._chunks.clear()
             self.size = 0
             self._eof = False
+        if not self.size:
+            self._on_consumed = None  # it refers to the stream, and that cycle would keep both
         if self._error is None or discard:
             self._error = error
             self._ended()

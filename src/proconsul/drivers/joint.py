@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Generator
 from typing import Any, Generic, TypeVar
 
-from proconsul.drivers.turns import Turns
+from proconsul.drivers.turns import UNTIMED, Turns
 from proconsul.util.steps import Steps
 
 T = TypeVar("T")
@@ -37,7 +37,10 @@ class Joint(Generic[T]):
         self._askers += 1
         mine = asyncio.shield(work)
         try:
-            return (yield from mine.__await__())
+            result = yield from mine.__await__()
+            if self._askers > UNTIMED:  # each of them goes on to show or send the result
+                yield from self._turns.one_by_one().__await__()
+            return result
         finally:
             mine.cancel()  # if the caller is closed, Python would warn about an error that nobody read
             self._askers -= 1

@@ -5,10 +5,10 @@ Python's allocator, and a pause is one run of the cyclic garbage collector. Ther
 `alloc_bytes`, `malloc_count` and `free_count`, because Python counts those only when traced, which is
 expensive.
 
-A full run of the collector checks all objects. With 500,000 keys, that blocks everything for 0.2 s. Objects
-that survive a slow run are therefore not checked again for a day. They are still freed when nothing refers to
-them, unless they are part of a cycle. Rows of the state never are, but connections are. Without the daily
-check, each connection that was open during a slow run would stay in memory for ever.
+The collector stops all threads while it checks objects, and checking all of them takes 0.2 s with 500,000
+keys. So it runs often, and objects that survive a slow run are not checked again for a day. They are still
+freed when nothing refers to them, unless they are part of a cycle. Rows and connections leave no cycles
+behind, and the daily check finds the rest.
 """
 
 from __future__ import annotations
@@ -28,10 +28,12 @@ if TYPE_CHECKING:
     from proconsul.util.metrics import Metrics
 
 INTERVAL_S = 10.0
-SLOW_NS = 5_000_000
+SLOW_NS = 2_000_000
 """A full run that takes longer counts as slow."""
 THAW_S = 24 * 3600.0
 """How often a full run checks all objects again."""
+THRESHOLDS = (700, 3, 0)
+"""For `gc.set_threshold`: a full run for each 3,500 new objects. By default, there would be 80,000."""
 _OLDEST = 2
 _STATM = Path("/proc/self/statm")
 
@@ -50,6 +52,8 @@ class RuntimeMetrics:
     async def run(self) -> None:
         """Measures every `INTERVAL_S`, and returns freed memory to the system."""
         gc.callbacks.append(self._collected)
+        thresholds = gc.get_threshold()
+        gc.set_threshold(*THRESHOLDS)
         clock = asyncio.get_running_loop().time
         thaw_at = clock() + THAW_S
         try:
@@ -61,6 +65,7 @@ class RuntimeMetrics:
                     gc.unfreeze()  # for the next full run, which freezes the survivors again
                 _ = await self._trimmer.look()
         finally:
+            gc.set_threshold(*thresholds)
             gc.callbacks.remove(self._collected)
 
     def _measure(self) -> None:

@@ -95,6 +95,7 @@ class TcpStream:
             self._receiver.connection_lost(error)
         if self.on_lost is not None:
             self.on_lost()
+        self._receiver = self.on_lost = None  # they refer to this stream, and cycles are freed late
 
     def pause_writing(self) -> None:
         self._write_paused = True

@@ -144,12 +144,8 @@ class TlsStream:
                 await self._established
         except TimeoutError:
             self.failure = TlsTimeoutError("TLS handshake timed out")
-            raise self.failure from None
-        finally:
-            if self._established.done() and not self._established.cancelled():
-                self._established.exception()  # reads the error, so that Python does not warn about it
+        # In TLS 1.3, the server may also refuse our certificate after the handshake has ended for us.
         if self.failure is not None:
-            # In TLS 1.3, the server checks our certificate after the handshake has ended for us.
             raise again(self.failure)
 
     # -- Receiver, called by the stream below
@@ -359,10 +355,11 @@ class TlsStream:
         self.failure = error
         if self._handshaking:
             if self._established is not None and not self._established.done():
-                self._established.set_exception(error)
+                self._established.set_result(None)
             return
-        if self._receiver is not None:
-            self._receiver.connection_lost(error)
+        if (receiver := self._receiver) is not None:
+            self._receiver = None  # it refers to this stream, and cycles are freed late
+            receiver.connection_lost(error)
         self._buffer.fail(error, discard=False)
 
     def _eof_in_handshake(self, detail: str = "") -> TlsError:

@@ -102,10 +102,10 @@ class TurnTime:
     turn begins, because uvloop's clock also advances within a turn.
     """
 
-    __slots__ = ("_begun", "_seconds", "_until")
+    __slots__ = ("_begun", "_clock", "_seconds", "_until")
 
-    def __init__(self, seconds: float) -> None:
-        self._seconds = seconds
+    def __init__(self, seconds: float, clock: Callable[[], float] = time.perf_counter) -> None:
+        self._seconds, self._clock = seconds, clock
         self._begun = 0
         """Callbacks since the beginning of the last known turn of the loop."""
         self._until = 0.0
@@ -115,7 +115,7 @@ class TurnTime:
         self._begun += 1
         if self._begun < UNTIMED:
             return True
-        now = time.perf_counter()
+        now = self._clock()
         if self._begun > UNTIMED:
             return now < self._until
         self._until = now + self._seconds
@@ -154,7 +154,7 @@ class Crowd:
     wake tasks, which run in the next turn.
     """
 
-    __slots__ = ("_calls", "_clock", "_continued_at", "_few", "_slice_s")
+    __slots__ = ("_calls", "_clock", "_continued_at", "_few", "_slice_s", "_time")
 
     def __init__(
         self, *, slice_s: float = SLICE_S, clock: Callable[[], float] = time.perf_counter
@@ -164,6 +164,7 @@ class Crowd:
         self._few = 1
         """How many calls run in one turn of the loop."""
         self._continued_at = 0.0
+        self._time = TurnTime(slice_s, clock)
 
     def later(self, call: Callable[[], None]) -> None:
         """Calls `call` after all others."""
@@ -182,6 +183,9 @@ class Crowd:
 
         self.later(proceed)
         await mine
+        # The tasks of one turn may be much slower than those from which their number was estimated.
+        while not self._time.is_left():  # noqa: ASYNC110 - at most the few that were woken together
+            await asyncio.sleep(0)
 
     def _continue(self) -> None:
         now = self._clock()

@@ -353,10 +353,10 @@ class Forwarder:
                     give_up = now + hold_s  # a query may have waited at the leader for minutes
                 again = may_repeat(method, error) and not self._server.is_leaving
                 if not again or now >= min(give_up, deadline):
-                    failure = error_for_caller(method, error)
-                    if failure is error:
+                    # No variable may keep the error: the cycle with this frame would keep the request.
+                    if error_for_caller(method, error) is error:
                         raise
-                    raise failure from error
+                    raise error_for_caller(method, error) from error
             await self._pause(changed)
 
     async def _pause(self, changed: asyncio.Event) -> None:

@@ -39,7 +39,7 @@ from proconsul.state.tables import (
 from proconsul.state.transaction import Transaction
 from proconsul.util.steps import ROWS_PER_STEP, Steps
 
-_CHECK_EFFORT = 8
+_CHECK_EFFORT = 16
 """The microseconds that a check costs in addition to its changes."""
 
 

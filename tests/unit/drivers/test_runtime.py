@@ -60,6 +60,34 @@ def test_what_survives_a_slow_collection_is_not_looked_at_again(
         gc.unfreeze()
 
 
+def test_no_collection_looks_at_many_objects_however_many_there_are(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(runtime, "SLOW_NS", 0)
+    looked_at = list[int]()
+
+    def count(phase: str, _info: object) -> None:
+        if phase == "start":
+            looked_at.append(len(gc.get_objects()))
+
+    async def main() -> None:
+        task = asyncio.create_task(RuntimeMetrics(Metrics()).run())
+        await asyncio.sleep(0)
+        gc.collect()
+        gc.collect()  # like an agent, which begins with no old objects
+        gc.callbacks.append(count)
+        kept = [[number] for number in range(100_000)]
+        gc.callbacks.remove(count)
+        task.cancel()
+        await asyncio.wait([task])
+        assert 0 < max(looked_at) < len(kept) / 10
+
+    try:
+        asyncio.run(main())
+    finally:
+        gc.unfreeze()
+
+
 def test_what_became_garbage_meanwhile_is_found_once_a_day(monkeypatch: pytest.MonkeyPatch) -> None:
     """Of a cycle that was frozen, as each open connection is, nothing would ever be freed."""
     monkeypatch.setattr(runtime, "INTERVAL_S", 0.0)

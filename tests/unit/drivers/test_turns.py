@@ -162,21 +162,22 @@ def test_to_choose_among_many_small_works_does_not_hold_the_loop() -> None:
     asyncio.run(run())
 
 
-def test_what_is_woken_together_goes_on_in_many_turns() -> None:
+@pytest.mark.parametrize("quick", [0, 2000], ids=["slow tasks", "slow tasks after quick ones"])
+def test_what_is_woken_together_goes_on_in_many_turns(quick: int) -> None:
     async def run() -> None:
         clock = Clock()
         turns = Turns(slice_s=0.002, clock=clock)
 
-        async def woken() -> None:
+        async def woken(work_s: float) -> None:
             await turns.one_by_one()
-            clock.now += 0.001
+            clock.now += work_s
 
-        crowd = [asyncio.create_task(woken()) for _ in range(200)]
+        crowd = [asyncio.create_task(woken(work_s)) for work_s in [0.0] * quick + [0.001] * 200]
         longest, before = 0.0, clock.now
         while not all(task.done() for task in crowd):
             await asyncio.sleep(0)
             longest, before = max(longest, clock.now - before), clock.now
-        assert longest <= 0.006
+        assert longest <= 0.0075
 
     asyncio.run(run())
 

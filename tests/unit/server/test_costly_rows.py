@@ -44,7 +44,7 @@ def steps_of(steps: Steps[Any]) -> int:
 )
 def test_servers_and_agents_refuse_the_same_services(fields: dict[str, Any], text: str) -> None:
     service = replace(WEB, **fields)
-    assert text in (service_problem(ServiceDefinition(service)) or "")
+    assert text in (finished(service_problem(ServiceDefinition(service))) or "")
     with pytest.raises(RequestError, match=text):
         ServerInMemory().call("Catalog.Register", registration(service=service))
 

@@ -7,6 +7,7 @@ that no huge text, list or map gets past the decoder.
 from __future__ import annotations
 
 import asyncio
+import logging
 import sys
 from collections.abc import Callable, Iterator
 from functools import cache, partial
@@ -177,7 +178,11 @@ class Calls:
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("token", ["", MASTER], ids=["anonymous", "management"])
-def test_no_field_of_any_request_holds_the_loop(token: str) -> None:
+def test_no_field_of_any_request_holds_the_loop(
+    token: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.CRITICAL)  # parallel workers cannot report a log that is not UTF-8
+
     async def run() -> None:
         acl = AclSettings(enabled=True, default_policy="deny", master_token=MASTER)
         config = server_config("s1", bootstrap=True, acl=acl, connect_enabled=True, reconcile_s=600)

@@ -76,6 +76,7 @@ async def _send_together(changes: Iterator[Send], refusals: list[ProconsulError]
                 await _attempt(send, refusals)
             except (ProconsulError, TimeoutError) as error:
                 failures.append(error)
+            await asyncio.sleep(0)  # on the leader, a change that needs no write does not suspend
 
     async with asyncio.TaskGroup() as group:
         for _ in range(SENT_AT_ONCE):

@@ -72,6 +72,9 @@ def matching_in_steps(
         effort.spend(_COMPILING_UNITS * min(len(source), EXPRESSION_CHARS_MAX))
         regexp = yield from regexp_in_steps(source, SMALL_PROGRAM_MAX)
         effort.spend(_COMPILING_UNITS * len(regexp))
-        return (yield from regexp.matching(texts, effort))
+        try:
+            return (yield from regexp.matching(texts, effort))
+        finally:
+            regexp.forget()
     except TooCostlyError:
         raise RegexpError("expression takes too long", source) from None

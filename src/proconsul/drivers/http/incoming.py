@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import httptools
 
@@ -51,7 +51,7 @@ class Incoming:
         """`kept` is called after each part of a spooled body was written, with the error if that failed."""
         self._server, self._limits, self._kept = server, server.limits, kept
         self.peer = ("", 0)
-        self._parser = httptools.HttpRequestParser(self)
+        self._parser: Any = httptools.HttpRequestParser(self)
         self.phase = Phase.IDLE
         self.requests: list[Request] = []
         """Complete requests in order. Usually one at most, because `feed` stops after it."""
@@ -136,6 +136,11 @@ class Incoming:
         self._request = None
         self._body = b""
         self._left = 0
+
+    def close(self) -> None:
+        """Ends the cycles with the parser and the connection, which would be freed late. Feed no more."""
+        self.refuse(plain_error(400))
+        self._parser, self._kept = None, lambda _: None
 
     # -- called by the parser
 

@@ -53,7 +53,8 @@ class HttpConnection(asyncio.Protocol):
 
     def __init__(self, server: HttpServer) -> None:
         self._server = server
-        self._incoming = Incoming(server, self._kept)
+        self._incoming: Incoming
+        """It is made with the connection: after a failed TLS handshake, nothing would end its cycles."""
         self._outgoing = Outgoing(server)
         self._phase = Phase.IDLE
         """The phase for which `deadline` was set."""
@@ -96,6 +97,7 @@ class HttpConnection(asyncio.Protocol):
 
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._incoming = Incoming(self._server, self._kept)
         # uvloop's transports are not subclasses of asyncio's.
         self._outgoing.opened(cast(asyncio.Transport, transport))
         name = transport.get_extra_info("peername")
@@ -109,6 +111,7 @@ class HttpConnection(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         self._closing = True
         self._drop_received()
+        self._incoming.close()
         self._outgoing.lost()
         self._server.connection_closed(self)
         (self._answerer or self).forget_asker(self)
@@ -402,7 +405,10 @@ class HttpConnection(asyncio.Protocol):
             self._answered()
         elif outgoing.unfinished:
             self._server.sending(self, response)
-            self._send_more()
+            if self._server.has_time():  # hundreds of connections may get this answer in one turn
+                self._send_more()
+            else:
+                self._server.continue_later(self)
 
     def _send_more(self) -> None:
         if not self._outgoing.send_more():

@@ -129,6 +129,7 @@ class DnsServer:
         other = self._in_progress.get(key)
         if other is not None and self._agent.state_version() is not None:
             await asyncio.wait([other], timeout=EQUAL_WAIT_S)
+            await self._agent.turns.one_by_one()
             kept = self._kept.get(data, ask.tcp) if self._settings.allow_stale else None
             return kept or await self._made(data, message, ask)
         mine = self._in_progress[key] = asyncio.get_running_loop().create_future()

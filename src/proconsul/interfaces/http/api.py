@@ -385,6 +385,7 @@ class HttpApi:
         authorizer = await self.agent.access.authorizer(self.token(ask))
         if not authorizer.writes_anything() and not authorizer.acl_read():
             raise PermissionDeniedError
+        await self.agent.turns.one_by_one()  # merely copying such a body takes a millisecond
         answer = route.handler(self, ask)
         return answer if isinstance(answer, Response) else await answer
 

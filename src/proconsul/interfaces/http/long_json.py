@@ -79,10 +79,14 @@ def each_by_name(show: Callable[[T], Any]) -> Callable[[Mapping[str, T]], dict[s
 
 
 def is_few(tree: Any) -> bool:
-    """Returns True if no list or map in the tree has more rows than can be encoded at once."""
+    """Returns True if all lists and maps in the tree together have few enough rows to be encoded at once."""
+    return _row_count(tree) <= FEW_ROWS
+
+
+def _row_count(tree: Any) -> int:
     if isinstance(tree, Rows):
-        return len(tree.content) <= FEW_ROWS
-    return not isinstance(tree, dict) or all(map(is_few, tree.values()))
+        return len(tree.content)
+    return sum(map(_row_count, tree.values())) if isinstance(tree, dict) else 0
 
 
 def short_json(tree: Any) -> bytes | None:

@@ -1,0 +1,60 @@
+"""Connections that have ended are freed at once.
+
+The collector does not look again at objects that survived a slow run (`drivers.runtime`), so a cycle would
+keep them for a day, and anybody can open connections.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import weakref
+from collections.abc import Iterator
+
+import pytest
+
+from proconsul.drivers.http import HttpServer, Response
+from proconsul.drivers.stream import memory_pair
+from proconsul.rpc.yamux_session import YamuxSession
+from proconsul.testing.waiting import until
+
+
+@pytest.fixture(autouse=True)
+def _no_collections() -> Iterator[None]:
+    gc.collect()
+    gc.disable()
+    yield
+    gc.enable()
+
+
+def _alive(name: str) -> int:
+    return sum(type(value).__name__ == name for value in gc.get_objects())
+
+
+def test_an_http_connection() -> None:
+    async def scenario() -> None:
+        server, before = HttpServer(lambda _: Response(200, b"")), _alive("Incoming")
+        reader, writer = await asyncio.open_connection(*await server.listen_tcp("127.0.0.1", 0))
+        writer.write(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        await reader.read()
+        writer.close()
+        await until(lambda: not server.connections)
+        await server.aclose()
+        assert _alive("Incoming") == before
+
+    asyncio.run(scenario())
+
+
+def test_a_stream_of_yamux() -> None:
+    async def scenario() -> None:
+        ours, theirs = memory_pair()
+        sessions = YamuxSession(ours, client=True), YamuxSession(theirs, client=False)
+        stream = await sessions[0].open_stream()
+        await stream.aclose()
+        freed = weakref.ref(stream)
+        del stream
+        assert freed() is None
+        for session in sessions:
+            session.abort()
+
+    asyncio.run(scenario())
