@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import IntEnum
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from typing import Any, Final, TypeVar
 
 from msgspec import Struct, field
@@ -246,6 +246,7 @@ def encode_request(request: Request) -> bytes:
     return _TYPE_BYTES[type(request)] + _encode(request)
 
 
+@lru_cache(maxsize=1)  # an idle follower gives the same answer again and again
 def encode_response(response: Response | None, error: str = "") -> bytes:
     """Returns the error string and the answer, which is nil if there is none."""
     return pack(error) + (pack(None) if response is None else _encode(response))

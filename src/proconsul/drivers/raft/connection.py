@@ -1,8 +1,12 @@
-"""One connection of Raft's transport: a stream with msgpack values and raw bytes."""
+"""One connection of Raft's transport: a stream with msgpack values and raw bytes.
+
+Idle servers exchange the same bytes again and again. A message that equals the last one is not decoded again.
+"""
 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 
 from proconsul.drivers.stream import EndOfStream, PushStream, StreamError
@@ -16,11 +20,18 @@ from proconsul.wire.raft import (
     MESSAGE_BYTES_MAX,
     Request,
     Response,
+    decode_request,
     decode_response,
+    encode_response,
 )
 
+UNANSWERED_MAX = 128
+"""How many requests of one connection may wait for their answers."""
 _ITEMS_MAX = 32
 """The limit for all maps and lists except the entries. Messages have about ten fields."""
+_READ_BYTES = 256 * 1024
+_REPEATED_BYTES_MAX = 512
+_REQUESTS_PER_TURN = 16
 
 
 class Connection:
@@ -32,20 +43,40 @@ class Connection:
         self._decoder = StreamDecoder(
             MESSAGE_BYTES_MAX, _ITEMS_MAX, ENTRY_BYTES_MAX, (b"Entries", ENTRIES_MAX)
         )
+        self._last_request: tuple[bytes, Request] | None = None
+        self._last_answer: tuple[bytes, type[Request], Response | None] | None = None
 
-    async def _fill(self) -> None:
-        data = await self.stream.read(256 * 1024)
+    async def _read(self) -> bytes:
+        data = await self.stream.read(_READ_BYTES)
         if not data:
             raise EndOfStream("raft connection closed by peer")
-        self._decoder.feed(data)
+        return data
 
-    async def request(self, timeout_s: float) -> object:
-        """Returns the body of a request. Raises TimeoutError if it is not complete after `timeout_s`."""
-        found, value = self._decoder.next_map()
-        if found:
-            return value
-        async with asyncio.timeout(timeout_s):
-            return await self._rest(self._decoder.next_map)
+    async def request(self, timeout_s: float) -> Request | None:
+        """Returns the next request; None if the peer has closed.
+
+        Raises `WireError`, and TimeoutError if it is not complete `timeout_s` after its first byte.
+        """
+        decoder, data = self._decoder, b""
+        if not decoder.buffered:
+            if not (data := await self.stream.read(_READ_BYTES)):
+                return None
+            if self._last_request is not None and self._last_request[0] == data:
+                return self._last_request[1]
+            decoder.feed(data)
+        (kind,) = decoder.next_raw(1) or b""
+        found, value = decoder.next_map()
+        if not found:
+            async with asyncio.timeout(timeout_s):
+                return decode_request(kind, await self._rest(decoder.next_map))
+        request = decode_request(kind, value)
+        if self._is_one_message(data):
+            self._last_request = data, request
+        return request
+
+    def _is_one_message(self, data: bytes) -> bool:
+        """Returns True if `data`, with which a short message began, has ended with it."""
+        return 0 < len(data) <= _REPEATED_BYTES_MAX and not self._decoder.buffered
 
     async def value(self) -> object:
         """Returns the next msgpack value."""
@@ -57,7 +88,7 @@ class Connection:
         try:
             while not found:
                 self._hold(self._decoder.held)
-                await self._fill()
+                self._decoder.feed(await self._read())
                 found, value = decode()
         finally:
             self._hold(0)
@@ -66,15 +97,6 @@ class Connection:
     def _hold(self, size: int) -> None:
         if self._unfinished is not None:
             self._unfinished.hold(self.stream, size)
-
-    async def type_byte(self) -> int | None:
-        """Returns the byte before a request; None if the peer has closed."""
-        while (data := self._decoder.next_raw(1)) is None:
-            try:
-                await self._fill()
-            except EndOfStream:
-                return None
-        return data[0]
 
     async def raw(self, size: int, timeout_s: float) -> AsyncIterator[bytes]:
         """Yields exactly `size` raw bytes in pieces, each of which may take `timeout_s`.
@@ -89,7 +111,7 @@ class Connection:
             else:
                 try:
                     async with asyncio.timeout(timeout_s):
-                        data = await self.stream.read(min(size, 256 * 1024))
+                        data = await self.stream.read(min(size, _READ_BYTES))
                 except TimeoutError:
                     self.stream.abort()
                     raise StreamError(f"no more of the snapshot came for {timeout_s:g} s") from None
@@ -100,8 +122,52 @@ class Connection:
 
     async def answer(self, request: Request) -> Response | None:
         """Returns the answer to `request`. Raises `RemoteError` if it is an error."""
+        decoder, data = self._decoder, b""
+        if not decoder.buffered:
+            data = await self._read()
+            if self._last_answer is not None and self._last_answer[:2] == (data, type(request)):
+                return self._last_answer[2]
+            decoder.feed(data)
+        end = decoder.consumed + decoder.buffered
         error = as_text(await self.value())
         response = decode_response(request, await self.value())
         if error:
             raise RemoteError(error)
+        if decoder.consumed == end and self._is_one_message(data):
+            self._last_answer = data, type(request), response
         return response
+
+
+class Answers:
+    """Writes the answers of one connection in the order of its requests, each as soon as it is ready."""
+
+    def __init__(self, stream: PushStream) -> None:
+        self._stream = stream
+        self._waiting: deque[asyncio.Future[tuple[Response | None, str]]] = deque()
+        self._count = 0
+
+    async def add(self, answer: asyncio.Future[tuple[Response | None, str]]) -> None:
+        """Takes a future with (answer, error text). Returns when the next request may be read.
+
+        Raises `StreamError`.
+        """
+        self._waiting.append(answer)
+        if answer.done():
+            self._write_ready()
+        else:
+            answer.add_done_callback(self._write_ready)
+        self._count += 1
+        if not self._count % _REQUESTS_PER_TURN:
+            await asyncio.sleep(0)  # one packet may hold thousands of requests
+        while len(self._waiting) >= UNANSWERED_MAX:
+            await asyncio.wait([self._waiting[0]])
+        if self._stream.write_paused:
+            await self._stream.drain()
+
+    def _write_ready(self, _done: object = None) -> None:
+        waiting = self._waiting
+        while waiting and waiting[0].done():
+            try:
+                self._stream.write_nowait(encode_response(*waiting.popleft().result()))
+            except StreamError:
+                self._stream.abort()

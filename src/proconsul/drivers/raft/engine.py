@@ -360,6 +360,7 @@ class Engine:
                     metrics.sample(f"{_REPLICATION}.heartbeat.{follower}", took_ms)
                 else:
                     metrics.sample(f"{_REPLICATION}.appendEntries.rpc.{follower}", took_ms)
+                if entries:
                     metrics.incr(f"{_REPLICATION}.appendEntries.logs.{follower}", entries)
             done(response)
 

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Protocol
 
 from proconsul.core.raft.pre_vote import sign_of_life
-from proconsul.drivers.raft.connection import Connection
+from proconsul.drivers.raft.connection import Answers, Connection
 from proconsul.drivers.raft.pipeline import Encoder, Pipeline
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PushStream, StreamError
@@ -25,9 +25,7 @@ from proconsul.wire.raft import (
     Request,
     RequestPreVoteRequest,
     Response,
-    decode_request,
     encode_request,
-    encode_response,
 )
 
 log = logging.getLogger("proconsul.raft")
@@ -44,8 +42,6 @@ POOL_MAX = 3
 """How many idle connections are kept per server."""
 REFUSAL_S = 1.0
 """How long the host of a dead server may take to refuse a connection."""
-UNANSWERED_MAX = 128
-"""How many requests of one connection may wait for their answers."""
 
 
 class Handler(Protocol):
@@ -245,16 +241,8 @@ class Transport:
     async def serve(self, stream: PushStream, handler: Handler) -> None:
         """Serves an accepted stream until either side closes it."""
         self._serving.add(stream)
-        waiting: asyncio.Queue[asyncio.Future[tuple[Response | None, str]]]
-        waiting = asyncio.Queue(UNANSWERED_MAX)
-        connection = Connection(stream, self._unfinished)
         try:
-            async with TaskScope("raft connection") as scope:
-                writer = scope.spawn("answers", _answer(stream, waiting))
-                reader = scope.spawn(
-                    "requests", _read(connection, waiting, handler, self._timeout_s)
-                )
-                await asyncio.wait((reader, writer), return_when=asyncio.FIRST_COMPLETED)
+            await _read(Connection(stream, self._unfinished), handler, self._timeout_s)
         finally:
             self._serving.discard(stream)
             stream.abort()
@@ -270,28 +258,21 @@ class Transport:
             stream.abort()
 
 
-async def _read(
-    connection: Connection,
-    waiting: asyncio.Queue[asyncio.Future[tuple[Response | None, str]]],
-    handler: Handler,
-    timeout_s: float,
-) -> None:
-    loop = asyncio.get_running_loop()
-    leader = b""
+async def _read(connection: Connection, handler: Handler, timeout_s: float) -> None:
+    answers, leader = Answers(connection.stream), b""
     try:
-        while (kind := await connection.type_byte()) is not None:
-            request = decode_request(kind, await connection.request(REQUEST_S))
+        while (request := await connection.request(REQUEST_S)) is not None:
             if isinstance(request, AppendEntriesRequest):
                 leader = request.leader
             if isinstance(request, InstallSnapshotRequest):
-                result = loop.create_future()
+                result = asyncio.get_running_loop().create_future()
                 chunks = connection.raw(request.size, timeout_s)
                 result.set_result(await handler.install(request, chunks))
                 async for _ in chunks:  # reads the rest, which the handler did not need
                     pass
-                await waiting.put(result)
+                await answers.add(result)
             else:
-                await waiting.put(handler.handle(request))
+                await answers.add(handler.handle(request))
     except WireError as error:
         log.error(
             "failed to decode incoming command from %s: %s",
@@ -308,17 +289,5 @@ async def _read(
             "raft connection from %s ended: %s", host_port(connection.stream.peer.address), error
         )
     finally:
-        # Also cancels requests whose answers could no longer be written
         if leader:
             handler.connection_lost(leader.decode("utf-8", "replace"))
-
-
-async def _answer(
-    stream: PushStream, waiting: asyncio.Queue[asyncio.Future[tuple[Response | None, str]]]
-) -> None:
-    try:
-        while True:
-            response, error = await (await waiting.get())
-            await stream.write(encode_response(response, error))
-    except StreamError as error:
-        log.debug("raft connection from %s ended: %s", host_port(stream.peer.address), error)

@@ -169,8 +169,10 @@ class Autopilot:
         """Looks at the current members, so that a server that has left meanwhile does not come back."""
         configuration, index = self._raft.configuration()
         peer = next((peer for peer in configuration.servers if peer.id == server_id), None)
+        if peer is None or peer.suffrage is Suffrage.VOTER:
+            return False
         health, known = self.health.of(server_id), self._members({server_id}).get(server_id)
-        if peer is None or peer.suffrage is Suffrage.VOTER or known is None or known[1].non_voter:
+        if known is None or known[1].non_voter:
             return False
         voters = sum(peer.suffrage is Suffrage.VOTER for peer in configuration.servers)
         soon = voters < SERVERS_MIN and health is not None and health.healthy

@@ -206,7 +206,7 @@ def test_a_server_without_pre_votes_is_found_out_once_until_it_restarts(
         async with asyncio.timeout_at(soon()):
             await asyncio.gather(*serving)
 
-    monkeypatch.setattr(transport, "decode_request", decode)
+    monkeypatch.setattr("proconsul.drivers.raft.connection.decode_request", decode)
     asyncio.run(run())
 
 
@@ -333,5 +333,28 @@ def test_unfinished_requests_are_limited_over_all_connections() -> None:
         await server.aclose()
         await asyncio.gather(*serving)
         assert unfinished.total == 0
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("size", [1, 7, 40, 1000])
+def test_repeated_requests_are_read_correctly_however_they_are_cut(size: int) -> None:
+    first, second = AppendEntriesRequest(1, b"a:1"), AppendEntriesRequest(2, b"a:1")
+    bursts = [[first], [first], [first, second], [first, second], [second], [second], [first]]
+
+    async def run() -> None:
+        leader, stream = memory_pair()
+        connection = Connection(stream)
+        for burst in bursts:
+            data = b"".join(map(encode_request, burst))
+
+            async def send(data: bytes = data) -> None:
+                for at in range(0, len(data), size):
+                    await leader.write(data[at : at + size])
+                    await asyncio.sleep(0)
+
+            sending = asyncio.create_task(send())
+            assert [await connection.request(60) for _ in burst] == burst
+            await sending
 
     asyncio.run(run())

@@ -65,8 +65,8 @@ class MemberlistConfig(Struct, frozen=True, kw_only=True):
     verify_incoming: bool = True
     verify_outgoing: bool = True
     compress: bool = True
-    compress_min_bytes: int = 128
-    """Smaller packets are not compressed, because LZW's 9-bit codes and the wrapper would cost more."""
+    compress_min_bytes: int = 192
+    """Smaller packets, such as acks with a coordinate, are not compressed, because they would grow."""
     compress_max_bytes: int = 128 << 10
     """Larger push/pulls are not compressed: LZW takes about 0.1 microseconds per byte."""
     udp_buffer_bytes: int = 1400
