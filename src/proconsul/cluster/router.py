@@ -188,15 +188,14 @@ class Router:
 
         Our own is first. Those with an unknown distance are last, sorted by name.
         """
-        from statistics import median
 
         def distance(datacenter: str) -> tuple[float, str]:
             if datacenter == self._local_datacenter:
                 return (-1.0, datacenter)
-            known = [
-                time for s in self.servers(datacenter) if (time := round_trip_s(s)) is not None
-            ]
-            return (median(known) if known else float("inf"), datacenter)
+            times = map(round_trip_s, self.servers(datacenter))
+            known = sorted(time for time in times if time is not None) or [float("inf")]
+            middle = len(known) // 2
+            return ((known[middle] + known[~middle]) / 2, datacenter)
 
         return sorted(self.datacenters(), key=distance)
 

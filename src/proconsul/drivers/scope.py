@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self
 
@@ -30,6 +31,8 @@ class TaskScope:
         self.name = name
         self._tasks: set[asyncio.Task[Any]] = set()
         self._closed = False
+        self._empty: asyncio.Event | None = None
+        """Set when the last task ends, if somebody waits for that."""
         self.restarts: Counter[str] = Counter()
         """The number of restarts of supervised loops, by name."""
 
@@ -78,13 +81,17 @@ class TaskScope:
 
     def _done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
+        if self._empty is not None and not self._tasks:
+            self._empty.set()
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("task %s failed: %r", task.get_name(), error, exc_info=error)
 
     async def ended(self, timeout_s: float) -> None:
         """Waits until all tasks have ended normally, at most for `timeout_s`."""
         if self._tasks:
-            await asyncio.wait(list(self._tasks), timeout=timeout_s)
+            self._empty = asyncio.Event()  # `asyncio.wait` would take long for thousands of tasks
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._empty.wait(), timeout_s)
 
     async def aclose(self) -> None:
         """Cancels every task and waits until all have ended."""

@@ -22,6 +22,7 @@ READ_HIGH_WATER = 256 * 1024
 READ_LOW_WATER = 64 * 1024
 CLOSE_TIMEOUT_S = 5.0
 """How long `aclose` waits until queued bytes are sent."""
+_FULL_READ_BYTES = 250_000
 UNACKED_S_MAX = 20.0
 KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_COUNT = 15, 15, 4
 
@@ -68,12 +69,20 @@ class TcpStream:
 
     def data_received(self, data: bytes) -> None:
         self.bytes_received += len(data)
+        if len(data) >= _FULL_READ_BYTES and self._transport is not None:
+            # uvloop would read up to 8 MB from this connection before it does anything else.
+            self._transport.pause_reading()
+            asyncio.get_running_loop().call_soon(self._read_on, self._transport)
         if self._receiver is not None:
             self._receiver.data_received(data)
             return
         self._buffer.feed(data)
         if self._buffer.size > READ_HIGH_WATER:
             self.pause_reading()
+
+    def _read_on(self, transport: asyncio.Transport) -> None:
+        if transport is self._transport and not self._read_paused and not transport.is_closing():
+            transport.resume_reading()
 
     def eof_received(self) -> bool:
         if self._receiver is not None:

@@ -1,11 +1,11 @@
 """Shares the event loop's time fairly. Long work runs in slices, and clients take turns.
 
 Work is written as `util.steps.Steps`. What fits into the present turn of the loop runs at once, within the
-caller's own call, so that short work costs nothing more. The rest waits. Each turn of the loop runs one slice
-of waiting work: of the client that has used the least time so far, and of its work that has used the least. A
-client with many requests therefore delays only itself, and a short request overtakes long ones, even those of
-the same client. The long ones of one client run one after the other, since a half-finished answer needs
-memory, too.
+caller's own call, so that short work costs nothing more. The rest waits. A turn of the loop runs at most one
+slice of waiting work: of the client that has used the least time so far, and of its work that has used the
+least. A client with many requests therefore delays only itself, and a short request overtakes long ones, even
+those of the same client. The long ones of one client run one after the other, since a half-finished answer
+needs memory, too.
 
 If many tasks wait for the same event, they continue a few at a time (`one_by_one`).
 """
@@ -35,6 +35,10 @@ WAITING_OF_CLIENT_MAX = 1024
 
 UNTIMED = 4
 """How many callbacks run without checking the time, since checking costs a little, too."""
+
+RESTING_TURNS = 4
+"""After a slice, so many turns of the loop have none, unless they take as long as the slice did. A short
+request needs several turns, and would otherwise wait for a slice in each of them."""
 
 LONG_S = 0.02
 """Work that has used this much time runs in the order in which the client requested it."""
@@ -210,6 +214,7 @@ class Turns:
         self._left_s = slice_s
         """The time that remains for new work in this turn of the loop."""
         self._ticking = False
+        self._resting_turns, self._resting_until = 0, 0.0
         self._crowd = Crowd(slice_s=slice_s, clock=clock)
 
     def __len__(self) -> int:
@@ -306,10 +311,21 @@ class Turns:
     def _turn(self) -> None:
         self._ticking = False
         self._left_s = self._slice_s
-        until = self._clock() + self._slice_s  # choosing among thousands takes time, too
-        left_s = self._slice_s
+        if not self._clients:
+            return
+        self._tick()
+        started = self._clock()
+        if self._resting_turns and started < self._resting_until:
+            self._resting_turns -= 1
+            return
+        self._run_slices(started + self._slice_s)
+        ended = self._clock()
+        self._resting_turns = RESTING_TURNS if self._clients else 0
+        self._resting_until = ended + (ended - started)
+
+    def _run_slices(self, until: float) -> None:
+        left_s = self._slice_s  # choosing among thousands takes time, too
         while self._clients and left_s > 0:
-            self._tick()
             waiting_client, waiting = min(self._clients.items(), key=lambda item: item[1].used_s)
             work = min(waiting.works, key=lambda w: min(w.used_s, LONG_S))
             waiting.used_s += self._slice(work, left_s)

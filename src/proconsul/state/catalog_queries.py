@@ -169,10 +169,6 @@ class CatalogQueries:
         """A service of a node; both names in any case of letters, as writes find them."""
         return get_service(self._tables(), node, service_id)
 
-    def instance_ids(self, node: str) -> list[str]:
-        """The IDs of a node's services, in lower case."""
-        return list(self._tables().services.get(node.lower(), ()))
-
     def count_of_kind(self, kind: str) -> int:
         """The number of instances of a kind, such as mesh gateways."""
         return len(self._tables().service_kinds.get(kind, ()))

@@ -15,6 +15,7 @@ import uvloop
 from proconsul.drivers import turns as module
 from proconsul.drivers.joint import Joint
 from proconsul.drivers.turns import (
+    RESTING_TURNS,
     SLICE_S,
     UNTIMED,
     WAITING_OF_CLIENT_MAX,
@@ -114,6 +115,21 @@ def test_short_work_overtakes_long_work_of_the_same_client() -> None:
         assert clock.now - started < 0.012
         assert not long.done()
         await long
+
+    asyncio.run(run())
+
+
+def test_a_request_of_several_turns_waits_for_one_slice_only() -> None:
+    async def run() -> None:
+        clock = Clock()
+        turns = Turns(slice_s=0.002, clock=clock)
+        long = asyncio.create_task(run_as(turns, "greedy", work(clock, 200)))
+        await asyncio.sleep(0)
+        while not long.done():
+            began = clock.now
+            for _ in range(RESTING_TURNS):
+                await asyncio.sleep(0)
+            assert clock.now - began <= 0.0031
 
     asyncio.run(run())
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from enum import Enum
-from typing import NamedTuple, TypeAlias
+from typing import TypeAlias
+
+from msgspec import Struct
 
 
 class Operator(Enum):
@@ -19,7 +21,7 @@ class Operator(Enum):
     NOT_MATCHES = "Not Matches"
 
 
-class Match(NamedTuple):
+class Match(Struct, frozen=True):
     """One comparison. `value` is None for `is empty` and `is not empty`."""
 
     selector: tuple[str, ...]
@@ -27,17 +29,17 @@ class Match(NamedTuple):
     value: str | None
 
 
-class Not(NamedTuple):
+class Not(Struct, frozen=True):
     of: Expression
 
 
-class Both(NamedTuple):
+class Both(Struct, frozen=True):
     """True if all parts are true."""
 
     parts: tuple[Expression, ...]
 
 
-class Either(NamedTuple):
+class Either(Struct, frozen=True):
     """True if one of the parts is true."""
 
     parts: tuple[Expression, ...]

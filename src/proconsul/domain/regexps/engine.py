@@ -171,7 +171,7 @@ class Regexp:
                 return self._emit_repeat(node, then)
 
     def _emit_repeat(self, node: Repeat, then: int) -> int:
-        repeated, low, high, greedy = node
+        repeated, low, high, greedy = node.of, node.low, node.high, node.greedy
         if high is None:
             loop = self._add(_Step())
             inside = self._emit(repeated, loop)

@@ -5,8 +5,10 @@ Syntax, limits and error texts are Go's. `classes` reads character classes, and 
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from typing import NamedTuple, TypeAlias
+from typing import TypeAlias
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from proconsul.domain.regexps.classes import (
     Matcher,
@@ -26,28 +28,28 @@ DEPTH_MAX = 100
 CHARS_PER_STEP = 128
 
 
-class Char(NamedTuple):
+class Char(Struct, frozen=True):
     """One character of a class. `literal` is set if the class has only this character."""
 
     matches: Matcher
     literal: str = ""
 
 
-class Anchor(NamedTuple):
+class Anchor(Struct, frozen=True):
     """A position: `begin_text`, `end_text`, `begin_line`, `end_line`, `word` or `not_word`."""
 
     kind: str
 
 
-class Concat(NamedTuple):
+class Concat(Struct, frozen=True):
     parts: list[Node]
 
 
-class Alternate(NamedTuple):
+class Alternate(Struct, frozen=True):
     choices: list[Node]
 
 
-class Repeat(NamedTuple):
+class Repeat(Struct, frozen=True):
     """Between `low` and `high` repetitions. `high` None means no limit."""
 
     of: Node
@@ -56,7 +58,7 @@ class Repeat(NamedTuple):
     greedy: bool
 
 
-class Capture(NamedTuple):
+class Capture(Struct, frozen=True):
     of: Node
     number: int
 
@@ -64,16 +66,14 @@ class Capture(NamedTuple):
 Node: TypeAlias = "Char | Anchor | Concat | Alternate | Repeat | Capture"
 
 
-@dataclass(frozen=True, slots=True)
-class _Flags:
+class _Flags(Struct, frozen=True):
     fold: bool = False
     many_lines: bool = False
     dot_newline: bool = False
     lazy: bool = False
 
 
-@dataclass(slots=True)
-class _Group:
+class _Group(Struct):
     """An open parenthesis, or the whole expression: its finished choices, and the present one."""
 
     number: int | None

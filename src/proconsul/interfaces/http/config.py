@@ -18,7 +18,7 @@ from proconsul.domain.mesh_requests import ConfigEntryQuery
 from proconsul.drivers.http import Response
 from proconsul.interfaces.http.api import Answer, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
-from proconsul.interfaces.http.long_json import Rows, each
+from proconsul.interfaces.http.long_json import Rows, costly_bytes, each
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import Ask
 from proconsul.util.goquote import go_quote
@@ -67,7 +67,9 @@ def config(api: HttpApi, ask: Ask) -> Answer:
 
 def _list(api: HttpApi, ask: Ask, kind: str) -> Answer:
     def render(out: IndexedConfigEntries) -> Answer:
-        return api.shared_rows(ask, out, Rows(out.entries, each(view)), api.meta(out))
+        return api.shared_rows(
+            ask, out, Rows(out.entries, each(view), weigh=costly_bytes), api.meta(out)
+        )
 
     request = ConfigEntryQuery(kind=kind, **query_options(ask, api.config))
     return api.query("ConfigEntry.List", request, render)

@@ -41,6 +41,11 @@ def packed_bytes(row: object) -> int:
         return HEAVY
 
 
+def costly_bytes(row: object) -> int:
+    """Weighs a row that is shown value by value in Python, which takes eight times as long as usual."""
+    return 8 * packed_bytes(row)
+
+
 class Rows(Generic[T]):
     """A list, or a map by name, whose rows are shown by `view`. It is called with parts of them."""
 

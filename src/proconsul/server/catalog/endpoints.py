@@ -31,7 +31,6 @@ from proconsul.server.catalog.gateways import Gateways
 from proconsul.server.catalog.health import Health, wanted_tags
 from proconsul.server.catalog.internal import Internal
 from proconsul.server.catalog.near import near
-from proconsul.server.catalog.removal import deregister_node
 from proconsul.server.catalog.write_rights import vet_deregister, vet_register
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, count_query, refuse, scan
@@ -89,10 +88,7 @@ class Catalog:
         if not call.authorizer.is_unrestricted():
             await self._context.settled(MessageType.DEREGISTER, request)
         vet_deregister(request, call.authorizer, self._context.store.catalog)
-        if request.service_id or request.check_id:
-            await self._context.apply(MessageType.DEREGISTER, request)
-        else:
-            await deregister_node(self._context, request)
+        await self._context.apply(MessageType.DEREGISTER, request)
         return Empty()
 
     async def list_datacenters(self, _request: o.DatacentersRequest, _call: Call) -> list[str]:

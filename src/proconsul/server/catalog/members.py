@@ -18,7 +18,6 @@ from proconsul.drivers.raft.node import RaftNode
 from proconsul.drivers.slices import in_slices
 from proconsul.drivers.timing import timed
 from proconsul.server.catalog import reconcile
-from proconsul.server.catalog.removal import deregister_node
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.raft_members import RaftMembers
 from proconsul.util.errors import ProconsulError
@@ -188,4 +187,4 @@ class MemberReconciler:
         request = reconcile.gone(node, context.store, context.datacenter)
         if request is not None and not await self._is_renamed(node):
             log.info("deregistering member: member=%s reason=%s", node, reason)
-            await deregister_node(context, request)
+            await context.apply(MessageType.DEREGISTER, request)

@@ -1,15 +1,12 @@
-"""A node with many instances is deregistered in portions."""
+"""Nodes and instances are removed together with their checks."""
 
 from __future__ import annotations
 
-import pytest
 from endpoint_support import ServerInMemory, registration
 
 from proconsul.domain import catalog as c
-from proconsul.domain.errors import OutcomeUnknownError
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.txn import TxnCheckOp, TxnOp, TxnRequest, TxnServiceOp
-from proconsul.util.steps import finished
 
 NODE = c.DeregisterRequest(node="ok-node")
 
@@ -28,29 +25,11 @@ def with_instances(count: int) -> ServerInMemory:
     return server
 
 
-@pytest.mark.parametrize("counts", [[500, 0], [600, 536, 500, 0]], ids=str)
-def test_a_large_node_goes_in_portions_and_no_instance_loses_a_check(counts: list[int]) -> None:
-    server, seen = with_instances(counts[0]), list[int]()
-
-    def look() -> None:
-        _, rows, watch = finished(server.store.catalog.check_service_nodes("web"))
-        assert all(len(row.checks or ()) == 2 for row in rows)
-        seen.append(len(rows))
-        watch.add(look)
-
-    look()
+def test_no_reader_sees_a_part_of_a_large_node() -> None:
+    server, seen = with_instances(2000), list[int]()
+    server.store.catalog.version().watch.add(lambda: seen.append(len(server.store.tables.checks)))
     server.call("Catalog.Deregister", NODE)
-    assert seen == counts
-    assert not server.store.tables.nodes
-    assert not server.store.tables.checks
-
-
-def test_an_interrupted_removal_says_so_and_can_be_repeated() -> None:
-    server = with_instances(600)
-    server.store.catalog.version().watch.add(lambda: setattr(server, "refuses", 1))
-    with pytest.raises(OutcomeUnknownError, match="deregister it again"):
-        server.call("Catalog.Deregister", NODE)
-    server.call("Catalog.Deregister", NODE)
+    assert seen == [0]
     assert not server.store.tables.nodes
 
 
