@@ -17,6 +17,7 @@ from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.vetting import require
 from proconsul.server.context import ServerContext
+from proconsul.server.kv.large_values import LargeValues
 from proconsul.server.kv.leader import LockDelays, reap_forever
 from proconsul.server.kv.txn import Txn
 from proconsul.server.reads import RequestError, Sharing, read, scan
@@ -106,12 +107,13 @@ def key_value_store(context: ServerContext) -> Subject:
     """All of `KVS` and `Txn`. The leader forgets old deletions."""
     lock_delays = LockDelays(time.monotonic)
     context.store.on_lock_delay = lock_delays.begin
-    kvs = Kvs(context, lock_delays)
+    kvs, large = Kvs(context, lock_delays), LargeValues()
+    apply = large.in_turn(kvs.apply, lambda request: len(request.dir_ent.raw_value))
     endpoints = [
-        Endpoint(METHODS["KVS.Apply"], Cost.WRITE, kvs.apply),
+        Endpoint(METHODS["KVS.Apply"], Cost.WRITE, apply),
         Endpoint(METHODS["KVS.Get"], Cost.POINT, kvs.get),
         Endpoint(METHODS["KVS.List"], Cost.ROWS, kvs.list),
         Endpoint(METHODS["KVS.ListKeys"], Cost.ROWS, kvs.list_keys),
-        *Txn(context, lock_delays).endpoints(),
+        *Txn(context, lock_delays).endpoints(large),
     ]
     return Subject(endpoints, duties={"tombstones": lambda: reap_forever(context)})

@@ -31,6 +31,7 @@ from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.catalog.endpoints import check_node, prepared_service, refuse_surplus_gateway
 from proconsul.server.context import ServerContext
+from proconsul.server.kv.large_values import LargeValues
 from proconsul.server.kv.leader import LockDelays
 from proconsul.server.kv.txn_rights import GET, TxnRights
 from proconsul.server.reads import RequestError, meta, refuse
@@ -163,12 +164,16 @@ class Txn:
         allowed = _allowed(results, call.authorizer)
         return TxnReadResponse(results=await self._context.turns.run(allowed), **head)
 
-    def endpoints(self) -> list[Endpoint]:
+    def endpoints(self, large: LargeValues) -> list[Endpoint]:
         """All of `Txn`."""
         return [
-            Endpoint(METHODS["Txn.Apply"], Cost.WRITE, self.apply),
+            Endpoint(METHODS["Txn.Apply"], Cost.WRITE, large.in_turn(self.apply, _value_bytes)),
             Endpoint(METHODS["Txn.Read"], Cost.ROWS, self.read),
         ]
+
+
+def _value_bytes(request: TxnRequest) -> int:
+    return sum(len(op.kv.dir_ent.raw_value) for op in request.ops or () if op.kv is not None)
 
 
 def _bounded(ops: list[TxnOp] | None) -> list[TxnOp]:

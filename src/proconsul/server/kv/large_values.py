@@ -1,0 +1,40 @@
+"""Lets writes of large values take turns.
+
+A value is copied about ten times on its way to the log, the followers and the state, and all writes that wait
+together take these steps in the same turn of a loop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from proconsul.drivers.fair_slots import FairSlots
+from proconsul.rpc.table import Call
+
+R = TypeVar("R")
+T = TypeVar("T")
+
+LARGE_BYTES = 128 * 1024
+AT_ONCE_MAX = 2
+
+
+class LargeValues:
+    """The writes of one server that have more than `LARGE_BYTES` of values."""
+
+    def __init__(self) -> None:
+        self._slots = FairSlots(AT_ONCE_MAX)
+
+    def in_turn(
+        self, write: Callable[[R, Call], Awaitable[T]], size_of: Callable[[R], int]
+    ) -> Callable[[R, Call], Awaitable[T]]:
+        """Returns a handler that calls `write`, and first waits for a turn if the request is large."""
+
+        async def later(request: R, call: Call) -> T:
+            async with self._slots.slot():
+                return await write(request, call)
+
+        def handler(request: R, call: Call) -> Awaitable[T]:
+            return (later if size_of(request) > LARGE_BYTES else write)(request, call)
+
+        return handler
