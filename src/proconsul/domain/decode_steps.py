@@ -19,6 +19,7 @@ from proconsul.domain.base import SelfMarshalled, certain, decode
 from proconsul.util.errors import WireError
 from proconsul.util.nesting import is_deeper, items_in
 from proconsul.util.steps import Steps
+from proconsul.util.untracked import untracked
 from proconsul.wire.msgpack import unpack
 
 T = TypeVar("T")
@@ -130,7 +131,7 @@ class Reader:
     def _container(self, size: int, is_map: bool, type_: Any, field: str, depth: int) -> Steps[Any]:
         self._check_length(size, field)
         *keys, inner = get_args(type_) or (Any, Any)
-        found: Any = {} if is_map else []
+        found: Any = {} if is_map else untracked([])
         for run in self._runs(size, is_map=is_map):
             if run is not None:
                 (found.update if is_map else found.extend)(self._piece(run, type_, field, depth))

@@ -13,7 +13,7 @@ import socket
 import struct
 import sys
 import time
-from collections import Counter
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Coroutine
 from typing import Any, cast
 
@@ -28,8 +28,11 @@ Handler = Callable[[bytes, str, bool], "bytes | Coroutine[Any, Any, bytes | None
 """(message, client's address, over TCP) -> the answer, None, or a coroutine that returns one of them."""
 
 BATCH = 64
-"""Datagrams that are answered before the event loop does other work, if they take no longer than a slice of
-time."""
+"""Datagrams that are read before the event loop does other work."""
+QUEUED_BYTES_MAX, QUEUED_PER_CLIENT_MAX = 4 << 20, 1024
+"""Limits for datagrams that wait because answering takes long. Further ones are dropped."""
+_DATAGRAM_BYTES = 1024
+"""The memory of a waiting datagram in addition to its size."""
 TASKS_MAX, TASKS_PER_CLIENT_MAX = 2048, 512
 """Limits for questions that wait for an answer or for their turn. Further ones are dropped."""
 MESSAGE_BYTES_MAX = 65535
@@ -113,17 +116,23 @@ class _Datagrams:
             raise
         self._buffer = bytearray(MESSAGE_BYTES_MAX)
         self._view = memoryview(self._buffer)
+        self._queues: OrderedDict[str, deque[tuple[bytes, Any, Any]]] = OrderedDict()
+        """Datagrams that wait for their turn, by client. The client that has waited longest is first."""
+        self._queued_bytes = 0
         self._loop.add_reader(sock.fileno(), self._readable)
 
     def close(self) -> None:
         self._loop.remove_reader(self._socket.fileno())
         self._socket.close()
+        self._queues.clear()
 
     def _readable(self) -> None:
+        """Answers for a slice of time, and then only sorts datagrams by client.
+
+        In the socket's buffer, a question would wait for all earlier ones of a client that floods it.
+        """
         until = time.perf_counter() + SLICE_S
         for count in range(BATCH):
-            if count and time.perf_counter() > until:
-                return  # the loop calls again while there are more
             try:
                 if self._by_address:
                     size, ancillary, _, peer = self._socket.recvmsg_into(
@@ -137,7 +146,38 @@ class _Datagrams:
             except OSError as error:  # the failure of an earlier answer, reported late
                 log.debug("receiving datagrams: %s", error)
                 return
-            self._answer(bytes(self._view[:size]), peer, ancillary)
+            if self._queues or (count and time.perf_counter() > until):
+                self._queue(bytes(self._view[:size]), peer, ancillary)
+            else:
+                self._answer(bytes(self._view[:size]), peer, ancillary)
+
+    def _queue(self, data: bytes, peer: Any, ancillary: list[tuple[int, int, bytes]]) -> None:
+        size = len(data) + _DATAGRAM_BYTES
+        if (
+            self._queued_bytes + size > QUEUED_BYTES_MAX
+            or len(self._queues.get(peer[0], ())) >= QUEUED_PER_CLIENT_MAX
+        ):
+            self._owner.dropped += 1
+            return
+        if not self._queues:
+            self._loop.call_soon(self._answer_queued)
+        self._queues.setdefault(peer[0], deque()).append((data, peer, ancillary))
+        self._queued_bytes += size
+
+    def _answer_queued(self) -> None:
+        """Answers for a slice of time. The clients take turns."""
+        until = time.perf_counter() + SLICE_S
+        try:
+            while self._queues and time.perf_counter() < until:
+                host, queue = self._queues.popitem(last=False)
+                data, peer, ancillary = queue.popleft()
+                self._queued_bytes -= len(data) + _DATAGRAM_BYTES
+                if queue:
+                    self._queues[host] = queue
+                self._answer(data, peer, ancillary)
+        finally:
+            if self._queues:
+                self._loop.call_soon(self._answer_queued)
 
     def _answer(self, data: bytes, peer: Any, ancillary: list[tuple[int, int, bytes]]) -> None:
         owner, asker = self._owner, plain_address(peer[0])

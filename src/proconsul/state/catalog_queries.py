@@ -41,10 +41,12 @@ from proconsul.util.steps import (
     mapped,
     ordered,
 )
+from proconsul.util.untracked import untracked
 
 T = TypeVar("T")
 
 _UUID_PREFIX_LENGTH_MIN = 2
+_SPELLINGS_KEPT_MIN = 1024
 _MERGED_WATCHES_MAX = 64
 
 TAGS_PER_ROW = 16
@@ -84,11 +86,16 @@ class CatalogQueries:
     Long results are computed in steps, and all of them show the state at the first step.
     """
 
-    __slots__ = ("_tables", "_watches")
+    __slots__ = ("_spelled", "_tables", "_watches")
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
         self._tables = tables
         self._watches = watches
+        self._spelled: tuple[tuple[int, int], dict[int, tuple[object, tuple[str, ...]]]] = (
+            (-1, 0),
+            {},
+        )
+        """A version of the services, and by the identity of a group: the group and its names."""
 
     def _index_of(self, *tables: str) -> int:
         return max(self._tables().max_index(*tables), 1)
@@ -286,8 +293,20 @@ class CatalogQueries:
             rows = yield from _with_tags(rows, lambda row: row.service.tags, tags)
         return Answer(index, rows, watch)
 
-    @staticmethod
+    def _spellings(self, t: Tables, group: dict[InstanceKey, str]) -> Iterable[str]:
+        """Returns the different names in a group. Those of large groups are kept until a service changes."""
+        if len(group) <= _SPELLINGS_KEPT_MIN:
+            return dict.fromkeys(group.values())
+        version = (self._watches.generation, t.max_index(SERVICES))
+        if self._spelled[0] != version:
+            self._spelled = version, {}
+        kept = self._spelled[1]
+        if id(group) not in kept:
+            kept[id(group)] = group, tuple(dict.fromkeys(group.values()))
+        return kept[id(group)][1]
+
     def _instances(
+        self,
         t: Tables,
         name: str,
         connect: bool,
@@ -306,14 +325,14 @@ class CatalogQueries:
                 if t.gateway_services[at].gateway_kind == TERMINATING_GATEWAY
             ]
         found = [group for group in groups if group]
-        names = {service: None for group in found for service in dict.fromkeys(group.values())}
+        names = {service: None for group in found for service in self._spellings(t, group)}
         if tags and not connect:  # anybody may ask for one tag after the other
             lower, some = name.lower(), islice(tags, ROWS_PER_STEP)
             tagged = (t.service_tags.get((lower, tag), {}) for tag in some)
             found = [min(tagged, key=len)]
         shown = {service for service in names if readable(service)}
         if len(shown) == len(names):
-            return [list(group) for group in found], names
+            return [untracked(list(group)) for group in found], names
         if not shown:
             return [], names
         return [
@@ -369,11 +388,11 @@ class CatalogQueries:
         t = self._tables()
         if kind is not None:
             index, watch = self._seen((kind_index(kind),), ("kind", kind))
-            keys = list(t.service_kinds.get(kind, ())) if readable else []
+            keys = untracked(list(t.service_kinds.get(kind, ()))) if readable else []
             rows = yield from _by_node([keys], t.node_views.moment().get, _instances_of)
             return Answer(index, rows, watch)
         index, watch = self._seen((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
-        rows, rows_of = [], t.node_views.moment().get
+        rows, rows_of = untracked([]), t.node_views.moment().get
         for key in list(t.node_keys) if readable else ():
             of_node = _present(rows_of(key))
             if len(of_node[1]) > SORTED_AT_ONCE:
@@ -426,7 +445,7 @@ class CatalogQueries:
             return Answer(index, [], watch)
         rows_of = t.node_views.moment().get
         keys = yield from ordered(list(t.check_services.get(name.lower(), ())))
-        rows: list[HealthCheck] = []
+        rows: list[HealthCheck] = untracked([])
         for count, (node_key, at) in enumerate(keys, start=1):
             node, _, checks, _ = _present(rows_of(node_key))
             if has_meta(node.meta, node_meta):
@@ -442,7 +461,7 @@ class CatalogQueries:
         t = self._tables()
         index, watch = self._seen((CHECKS,), *((CHECKS, NODES) if node_meta else (CHECKS,)))
         rows_of = t.node_views.moment().get
-        rows: list[HealthCheck] = []
+        rows: list[HealthCheck] = untracked([])
         seen = 0
         for key in list(t.node_keys) if readable else ():
             node, _, checks, _ = _present(rows_of(key))
@@ -473,7 +492,7 @@ class CatalogQueries:
             watched = (("node", key), ("node-services", key), ("node-checks", key))
             index, watch = self._seen(tables, *watched)
         rows_of = t.node_views.moment().get
-        rows: list[NodeInfo] = []
+        rows: list[NodeInfo] = untracked([])
         seen = 0
         for key in keys if readable else ():
             rows.append((yield from _node_info(_present(rows_of(key)))))
@@ -541,7 +560,7 @@ def _by_node(
 
     `make` must take what it needs from the rows in its first step, because they may change afterwards.
     """
-    found: list[T] = []
+    found: list[T] = untracked([])
     for group in groups:
         keys = yield from ordered(group)
         made = 0

@@ -20,6 +20,7 @@ from proconsul.state.tables import KVS, TOMBSTONES, Tables, successor
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry, kv_key, kv_prefix_key
 from proconsul.util.steps import ROWS_PER_STEP, Steps
+from proconsul.util.untracked import untracked
 
 SCOPES_WATCHED_MAX = 64
 """How many scopes a query watches one by one. With more of them, it watches the whole prefix."""
@@ -231,7 +232,7 @@ class KvQueries:
         """
         index, watch = self._seen(prefix, scopes)
         left = chain.from_iterable(part.values() for part in self._parts(prefix, scopes))
-        rows: list[DirEntry] = []
+        rows: list[DirEntry] = untracked([])
         while batch := list(islice(left, _ROWS_PER_LIST_STEP)):
             rows += batch
             yield
@@ -249,7 +250,7 @@ class KvQueries:
         Keys in none of the `scopes` do not count for the index; others that are not `readable` do.
         """
         index, watch = self._seen(prefix, scopes)
-        keys, found = chain.from_iterable(self._parts(prefix, scopes)), list[str]()
+        keys, found = chain.from_iterable(self._parts(prefix, scopes)), untracked(list[str]())
 
         def cut(key: str) -> str:
             at = key.find(separator, len(prefix))

@@ -13,20 +13,23 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
 from itertools import chain
+from operator import attrgetter
 from typing import Generic, TypeVar
 
 from msgspec import Struct
 
 from proconsul.util.steps import Steps
+from proconsul.util.untracked import untracked
 
 V = TypeVar("V")
 
 CHUNK_ROWS_MAX = 512
 _UNKNOWN = -1
 _LAST_CHARACTER = "\U0010ffff"
+_KEYS, _NEWEST = attrgetter("keys"), attrgetter("newest")
 
 
-class _Chunk(Struct, Generic[V], eq=False):
+class _Chunk(Struct, Generic[V], eq=False, gc=False):
     keys: list[str]
     """The keys of `rows` in order. There is at least one."""
     rows: dict[str, V]
@@ -37,7 +40,7 @@ class _Chunk(Struct, Generic[V], eq=False):
 
     def between(self, start: int, end: int | None = None) -> _Chunk[V]:
         """Returns a copy of the rows at these places. It is empty if there are none."""
-        keys, rows = self.keys[start:end], self.rows
+        keys, rows = untracked(self.keys[start:end]), self.rows
         return _Chunk(keys, {key: rows[key] for key in keys})
 
 
@@ -63,7 +66,7 @@ class SortedRows(Generic[V]):
         return bool(self._chunks)
 
     def __len__(self) -> int:
-        return sum(len(chunk.keys) for chunk in self._chunks)
+        return sum(map(len, map(_KEYS, self._chunks)))
 
     def __contains__(self, key: str) -> bool:
         return self.get(key) is not None
@@ -88,43 +91,42 @@ class SortedRows(Generic[V]):
 
     def has_prefix(self, prefix: str) -> bool:
         """Returns True if a key starts with `prefix`."""
-        return next(self._spans(prefix), None) is not None
+        place = bisect_left(self._last, prefix)
+        keys = self._chunks[place].keys if place < len(self._last) else None
+        return keys is not None and keys[bisect_left(keys, prefix)].startswith(prefix)
 
     def count(self, prefix: str) -> int:
         """Returns how many keys start with `prefix`."""
-        return sum(end - start for _, start, end in self._spans(prefix))
+        before, whole, after = self._range(prefix)
+        return len(before) + sum(map(len, map(_KEYS, whole))) + len(after)
 
     def newest(self, prefix: str) -> int:
         """Returns the highest index of the rows whose keys start with `prefix`; 0 if there are none."""
-        found = 0
-        for chunk, start, end in self._spans(prefix):
-            if end - start < len(chunk.keys):
-                rows = map(chunk.rows.__getitem__, chunk.keys[start:end])
-                found = max(found, *map(self._index_of, rows))
-                continue
-            if chunk.newest == _UNKNOWN:
-                chunk.newest = max(map(self._index_of, chunk.rows.values()))
-            found = max(found, chunk.newest)
-        return found
+        before, whole, after = self._range(prefix)
+        self._with_newest([chunk for chunk in whole if chunk.newest == _UNKNOWN])
+        ends = map(self._index_of, chain(before.values(), after.values()))
+        return max(chain(map(_NEWEST, whole), ends), default=0)
 
     def part(self, prefix: str = "") -> SortedRows[V]:
         """Returns the rows whose keys start with `prefix`, as a table that later changes do not affect."""
+        before, whole, after = self._range(prefix)
+        first, last = ([_Chunk(list(rows), rows)] if rows else [] for rows in (before, after))
         part = SortedRows(self._index_of)
-        for chunk, start, end in self._spans(prefix):
-            taken = chunk if end - start == len(chunk.keys) else chunk.between(start, end)
-            taken.is_shared = True
-            part._chunks.append(taken)
-        part._last = [chunk.keys[-1] for chunk in part._chunks]
+        part._replace(0, 0, first + whole + last)
+        for chunk in part._chunks:
+            chunk.is_shared = True
         return part
 
-    def _spans(self, prefix: str) -> Iterator[tuple[_Chunk[V], int, int]]:
-        """Yields the chunks that have keys with `prefix`, each with the range of these keys in it."""
+    def _range(self, prefix: str) -> tuple[dict[str, V], list[_Chunk[V]], dict[str, V]]:
+        """Returns the rows with `prefix`: those of the first chunk, whole chunks, and those of the last."""
         first, last = bisect_left(self._last, prefix), _behind(self._last, prefix)
-        for place, chunk in enumerate(self._chunks[first : last + 1], first):
-            start = bisect_left(chunk.keys, prefix) if place == first else 0
-            end = _behind(chunk.keys, prefix) if place == last else len(chunk.keys)
-            if start < end:
-                yield chunk, start, end
+        ends: list[dict[str, V]] = [{}, {}]
+        for end, place in enumerate((first, last) if first < last else (first,)):
+            if place < len(self._chunks):
+                chunk = self._chunks[place]
+                keys = chunk.keys[bisect_left(chunk.keys, prefix) : _behind(chunk.keys, prefix)]
+                ends[end] = {key: chunk.rows[key] for key in keys}
+        return ends[0], self._chunks[first + 1 : last], ends[1]
 
     # -- writing
 
@@ -208,7 +210,8 @@ class SortedRows(Generic[V]):
         """Returns the chunk at `place`, which may be changed then."""
         chunk = self._chunks[place]
         if chunk.is_shared:
-            chunk = self._chunks[place] = _Chunk(chunk.keys.copy(), chunk.rows.copy(), chunk.newest)
+            keys = untracked(chunk.keys.copy())
+            chunk = self._chunks[place] = _Chunk(keys, chunk.rows.copy(), chunk.newest)
         return chunk
 
     def _split(self, place: int) -> None:

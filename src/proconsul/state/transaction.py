@@ -14,12 +14,14 @@ from typing import Any, TypeVar
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import Tables, released
 from proconsul.util.steps import Steps
+from proconsul.util.untracked import untracked
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
 CHANGES_PER_STEP = 256
 """A change costs about a microsecond, together with the code that decides on it."""
+_LARGE_ROWS = 1024
 
 
 class Unchanged:
@@ -47,14 +49,15 @@ class Unchanged:
         """Must be called before a table changes. It does nothing for a group within a table."""
         name = self._names.get(id(table))
         if name is not None and getattr(self.tables, name) is table:
-            setattr(self.tables, name, table.copy())
+            setattr(self.tables, name, untracked(table.copy()))
 
     def keep_group(self, table: dict[K, dict[Any, Any]], key: K) -> None:
         """Must be called before the group `key` of a table changes."""
         self.keep(table)
         groups = getattr(self.tables, self._names[id(table)])
         if groups.get(key) is table[key]:
-            groups[key] = table[key].copy()
+            groups[key] = untracked(table[key].copy())
+            untracked(groups)
 
     def release(self) -> Steps[None]:
         """Drops the copies, one in each step. They are not emptied, because queries may still use them."""
@@ -139,6 +142,10 @@ class Transaction:
             self._undo.append((table.__setitem__, (key, table[key])))
         else:
             self._undo.append((table.pop, (key,)))
+            if len(table) > _LARGE_ROWS and isinstance(key, tuple):
+                untracked(
+                    key
+                )  # otherwise the collector would visit the whole table again and again
         table[key] = row
 
     def remove(self, table: dict[K, V], key: K) -> None:

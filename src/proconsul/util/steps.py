@@ -14,6 +14,7 @@ from itertools import islice
 from typing import Any, TypeAlias, TypeVar
 
 from proconsul.util.errors import ProconsulError
+from proconsul.util.untracked import untracked
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -68,7 +69,7 @@ def finished(steps: Steps[T]) -> T:
 
 def chosen(rows: Iterable[T], wanted: Callable[[T], bool]) -> Steps[list[T]]:
     """Returns the rows that are `wanted`, in steps."""
-    kept: list[T] = []
+    kept: list[T] = untracked([])
     left = iter(rows)
     while batch := list(islice(left, ROWS_PER_STEP)):
         kept += [row for row in batch if wanted(row)]
@@ -80,7 +81,7 @@ def chosen_by_cost(
     rows: Iterable[T], wanted: Callable[[T], bool], cost: Callable[[T], int]
 ) -> Steps[list[T]]:
     """Does the same as `chosen` for rows of very different sizes. `cost` is in the units of `Effort`."""
-    kept: list[T] = []
+    kept: list[T] = untracked([])
     units = 0
     for row in rows:
         if wanted(row):
@@ -94,7 +95,7 @@ def chosen_by_cost(
 
 def mapped(rows: Iterable[T], make: Callable[[T], R]) -> Steps[list[R]]:
     """Returns the result of `make` for each row, in steps."""
-    made: list[R] = []
+    made: list[R] = untracked([])
     left = iter(rows)
     while batch := list(islice(left, ROWS_PER_STEP)):
         made += [make(row) for row in batch]
@@ -118,13 +119,13 @@ def ordered(rows: list[T], key: Callable[[T], Any] = lambda row: row) -> Steps[l
         return sorted(rows, key=key)
     sample = sorted(key(row) for row in rows[:: max(SORTED_AT_ONCE // 16, 1)])
     bounds = sample[8::8]
-    buckets: list[list[T]] = [[] for _ in range(len(bounds) + 1)]
+    buckets: list[list[T]] = [untracked([]) for _ in range(len(bounds) + 1)]
     left = iter(rows)
     while batch := list(islice(left, ROWS_PER_STEP)):
         for row in batch:
             buckets[bisect_right(bounds, key(row))].append(row)
         yield
-    result: list[T] = []
+    result: list[T] = untracked([])
     for bucket in buckets:
         bucket.sort(key=key)
         result += bucket

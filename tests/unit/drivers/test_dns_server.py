@@ -7,6 +7,7 @@ import socket
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
@@ -246,5 +247,27 @@ def test_one_client_cannot_have_all_questions_wait(monkeypatch: pytest.MonkeyPat
                 sock.sendto(QUESTION, ("127.0.0.1", port))
             await until(lambda: listener.dropped == 7)
         await until(lambda: askers == ["127.0.0.1"] * 3)
+
+    serve(handler, client)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="127.0.0.0/8")
+def test_a_question_overtakes_the_flood_of_another_client(monkeypatch: pytest.MonkeyPatch) -> None:
+    askers: list[str] = []
+    monkeypatch.setattr(
+        dns_server, "time", SimpleNamespace(perf_counter=lambda: float(len(askers)))
+    )
+
+    def handler(_data: bytes, source: str, _tcp: bool) -> None:
+        askers.append(source)  # by the clock above, this takes longer than a slice
+
+    async def client(port: int, _listener: DnsListener) -> None:
+        for host, count in (("127.0.0.66", 100), ("127.0.0.1", 1)):
+            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+                sock.bind((host, 0))
+                for _ in range(count):
+                    sock.sendto(QUESTION, ("127.0.0.1", port))
+        await until(lambda: len(askers) == 101)
+        assert askers.index("127.0.0.1") < 6
 
     serve(handler, client)

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from proconsul.domain.base import encode
+from proconsul.domain.catalog import NodeService, RegisterRequest
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.kinds import (
     UPSERT,
@@ -197,3 +198,18 @@ def test_config_entries_that_have_nothing_to_do_with_a_change_are_not_looked_at(
         write("b8", "a7")
     write("a7", "b7")
     write("b8", "a7")
+
+
+def test_the_garbage_collector_visits_neither_long_answers_nor_large_indexes() -> None:
+    fsm = Fsm()
+    fsm.restore(_pieces())
+    for number in range(2000):
+        service = NodeService(id=f"web-{number}", service="web")
+        request = RegisterRequest(node="n", address="10.0.0.1", service=service)
+        fsm.apply(KEYS + 1 + number, encode_command(MessageType.REGISTER, request))
+        if number == 1500:
+            gc.collect()  # hides the index, whose keys it has all seen
+    store = fsm.store
+    queries = (store.kv.entries("k"), store.kv.keys("k"), store.catalog.check_service_nodes("web"))
+    large = [store.tables.service_names["web"], *(finished(query).value for query in queries)]
+    assert [gc.is_tracked(rows) for rows in large] == [False] * 4

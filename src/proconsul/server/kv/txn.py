@@ -6,6 +6,7 @@ Writes to the catalog get the same checks and defaults as registrations.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import accumulate
 
 from msgspec.structs import replace
 
@@ -132,7 +133,9 @@ class Txn:
         """Limits the results. Otherwise 64 copies of the whole store could fill the memory."""
         keys = self._context.store.tables.kvs
         trees = [op.kv.dir_ent.key for op in ops if op.kv and op.kv.verb == kv.KV_GET_TREE]
-        if len(trees) > 1 and sum(map(keys.count, trees)) > TREES_KEYS_MAX:
+        if len(trees) > 1 and any(
+            total > TREES_KEYS_MAX for total in accumulate(map(keys.count, trees))
+        ):
             raise RequestError(
                 f"the trees of the transaction have more than {TREES_KEYS_MAX} keys: read them one by one"
             )
