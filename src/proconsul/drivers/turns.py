@@ -22,6 +22,7 @@ from typing import Any, TypeVar
 
 from msgspec import Struct, field
 
+from proconsul.drivers.freeing import Freeing
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
@@ -216,6 +217,7 @@ class Turns:
         self._ticking = False
         self._resting_turns, self._resting_until = 0, 0.0
         self._crowd = Crowd(slice_s=slice_s, clock=clock)
+        self.freeing = Freeing(self.slice_by_slice)
 
     def __len__(self) -> int:
         """Returns how much work waits for its turn."""

@@ -40,10 +40,10 @@ _NOT_PART_OF_QUESTION = frozenset({"token", "min_query_index", "max_query_time_n
 class Reading(Generic[T]):
     """One evaluation of a query, shared by all callers. Awaiting it returns the answer."""
 
-    __slots__ = ("_joint", "_query", "_store", "_version", "rows")
+    __slots__ = ("_freeing", "_joint", "_query", "_store", "_version", "rows")
 
     def __init__(self, store: Store, turns: Turns, query: Callable[[], Steps[Answer[T]]]) -> None:
-        self._store, self._query = store, query
+        self._store, self._freeing, self._query = store, turns.freeing, query
         self.rows = 0
         """The number of rows in the answer; 0 until it is there."""
         self._version: int | None = None
@@ -62,6 +62,9 @@ class Reading(Generic[T]):
         self._version = self._store.version
         answer = yield from self._query()
         self.rows = _rows_of(answer.value)
+        for field in answer.value.values() if isinstance(answer.value, dict) else ():
+            if isinstance(field, list):
+                self._freeing.add(field)
         return answer
 
 

@@ -214,7 +214,8 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
         tx.put(tx.group(tx.t.service_tags, tagged), key, name)
     for address in own_addresses(row):
         tx.put(tx.group(tx.t.service_addresses, address), key, None)
-    tx.put(tx.group(tx.t.service_kinds, row.kind), key, None)
+    if row.kind:
+        tx.put(tx.group(tx.t.service_kinds, row.kind), key, None)
     target = connect_target(row)
     if target:
         tx.put(tx.group(tx.t.connect_names, target), key, name)
@@ -324,7 +325,7 @@ def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
     yield from tx.ungroup_all(t.service_names, names)
     yield from tx.ungroup_all(t.service_tags, tags)
     yield from tx.ungroup_all(t.service_addresses, addresses)
-    yield from tx.ungroup_all(t.service_kinds, kinds)
+    yield from tx.ungroup_all(t.service_kinds, {kind: kinds[kind] for kind in kinds if kind})
     yield from tx.ungroup_all(t.connect_names, targets)
     tx.remove_group(t.services, key)
     tx.bump(CHECKS)

@@ -386,13 +386,15 @@ class CatalogQueries:
         If they are not `readable`, only their index.
         """
         t = self._tables()
-        if kind is not None:
+        if kind is None:
+            index, watch = self._seen((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
+        else:
             index, watch = self._seen((kind_index(kind),), ("kind", kind))
+        rows_of = t.node_views.moment().get
+        if kind:
             keys = untracked(list(t.service_kinds.get(kind, ()))) if readable else []
-            rows = yield from _by_node([keys], t.node_views.moment().get, _instances_of)
-            return Answer(index, rows, watch)
-        index, watch = self._seen((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
-        rows, rows_of = untracked([]), t.node_views.moment().get
+            return Answer(index, (yield from _by_node([keys], rows_of, _instances_of)), watch)
+        rows: list[CheckServiceNode] = untracked([])
         for key in list(t.node_keys) if readable else ():
             of_node = _present(rows_of(key))
             if len(of_node[1]) > SORTED_AT_ONCE:
@@ -401,6 +403,8 @@ class CatalogQueries:
             else:
                 rows += yield from _instances_of(of_node, sorted(of_node[1]))
             yield
+        if kind is not None:
+            rows = yield from chosen(rows, lambda row: not row.service.kind)
         return Answer(index, rows, watch)
 
     def mesh_dump(self, *, readable: bool) -> Steps[Answer[list[CheckServiceNode]]]:

@@ -16,7 +16,7 @@ from proconsul.domain.config_entries.kinds import (
     kind_of,
 )
 from proconsul.domain.gateways import GatewayService, services_behind
-from proconsul.state.tables import GATEWAY_SERVICES
+from proconsul.state.tables import GATEWAY_SERVICES, InstanceKey
 from proconsul.state.transaction import Transaction
 from proconsul.util.steps import Steps
 
@@ -80,12 +80,16 @@ def service_vanished(tx: Transaction, name: str) -> None:
 
 def _typical_names(tx: Transaction) -> Steps[set[str]]:
     """Returns the names of all services that are not proxies, as they are spelt."""
-    typical, names = tx.t.service_kinds.get("", {}), set[str]()
+    services, names = tx.t.services, set[str]()
+
+    def is_typical(key: InstanceKey) -> bool:
+        return not services[key[0]][key[1]].kind
+
     for instances in tx.t.service_names.values():
         spellings = set(instances.values())
         if len(spellings) > 1:
-            names.update(name for key, name in instances.items() if key in typical)
-        elif any(key in typical for key in instances):  # usually decided by the first instance
+            names.update(name for key, name in instances.items() if is_typical(key))
+        elif any(map(is_typical, instances)):  # usually decided by the first instance
             names |= spellings
         if tx.is_due(1 + len(instances) // 16):
             yield

@@ -153,8 +153,8 @@ class Store:
 
     def _commit(self, tx: Transaction) -> None:
         self._watches.fire(tx.touched, tx.trees)
-        for freeing in tx.dropped:
-            self._watches.run(freeing)
+        if tx.dropped:
+            self._watches.run(_in_order(tx.dropped))
 
     def read_transaction(self, ops: list[TxnOp]) -> txn.Outcome:
         """Run operations on the state as it is; whatever they would write does not stay."""
@@ -168,6 +168,11 @@ class Store:
         """Swap in restored tables. Every watch fires; indexes may go backwards, here only."""
         self._tables = tables
         self._watches.fire_all()
+
+
+def _in_order(works: list[Steps[None]]) -> Steps[None]:
+    for work in works:
+        yield from work
 
 
 def set_autopilot(tx: Transaction, request: AutopilotSetConfigRequest) -> bool | None:

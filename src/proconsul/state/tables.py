@@ -120,6 +120,7 @@ class Tables:
         self.service_addresses: dict[str, dict[InstanceKey, None]] = {}
         """By each address that an instance has of its own."""
         self.service_kinds: dict[str, dict[InstanceKey, None]] = {}
+        """Proxies and gateways by their kind. Typical services are left out, since almost all are."""
         self.connect_names: dict[str, dict[InstanceKey, str]] = {}
         """As `service_names`: what answers for a service in the mesh."""
         self.checks: dict[str, dict[str, HealthCheck]] = {}

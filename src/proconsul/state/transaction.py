@@ -64,8 +64,8 @@ class Unchanged:
         tables = [getattr(self.tables, name) for name in Tables.__slots__]
         del self.tables
         while tables:
-            tables.pop()
             yield
+            tables.pop()
 
 
 class Transaction:

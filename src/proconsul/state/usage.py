@@ -8,7 +8,6 @@ from proconsul.domain.catalog import (
     INGRESS_GATEWAY,
     MESH_GATEWAY,
     TERMINATING_GATEWAY,
-    TYPICAL,
 )
 from proconsul.domain.operator import ServiceUsage
 from proconsul.state.tables import Tables
@@ -19,6 +18,7 @@ _MESH_KINDS = (CONNECT_PROXY, INGRESS_GATEWAY, MESH_GATEWAY, TERMINATING_GATEWAY
 def usage(t: Tables) -> ServiceUsage:
     """The sizes of the tables, which costs nothing that grows with the number of instances."""
     kinds = {kind: len(rows) for kind, rows in t.service_kinds.items()}
+    instances = sum(map(len, t.service_names.values()))
     in_mesh = sum(map(len, t.connect_names.values()))  # proxies, and services without one
     mesh = {kind: kinds.get(kind, 0) for kind in _MESH_KINDS}
     mesh["connect-native"] = max(in_mesh - mesh[CONNECT_PROXY], 0)
@@ -26,7 +26,7 @@ def usage(t: Tables) -> ServiceUsage:
     return ServiceUsage(
         nodes=len(t.nodes),
         services=len(t.service_names),
-        service_instances=sum(kinds.values()),
+        service_instances=instances,
         connect_service_instances=mesh,
-        billable_service_instances=max(kinds.get(TYPICAL, 0) - servers, 0),
+        billable_service_instances=max(instances - sum(kinds.values()) - servers, 0),
     )

@@ -23,7 +23,7 @@ from proconsul.server.kv.txn import Txn
 from proconsul.server.reads import RequestError, Sharing, read, scan
 from proconsul.server.subject import Subject
 from proconsul.state.watch import Answer
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps, chosen, emptied
 
 log = logging.getLogger("proconsul.server.kvs")
 
@@ -75,7 +75,11 @@ class Kvs:
             scopes = authorizer.key_scopes(request.key)
             index, rows, watch = yield from self._context.store.kv.entries(request.key, scopes)
             if not authorizer.is_unrestricted():
-                rows = yield from chosen(rows, lambda row: authorizer.key_read(row.key))
+                every, rows = (
+                    rows,
+                    (yield from chosen(rows, lambda row: authorizer.key_read(row.key))),
+                )
+                yield from emptied(every)
             return Answer(index, {"entries": rows or None}, watch)
 
         sharing = Sharing(self._reads, "List", authorizer)
