@@ -423,7 +423,7 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> Steps[None]:
             check = replace(check, modify_index=tx.index)
     elif existing != check:  # `is_same` ignores the type of a check, but answers show it
         tx.touch_silently()
-    if check.status == CRITICAL:
+    if check.status == CRITICAL and t.check_sessions:
         yield from sessions.delete_of_check(tx, node, check.check_id)
     if existing is not None:
         _unlink_check(tx, existing)

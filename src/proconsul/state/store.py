@@ -114,7 +114,8 @@ class Store:
                 else:
                     yield
         except StopIteration as done:
-            finished(self._delay_locks(tx))
+            if tx.lock_delays:
+                finished(self._delay_locks(tx))
             self._commit(tx)
             result: T = done.value
             return result

@@ -95,8 +95,15 @@ class WatchRegistry:
         """
         self.version += 1
         self._keep_changes(touched, is_all=not trees)
-        if trees or (self._by_key and touched):
+        if trees or len(touched) * (1 + len(self._prefix_lengths)) > _KEYS_PER_STEP:
             self.run(self._fired(touched, trees))
+        elif self._by_key:
+            woken: dict[_Registration, None] = {}
+            for key in self._concerned(touched, ()) if self._prefix_lengths else touched:
+                if waiting := self._by_key.get(key):
+                    woken.update(waiting)
+            if woken:
+                self.run(self._wake(woken))
 
     def _fired(self, touched: Iterable[Hashable], trees: Sequence[SortedRows[Any]]) -> Steps[None]:
         """Callers that begin to wait between these steps may be woken, too. They just ask again."""

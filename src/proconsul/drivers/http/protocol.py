@@ -405,7 +405,8 @@ class HttpConnection(asyncio.Protocol):
             self._answered()
         elif outgoing.unfinished:
             self._server.sending(self, response)
-            if self._server.has_time():  # hundreds of connections may get this answer in one turn
+            # Hundreds of tasks may get this answer in one turn. `Repeats` watches its own time.
+            if request is _RECALLED or self._server.has_time():
                 self._send_more()
             else:
                 self._server.continue_later(self)
