@@ -14,7 +14,7 @@ from bench.hold.scenario import Scenario
 from bench.hold.senders import Target, exchange, http
 from bench.hold.state import MANAGER, OPERATIONS_MAX, READER
 
-_NODE = {"Node": "large", "Address": "10.255.0.1"}
+_NODE = {"ID": "1a59e000-0000-0000-0000-000000000001", "Node": "large", "Address": "10.255.0.1"}
 _INSTANCES, _SESSIONS, _LOCKS, _INTENTIONS = 10_000, 2_000, 10_000, 2_000
 
 
@@ -34,6 +34,22 @@ def _read(target: Target, *paths: str) -> str:
 
 
 def _large_node(target: Target) -> str:
+    _fill_node(target)
+    return _put(target, "/v1/catalog/deregister", _NODE)
+
+
+def _renamed_node(target: Target) -> str:
+    """A node that gets a new name loses its instances. Before that, a transaction deletes it and fails."""
+    _fill_node(target)
+    missing = {"KV": {"Verb": "check-index", "Key": "missing", "Index": 1}}
+    failed = _put(target, "/v1/txn", [{"Node": {"Verb": "delete", "Node": _NODE}}, missing], 3)
+    renamed = {**_NODE, "Node": "renamed"}
+    answer = _put(target, "/v1/catalog/register", renamed)
+    _put(target, "/v1/catalog/deregister", renamed)
+    return f"{failed}, then {answer}"
+
+
+def _fill_node(target: Target) -> None:
     _put(target, "/v1/catalog/register", _NODE)
     ids = [f"large-{number}" for number in range(_INSTANCES)]
     services = ({"ID": name, "Service": name[:9], "Tags": [name]} for name in ids)
@@ -41,7 +57,6 @@ def _large_node(target: Target) -> str:
     _write(target, ({"Service": {"Verb": "set", "Node": "large", "Service": s}} for s in services))
     _write(target, ({"Check": {"Verb": "set", "Check": check}} for check in checks))
     _put(target, "/v1/catalog/register", {**_NODE, "Check": {"CheckID": "disk"}})
-    return _put(target, "/v1/catalog/deregister", _NODE)
 
 
 def _sessions(target: Target) -> str:
@@ -90,8 +105,9 @@ def _intentions(target: Target) -> str:
 
 LARGE_COMMANDS = (
     Scenario("a node with 10,000 instances, then deregistered", MANAGER, _large_node),
+    Scenario("a node with 10,000 instances, then renamed", MANAGER, _renamed_node),
     Scenario("a node with 2,000 sessions, then deregistered", MANAGER, _sessions),
-    Scenario("a session with 10,000 locks, then destroyed", MANAGER, _locks),
+    Scenario("a session with 10,000 locks, then destroyed", MANAGER, _locks, short=True),
     Scenario("a gateway for every service, then read", MANAGER, _gateway_for_all),
     Scenario("2,000 intentions, then read", MANAGER, _intentions),
 )
