@@ -58,6 +58,11 @@ def long_name(**names: str) -> str | None:
     return None
 
 
+def long_check_id(check_id: str) -> str | None:
+    """Returns an error text if the ID is too long. It often contains the ID of the check's service."""
+    return too_long("CheckID", len(check_id), 2 * NAME_CHARS_MAX)
+
+
 def too_long(what: str, chars: int, chars_max: int = REPEATED_CHARS_MAX) -> str | None:
     """Returns an error text if `what` has too many characters."""
     if chars <= chars_max:
@@ -112,8 +117,7 @@ def excess_in_checks(checks: Sequence[c.HealthCheck]) -> str | None:
     """Returns what is too large in the checks of one registration, or None."""
     values = 0
     for check in checks:
-        # The ID of a check is often made of its service's ID, or is its name.
-        if problem := too_long("CheckID", len(check.check_id), 2 * NAME_CHARS_MAX):
+        if problem := long_check_id(check.check_id):
             return problem
         definition = check.definition
         if check.service_tags or definition.header or definition.script_args:

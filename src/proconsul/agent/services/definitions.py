@@ -8,7 +8,7 @@ import msgspec
 
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.config import AgentSettings
-from proconsul.domain.bounds import ITEMS_MAX, holds_more
+from proconsul.domain.bounds import ITEMS_MAX, holds_more, long_check_id
 from proconsul.domain.catalog import CRITICAL, HealthCheck, NodeService, ServiceAddress, Weights
 from proconsul.domain.definitions import CheckType, DefinitionError, ServiceDefinition
 from proconsul.domain.row_bytes import repeated_bytes
@@ -93,6 +93,12 @@ def require_runnable(check: CheckType, settings: AgentSettings, *, local: bool) 
             "Scripts are disabled on this agent from remote calls; to enable, configure "
             "'enable_script_checks' to true"
         )
+
+
+def require_short_id(check_id: str) -> None:
+    """Raises `DefinitionError` for an ID that the catalog would refuse."""
+    if problem := long_check_id(check_id):
+        raise DefinitionError(problem)
 
 
 def require_room(service: NodeService, checks: int, token: str) -> None:

@@ -25,6 +25,7 @@ from proconsul.agent.services.definitions import (
     completed,
     require_room,
     require_runnable,
+    require_short_id,
     service_check,
 )
 from proconsul.agent.services.in_order import InOrder
@@ -112,6 +113,7 @@ class Registrations:
         """Register or replace services that came over HTTP, and keep them. Raises `ProconsulError`."""
         made = [await in_slices(self._defined(each, local=False)) for each in definitions]
         for each in made:
+            require_short_id(max(each.checks, key=len, default=""))
             before = () if replace_existing_checks else self._state.checks_of(each.service.id)
             count = len(each.checks.keys() | {check.check_id for check in before})
             require_room(each.service, count, each.token)
@@ -202,6 +204,7 @@ class Registrations:
         """Register or replace a check that came over HTTP, and keep it. Raises `ProconsulError`."""
         require_runnable(definition, self._settings, local=False)
         check = definition.health_check(self._settings.identity.node_name)
+        require_short_id(check.check_id)
         if (service := self._state.owner(check)) is not None:
             others = {other.check_id for other in self._state.checks_of(service.id)}
             require_room(service, len(others | {check.check_id}), definition.token)

@@ -219,3 +219,16 @@ def test_the_event_loop_touches_no_file_of_a_registration(
     _run(test, tmp_path)
     assert threads
     assert threading.main_thread() not in threads
+
+
+def test_a_check_id_that_the_catalog_would_refuse_is_refused_at_once() -> None:
+    async def test(registrations: Registrations, state: LocalState) -> None:
+        refused = pytest.raises(DefinitionError, match="CheckID: 2049 characters are too many")
+        with refused:
+            await registrations.register_check(CheckDefinition(name="c" * 2049, ttl_ns=1))
+        with refused:
+            check = CheckType(check_id="c" * 2049, ttl_ns=1)
+            await registrations.register_services([_service("a", check)])
+        assert not state.checks()
+
+    _run(test)
