@@ -1,6 +1,6 @@
-"""Requests that make an agent work much for few bytes: small bodies, local checks and heavy rows.
+"""Small requests that cause an agent much work: costly bodies, local checks and heavy rows.
 
-What they register is removed again, so that later requests meet the same state.
+Each scenario removes its registrations again, so that later requests meet the same state.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ _CONNECTIONS = 5
 _TTL = {"TTL": "1h"}
 _LARGE_TAGS = ["<" * 60_000]
 _SLOW = "(?i:[a-z]){0}" * 300
+"""An expression that takes long to compile."""
 _SETTLING_S = 1.0
 """How long the checks run before they are removed."""
 _READS = (
@@ -27,12 +28,12 @@ _READS = (
 
 
 def _small(method: str, path: str, body: object) -> Send:
-    """A body that is small enough to be decoded before its token is checked."""
+    """Sends a body that is small enough to be decoded before its token is checked."""
     return ask(method, path, json.dumps(body, separators=(",", ":")).encode(), count=_CONNECTIONS)
 
 
 def _registered(count: int, **fields: object) -> Send:
-    """Registers so many instances of `web` with the leader's agent, reads them, and removes them.
+    """Registers `count` instances of `web` with the leader's agent, reads them, and removes them.
 
     `OWN` in a field stands for the instance's ID.
     """

@@ -1,4 +1,4 @@
-"""What a machine that poses as another agent can send: floods by RPC, gossip and Raft.
+"""Floods by RPC, gossip and Raft from a machine that poses as another agent.
 
 None of them introduces a member or a later term, so that the cluster stays as it was.
 """
@@ -23,11 +23,12 @@ from proconsul.wire.netrpc import encode_request
 
 _MULTIPLEX, _USER = b"\x04", b"\x08"
 _ENTRIES = b"\x01\x00\x81\xa7Entries"
-"""A connection for Raft, up to the entries of its first request."""
+"""The first bytes of a Raft connection, up to the entries of its first request."""
 _DATA, _WINDOW, _SYN = 0, 1, 1
 _SLOW = "(.?){120}$"
+"""An expression that takes long to match."""
 _LTIME = 400
-"""Later than the cluster's own events and queries, and earlier than those of other scenarios."""
+"""A Lamport time after the cluster's own events and queries, and before those of other scenarios."""
 
 
 def _held(port: int, count: int, payload: Callable[[], bytes]) -> Send:

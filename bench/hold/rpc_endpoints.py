@@ -30,7 +30,7 @@ def _send(target: Target, method: str, body: bytes, count: int = 1) -> str:
 
 
 def _call(method: str, fields: Callable[[], dict[str, object]], who: str = NOBODY) -> Send:
-    """The same call on four connections. Its fields are made only when it is sent."""
+    """Sends the same call on four connections. Its fields are made only when it is sent."""
 
     def send(target: Target) -> str:
         body = {"Datacenter": "dc1", "Token": target.token(who), **fields()}

@@ -168,7 +168,9 @@ def _comparable(result: object) -> object:
 
 @settings(max_examples=400, deadline=None)
 @given(st.lists(_COMMAND, min_size=1, max_size=8))
-def test_readers_see_nothing_before_the_last_step_and_then_all(commands: list[bytes]) -> None:
+def test_readers_see_nothing_before_the_last_step_and_everything_after_it(
+    commands: list[bytes],
+) -> None:
     at_once, in_steps = _world(), _world()
     for index, command in enumerate(commands, start=20):
         expected, before = at_once.apply(index, command), _seen(in_steps)

@@ -16,7 +16,7 @@ LINE_S = 2e-6
 
 
 class Lines:
-    """Counts the lines that this thread runs. `turns` takes that number for the time."""
+    """Counts the lines that this thread runs. `turns` uses that number as its clock."""
 
     def __init__(self, *ignored: str) -> None:
         """Lines do not count in files whose paths end with one of `ignored`."""

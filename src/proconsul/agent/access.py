@@ -53,9 +53,9 @@ class Access:
         return self._resolver.known(token)
 
     def has_been_valid(self, token: str) -> bool:
-        """Returns True if the token has existed, so that it identifies a client. This grants no rights.
+        """Returns True if the token is known to have existed, and so identifies a client. It grants nothing.
 
-        It does not wait. If servers have to be asked about the token, later calls get their answer.
+        This does not wait. If the servers have to be asked, it returns False until they have answered.
         """
         if token in self._valid:
             return True

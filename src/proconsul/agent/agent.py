@@ -56,7 +56,7 @@ log = logging.getLogger("proconsul.agent")
 FIRST_PROBES_S = 0.5
 """A restarted agent looks at its services before it tells the catalog anything about them."""
 FLUSH_S_MAX = 5.0
-"""How long an agent that ends waits for the files of its registrations."""
+"""How long a stopping agent waits until the files of its registrations are written."""
 NEW_LEADER_S_MAX = 3.0
 """Agents compare what they have with a new leader within this time, not all at once."""
 

@@ -140,7 +140,7 @@ class Entries:
 
 
 def question_bytes(request: Any) -> int:
-    """Estimates the memory for a request, its key and its encoding on the way to a server."""
+    """Estimates the memory for the three copies of a request: itself, its key and its encoding."""
     return 3 * len(encode(request))
 
 

@@ -116,7 +116,7 @@ class UserEvents:
         self._recent: deque[HeardEvent] = deque(maxlen=EVENTS_MAX)
         self._changed = asyncio.Event()
         self._waiting: deque[HeardEvent] = deque()
-        """The filters of the first one are being applied."""
+        """Events in the order of their arrival. The filters of the first one are being applied."""
         self._turns = Turns()
 
     def recent(self) -> list[HeardEvent]:
@@ -153,7 +153,7 @@ class UserEvents:
                 self._turns.slice_by_slice(self._filtered())
 
     def _filtered(self) -> Steps[None]:
-        """Applies the filters of the waiting events in order. Their senders may have chosen slow ones."""
+        """Applies the filters of the waiting events in order, and in steps, since they may be slow."""
         while self._waiting:
             event = self._waiting[0].event
             try:

@@ -35,7 +35,7 @@ class ServerList:
         self._rng = rng
         self._servers: OrderedDict[str, ServerMeta] = OrderedDict()
         self._names: dict[tuple[str, tuple[str, int]], str] = {}
-        """The names by ID and address. A server with another address is a copy, or has moved."""
+        """The names by ID and address. The ID alone does not suffice, since a copied machine has the same."""
         self.offline = True
         """True if no server is known, or if none answered during the last shuffle."""
 

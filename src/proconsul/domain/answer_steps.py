@@ -15,14 +15,15 @@ from typing import Any, get_origin
 import msgspec
 from msgspec import UNSET
 
-from proconsul.domain.base import certain, encode
+from proconsul.domain.base import encode, non_optional
 from proconsul.domain.catalog import HealthCheck, Node, NodeService, ServiceNode
 from proconsul.domain.kv import DirEntry
 from proconsul.util.steps import Steps
 
 FEW_ROWS = 16
+"""The most rows in a short list or map."""
 VALUES_BYTES_MAX = 256 * 1024
-"""The values of several keys are short up to this size together."""
+"""Several keys count as short if their values have at most this size together."""
 PORTION_BYTES = 32 * 1024
 """The size of one step, which takes a fraction of a millisecond."""
 _ROWS = frozenset({Node, NodeService, ServiceNode, HealthCheck})
@@ -83,7 +84,7 @@ def encode_steps(value: Any) -> Steps[list[bytes]]:
 
 
 def _write(value: Any, portion: bytearray) -> Steps[None]:
-    """Adds a list, map or struct to `portion`. Yields whenever that is full."""
+    """Adds a list, map or struct to `portion`. Yields whenever the portion is full."""
     if isinstance(value, msgspec.Struct):
         for before, member in members(value):
             yield from _write_one(before, member, portion)
@@ -121,7 +122,7 @@ def _nested_fields(type_: type) -> tuple[str, ...]:
 
 
 def _nests(type_: Any) -> bool:
-    type_ = certain(type_)
+    type_ = non_optional(type_)
     if get_origin(type_) in _CONTAINERS or type_ is DirEntry:
         return True
     return isinstance(type_, type) and bool(_nested_fields(type_))

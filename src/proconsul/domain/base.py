@@ -78,8 +78,8 @@ class SelfMarshalled(GoStruct, frozen=True, gc=False):
 
 
 @cache
-def certain(type_: Any) -> Any:
-    """Returns the type of a field that is neither nil nor unset."""
+def non_optional(type_: Any) -> Any:
+    """Returns `X` for `X | None` and `X | UnsetType`. Other types are returned unchanged."""
     if get_origin(type_) in {UnionType, Union}:
         return next(arg for arg in get_args(type_) if arg not in {NoneType, UnsetType})
     return type_
@@ -91,7 +91,7 @@ def raw_bytes(data: bytes | None) -> Raw:
 
 
 def raw_head(size: int) -> bytes:
-    """Returns what precedes the content of a byte field."""
+    """Returns the msgpack header of a byte field with `size` bytes."""
     if size < 32:
         return bytes((0xA0 | size,))
     if size < 1 << 16:
@@ -200,7 +200,7 @@ def _shape(tree: object, type_: Any) -> object:
         return tree.decode("utf-8", "surrogateescape")
     origin, arguments = _parts(type_)
     if origin in {UnionType, Union}:
-        return None if tree is None else _shape(tree, certain(type_))
+        return None if tree is None else _shape(tree, non_optional(type_))
     if origin is Annotated:
         return msgspec.convert(tree, type_)
     if type_ is Raw:

@@ -26,12 +26,12 @@ NAME_CHARS_MAX = 1024
 REPEATED_CHARS_MAX = 64 * 1024
 """The limit for the texts that are repeated in other rows, such as all tags of a service."""
 SETTINGS_CHARS_MAX = 1 << 20
-"""The limit for the texts in a service's proxy, which may have Envoy's own configuration."""
+"""The limit for the texts in a service's proxy, which may contain Envoy's own configuration."""
 
 _KINDS = frozenset({
     c.TYPICAL, c.CONNECT_PROXY, *c.GATEWAY_KINDS, "typical", "api-gateway", "destination", "connect-enabled",
 })  # fmt: skip
-"""The kinds of all versions of Consul. Each kind keeps a row in the table of indexes for ever."""
+"""The kinds of all versions of Consul. Others are refused, since each kind leaves an index row for ever."""
 _NO_PROXY = c.ConnectProxyConfig()
 
 

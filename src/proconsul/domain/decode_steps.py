@@ -15,7 +15,7 @@ import msgpack
 import msgspec
 from msgspec import Raw
 
-from proconsul.domain.base import SelfMarshalled, certain, decode
+from proconsul.domain.base import SelfMarshalled, decode, non_optional
 from proconsul.util.errors import WireError
 from proconsul.util.nesting import is_deeper, items_in
 from proconsul.util.steps import Steps
@@ -38,15 +38,16 @@ LONG_TEXT_BYTES_MAX = 1 << 20
 """The limit for texts in free-form data and in `_LONG_TEXTS`."""
 _LONG_TEXTS = frozenset({"Output", "Notes", "Body", "Rules", "Description", "Filter"})
 _LONG_LISTS = frozenset({"AccessorIDs", "PolicyIDs", "RoleIDs"})
-"""These have no limit, since replication sends the IDs of all changed rows."""
+"""These lists have no limit, since replication sends the IDs of all changed rows."""
 _FIELDS_MAX = 256
+"""The limit for the fields of a struct. Real ones have a few dozen."""
 _NESTING_MAX = 48
 """Levels of lists and maps. This allows the levels that JSON may have (`go_parse`), and those around them."""
 
 _LISTS = {**dict.fromkeys(range(0x90, 0xA0), 0), 0xDC: 2, 0xDD: 4}
 _MAPS = {**dict.fromkeys(range(0x80, 0x90), 0), 0xDE: 2, 0xDF: 4}
 _TEXTS = {0xC4: 1, 0xC5: 2, 0xC6: 4, 0xD9: 1, 0xDA: 2, 0xDB: 4}
-"""By the first byte of a value: how many bytes its length has."""
+"""These three map the first byte of a value to the number of bytes that hold its length."""
 _HEADS = bytes((*_LISTS, *_MAPS))
 _TRUNCATED = "malformed msgpack: truncated"
 
@@ -96,7 +97,7 @@ class Reader:
             return self._piece(run, type_, field, depth)
         if depth > _NESTING_MAX:
             raise WireError("value nested too deeply")
-        start, wanted = self._at, certain(type_)
+        start, wanted = self._at, non_optional(type_)
         first, size = self._head()
         if first in _TEXTS:
             self._skip_text(size, wanted, field)
@@ -190,7 +191,10 @@ class Reader:
         return first, int.from_bytes(length, "big") if width else first & 0x0F
 
     def _runs(self, size: int, *, is_map: bool) -> Iterator[bytes | None]:
-        """Yields `size` items as short lists or maps, and None for a large item, which the caller reads."""
+        """Yields the next `size` items as short encoded lists or maps.
+
+        For an item that is larger than a piece, it yields None, and the caller must read that item.
+        """
         while size:
             count, run = self._run(size, is_map=is_map)
             size -= count or 1
@@ -219,7 +223,7 @@ class Reader:
 
 
 def _check_depth(data: bytes | memoryview, depth: int) -> None:
-    """Checks a small value at level `depth`. Even a small one may be nested in a thousand levels."""
+    """Raises `WireError` if a small value at level `depth` is nested too deeply. A level needs one byte."""
     levels = _NESTING_MAX - depth
     # Bytes of text may look like the first bytes of lists and maps, so this is an upper bound.
     containers = len(data) - len(bytes(data).translate(None, _HEADS))

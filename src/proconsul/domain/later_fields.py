@@ -120,7 +120,8 @@ def _asks(value: Any) -> bool:
 def _cut(value: Any, paths: _Paths, wanted: set[str], kept: Container[str]) -> Steps[Any]:
     """Returns `value` without the fields of `paths`. Searches the items of lists, too.
 
-    The paths of fields that request something are added to `wanted`. These stay if they are in `kept`.
+    The paths of fields that request something are added to `wanted`. Such a field is not removed if its
+    path is in `kept`.
     """
     if isinstance(value, list):
         items = []

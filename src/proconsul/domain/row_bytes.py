@@ -8,20 +8,20 @@ from __future__ import annotations
 from proconsul.domain.catalog import HealthCheck, NodeService
 
 _ROW_BYTES, _TAG_BYTES = 256, 16
-"""What a row and a tag weigh in addition to their texts."""
+"""The bytes that a row and a tag count in addition to their texts."""
 
 
 def tags_bytes(tags: list[str] | None) -> int:
-    """Returns the weight of a list of tags."""
+    """Returns the estimated bytes of a list of tags."""
     return sum(map(len, tags), len(tags) * _TAG_BYTES) if tags else 0
 
 
 def repeated_bytes(service: NodeService) -> int:
-    """Returns the weight of each check of a service, without the check's own texts."""
+    """Returns the estimated bytes of each check of a service, without the check's own texts."""
     return _ROW_BYTES + len(service.id) + len(service.service) + tags_bytes(service.tags)
 
 
 def check_bytes(row: HealthCheck) -> int:
-    """Returns the weight of a check."""
+    """Returns the estimated bytes of a check."""
     texts = len(row.output) + len(row.notes) + len(row.service_id) + len(row.service_name)
     return _ROW_BYTES + texts + tags_bytes(row.service_tags)

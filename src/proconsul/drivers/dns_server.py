@@ -127,9 +127,9 @@ class _Datagrams:
         self._queues.clear()
 
     def _readable(self) -> None:
-        """Answers for a slice of time, and then only sorts datagrams by client.
+        """Answers datagrams for a slice of time, and queues further ones by client.
 
-        In the socket's buffer, a question would wait for all earlier ones of a client that floods it.
+        If they stayed in the socket's buffer, the questions of other clients would wait behind a flood.
         """
         until = time.perf_counter() + SLICE_S
         for count in range(BATCH):
@@ -165,7 +165,7 @@ class _Datagrams:
         self._queued_bytes += size
 
     def _answer_queued(self) -> None:
-        """Answers for a slice of time. The clients take turns."""
+        """Answers queued datagrams for a slice of time. The clients take turns."""
         until = time.perf_counter() + SLICE_S
         try:
             while self._queues and time.perf_counter() < until:

@@ -14,11 +14,13 @@ from typing import Any
 from proconsul.util.steps import Steps, emptied
 
 LONG_ROWS = 50_000
+"""A shorter list is freed within 2.5 ms."""
 LOOK_S = 0.5
+"""The pause between two searches for lists that are no longer used."""
 
 
 class Freeing:
-    """Keeps one more reference to long lists, and empties each when that is the only one."""
+    """Keeps one more reference to long lists, and empties each list when no other reference is left."""
 
     def __init__(self, run: Callable[[Steps[None]], None]) -> None:
         """`run` runs steps in slices."""
@@ -26,7 +28,7 @@ class Freeing:
         self._kept: list[list[Any]] = []
 
     def add(self, rows: list[Any]) -> None:
-        """Takes a list. Short ones are ignored."""
+        """Frees `rows` in slices once it is no longer used. Short lists are ignored."""
         if len(rows) < LONG_ROWS or any(rows is kept for kept in self._kept):
             return
         if not self._kept:

@@ -38,7 +38,7 @@ class Joint(Generic[T]):
         mine = asyncio.shield(work)
         try:
             result = yield from mine.__await__()
-            if self._askers > UNTIMED:  # each of them goes on to show or send the result
+            if self._askers > UNTIMED:  # each of them will encode or send the result
                 yield from self._turns.one_by_one().__await__()
             return result
         finally:

@@ -26,6 +26,7 @@ REDIRECTS_MAX = 10
 _CHUNK_BYTES = 8192
 """How much is parsed in one turn of the loop. It may hold thousands of headers."""
 _REASON_CHARS_MAX = 256
+"""The limit for the text after the status code, which becomes part of the check's output."""
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
 _REDIRECTS_AS_IS = frozenset({307, 308})
 USER_AGENT = "Consul Health Check"

@@ -1,7 +1,7 @@
 """Runs the agent's own long work in slices.
 
-Unlike `Turns`, this never refuses or stops work. It is for work that one task does at a time and that has to
-be completed, not for the requests of clients.
+Unlike `Turns`, this never refuses or stops work. It is for work that has to be completed and that does not
+run in many tasks at once. It is not for the requests of clients.
 """
 
 from __future__ import annotations

@@ -23,6 +23,7 @@ READ_LOW_WATER = 64 * 1024
 CLOSE_TIMEOUT_S = 5.0
 """How long `aclose` waits until queued bytes are sent."""
 _FULL_READ_BYTES = 250_000
+"""A read of this size has about filled the event loop's buffer, so more bytes are probably waiting."""
 UNACKED_S_MAX = 20.0
 KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_COUNT = 15, 15, 4
 

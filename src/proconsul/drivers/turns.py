@@ -2,10 +2,10 @@
 
 Work is written as `util.steps.Steps`. What fits into the present turn of the loop runs at once, within the
 caller's own call, so that short work costs nothing more. The rest waits. A turn of the loop runs at most one
-slice of waiting work: of the client that has used the least time so far, and of its work that has used the
-least. A client with many requests therefore delays only itself, and a short request overtakes long ones, even
-those of the same client. The long ones of one client run one after the other, since a half-finished answer
-needs memory, too.
+slice of waiting work. It chooses the client that has used the least time so far, and that client's work that
+has used the least. A client with many requests therefore delays only itself, and a short request overtakes
+long ones, even those of the same client. The long ones of one client run one after the other, since a
+half-finished answer needs memory, too.
 
 If many tasks wait for the same event, they continue a few at a time (`one_by_one`).
 """
@@ -38,8 +38,8 @@ UNTIMED = 4
 """How many callbacks run without checking the time, since checking costs a little, too."""
 
 RESTING_TURNS = 4
-"""After a slice, so many turns of the loop have none, unless they take as long as the slice did. A short
-request needs several turns, and would otherwise wait for a slice in each of them."""
+"""After a slice, the next one waits for this many turns of the loop, but no longer than the slice took. A
+short request needs several turns, and would otherwise wait for a slice in each of them."""
 
 LONG_S = 0.02
 """Work that has used this much time runs in the order in which the client requested it."""
@@ -188,7 +188,7 @@ class Crowd:
 
         self.later(proceed)
         await mine
-        # The tasks of one turn may be much slower than those from which their number was estimated.
+        # The number of tasks in a turn is estimated from earlier ones, which may have been much faster.
         while not self._time.is_left():  # noqa: ASYNC110 - at most the few that were woken together
             await asyncio.sleep(0)
 
@@ -326,7 +326,7 @@ class Turns:
         self._resting_until = ended + (ended - started)
 
     def _run_slices(self, until: float) -> None:
-        left_s = self._slice_s  # choosing among thousands takes time, too
+        left_s = self._slice_s  # choosing among thousands of clients takes time, too
         while self._clients and left_s > 0:
             waiting_client, waiting = min(self._clients.items(), key=lambda item: item[1].used_s)
             work = min(waiting.works, key=lambda w: min(w.used_s, LONG_S))

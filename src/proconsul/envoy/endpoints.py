@@ -49,7 +49,7 @@ def assignment(cluster: str, priorities: tuple[Priority, ...]) -> Steps[tuple[Re
 
 @lru_cache(maxsize=32)  # the proxies of one agent often have the same upstreams
 def _kept(_cluster: str, _priorities: tuple[Priority, ...]) -> list[tuple[Resource, bool]]:
-    """Returns the cached list for an assignment. It is empty until there is one."""
+    """Returns a list in which the assignment is cached, because `lru_cache` cannot cache steps."""
     return []
 
 

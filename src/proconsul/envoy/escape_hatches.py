@@ -35,14 +35,14 @@ _PACKAGE = re.compile(r"type\.googleapis\.com/((?:envoy|xds|udpa)(?:\.[a-z][a-z0
 
 @dataclass(frozen=True, slots=True)
 class Parsed:
-    """Stands for the JSON of a setting once it is parsed."""
+    """Replaces the JSON of a setting after parsing. It holds the encoded message or the error."""
 
     encoded: bytes = b""
     error: str = ""
 
     @override
     def __str__(self) -> str:
-        """`Settings.text` then shows that the setting is set, without formatting the bytes."""
+        """Returns a short text, so that `Settings.text` finds the setting without formatting the bytes."""
         return "parsed"
 
 
@@ -53,7 +53,7 @@ def has_resources(proxy: ConnectProxyConfig) -> bool:
 
 
 def with_parsed_resources(proxy: ConnectProxyConfig) -> ConnectProxyConfig:
-    """Returns the proxy with `Parsed` in place of each such JSON.
+    """Returns the proxy with `Parsed` in place of each listener or cluster that is given as JSON.
 
     This takes up to 0.3 s for each, imports modules and cannot be done in steps, so call it on a thread.
     """

@@ -20,7 +20,7 @@ class Settings:
 
     def __init__(self, config: Any) -> None:
         self.values: dict[str, Any] = {}
-        """By their names in lower case."""
+        """The settings by their names in lower case."""
         blocks = config if isinstance(config, list) else [config]  # HCL makes a list of a block
         for block in blocks:
             if block and isinstance(block, Mapping):

@@ -226,7 +226,7 @@ def load_request(pem: str) -> tuple[x509.CertificateSigningRequest, PublicKey]:
 
 
 def _has_more_parts(der: bytes, parts_max: int) -> bool:
-    """Counts values in DER (X.690), also within strings of octets, which hold the extensions."""
+    """Returns True if DER (X.690) has more values than this. Octet strings are searched for extensions."""
     left = [memoryview(der)]
     for _ in range(parts_max):
         if not left:

@@ -60,7 +60,9 @@ class ConnectionLimiter:
 
 
 UNSENT_BYTES_MAX = 256 << 20
+"""The limit for the unread answers of all streams together."""
 WAITERS_PER_TURN = 32
+"""How many waiting requests begin in one turn of the event loop."""
 
 
 class Pace:

@@ -48,7 +48,7 @@ _BY_TYPE_BYTE = {p.type_byte: p for p in Purpose if p.type_byte is not None}
 BUDGET = Budget(96 << 20, 96 << 20)
 """For one multiplexed connection: a few requests of the largest size, and many normal ones beside them."""
 STREAMS_PER_CONNECTION = 200
-"""A client may have this many streams for each connection that it may have, on any of its connections."""
+"""A client's limit of streams, on all its connections together, is this times its limit of connections."""
 ENDING_S = 10.0
 """How long the streams of a closed connection may take to end one after the other."""
 

@@ -28,9 +28,9 @@ REQUEST_BYTES_MAX = LARGE_REQUEST_BYTES_MAX
 MESSAGE_S = 60.0
 """How long one message may take to arrive. Callers give up much earlier."""
 ANSWER_BYTES_PER_MESSAGE_S = 4 << 20
-"""The peer has `MESSAGE_S` to read an answer, and as much again for each time this size."""
+"""The peer has `MESSAGE_S` to read an answer, and `MESSAGE_S` more for every 4 MiB of it."""
 COUNTED_ANSWER_BYTES = 8192
-"""Smaller answers that are not read need less memory than their streams, whose number is limited."""
+"""Smaller unread answers are not counted. They need less memory than their streams, which are limited."""
 
 Dispatch: TypeAlias = Callable[[str, bytes, PeerInfo], Awaitable[list[bytes]]]
 """(method, body, caller) -> body of the answer, in parts. The text of a `ProconsulError` is sent as the
@@ -48,7 +48,7 @@ class RpcServerSession:
         request_bytes_max: int = REQUEST_BYTES_MAX,
         shared: SharedLimits | None = None,
     ) -> None:
-        """Without `shared`, this stream has its limits to itself."""
+        """Without `shared`, this stream shares its limits with no other."""
         self._stream, self._dispatch, self._metrics = stream, dispatch, metrics
         self._decoder = request_decoder(request_bytes_max, methods.request_bytes_max)
         self._shared = shared or SharedLimits()

@@ -38,6 +38,7 @@ log = logging.getLogger("proconsul.rpc")
 CONTROL_BACKLOG_BYTES = 4 * 1024 * 1024
 """If a peer reads nothing but makes us answer (pings, resets), it is disconnected beyond this."""
 ENDED_AT_ONCE = 16
+"""How many streams of a closed session are ended in one call."""
 
 
 class Budget(NamedTuple):

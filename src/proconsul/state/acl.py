@@ -30,6 +30,7 @@ BOOTSTRAP = "acl-token-bootstrap"
 """Index of the last bootstrap."""
 _BUILTIN = "builtin global-management policy is not permitted"
 _ROW_EFFORT = 16
+"""The microseconds that checking a token, policy or role costs in addition to its changes."""
 
 
 # --- tokens

@@ -47,7 +47,9 @@ T = TypeVar("T")
 
 _UUID_PREFIX_LENGTH_MIN = 2
 _SPELLINGS_KEPT_MIN = 1024
+"""The spellings of a service's name are cached if it has more instances than this."""
 _MERGED_WATCHES_MAX = 64
+"""A query about more services than this watches the whole catalog."""
 
 TAGS_PER_ROW = 16
 """Tags that cost as much as an instance. A service's instances can have a million together."""
@@ -86,16 +88,15 @@ class CatalogQueries:
     Long results are computed in steps, and all of them show the state at the first step.
     """
 
-    __slots__ = ("_spelled", "_tables", "_watches")
+    __slots__ = ("_kept_spellings", "_spellings_version", "_tables", "_watches")
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
         self._tables = tables
         self._watches = watches
-        self._spelled: tuple[tuple[int, int], dict[int, tuple[object, tuple[str, ...]]]] = (
-            (-1, 0),
-            {},
-        )
-        """A version of the services, and by the identity of a group: the group and its names."""
+        self._kept_spellings: dict[int, tuple[object, tuple[str, ...]]] = {}
+        """Large groups of instances, each with the different names in it, by the `id` of the group."""
+        self._spellings_version = (-1, 0)
+        """The version of the services for which `_kept_spellings` is valid."""
 
     def _index_of(self, *tables: str) -> int:
         return max(self._tables().max_index(*tables), 1)
@@ -111,9 +112,9 @@ class CatalogQueries:
         return Answer(index, None, watch)
 
     def merged(self, first: Watch, of_services: list[Watch]) -> Watch:
-        """Returns a watch that fires when one of these would. For many, it fires at any change here."""
+        """Returns a watch that fires when one of these would. For many, any catalog change fires it."""
         if len(of_services) > _MERGED_WATCHES_MAX:
-            # The first one is the oldest, and so knows of all changes since the query began.
+            # `first` is the oldest watch, so the result covers all changes since the query began.
             of_services = [Watch(self._watches, (NODES, SERVICES, CHECKS))]
         return reduce(Watch.merged, of_services, first)
 
@@ -166,7 +167,8 @@ class CatalogQueries:
             return ""
         ids, found = list(self._tables().node_ids), list[str]()
         for start in range(0, len(ids), SORTED_AT_ONCE):
-            found += [one for one in ids[start : start + SORTED_AT_ONCE] if one.startswith(prefix)]
+            batch = ids[start : start + SORTED_AT_ONCE]
+            found += [node_id for node_id in batch if node_id.startswith(prefix)]
             yield
         return self._tables().node_ids.get(found[0], "") if len(found) == 1 else ""
 
@@ -298,9 +300,9 @@ class CatalogQueries:
         if len(group) <= _SPELLINGS_KEPT_MIN:
             return dict.fromkeys(group.values())
         version = (self._watches.generation, t.max_index(SERVICES))
-        if self._spelled[0] != version:
-            self._spelled = version, {}
-        kept = self._spelled[1]
+        if self._spellings_version != version:
+            self._spellings_version, self._kept_spellings = version, {}
+        kept = self._kept_spellings
         if id(group) not in kept:
             kept[id(group)] = group, tuple(dict.fromkeys(group.values()))
         return kept[id(group)][1]
@@ -560,7 +562,7 @@ def _by_node(
     rows_of: Callable[[str], NodeRows | None],
     make: Callable[[NodeRows, list[str]], Steps[list[T]]],
 ) -> Steps[list[T]]:
-    """What `make` gives for each node and its services among the instances; each group in order.
+    """Calls `make` for each node with the keys of its instances, and joins the results, group by group.
 
     `make` must take what it needs from the rows in its first step, because they may change afterwards.
     """

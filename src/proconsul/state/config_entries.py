@@ -153,11 +153,11 @@ class ConfigEntryQueries:
         return self._tables().config_entries.get(entry_key(kind, name))
 
     def leading_to(self, service: str) -> Steps[list[str]]:
-        """Returns the service and all whose discovery chains lead to it, directly or not, in lower case."""
+        """Returns the service and all services whose discovery chains reach it, in lower case."""
         callers: dict[str, list[str]] = {}
         for name in list(self._tables().config_references):
             keys = self._tables().config_references.get(name, ())
-            callers.setdefault(name.lower(), []).extend(of for _, of in keys)
+            callers.setdefault(name.lower(), []).extend(caller for _, caller in keys)
             yield
         found = [service.lower()]
         seen = set(found)

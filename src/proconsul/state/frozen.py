@@ -25,7 +25,7 @@ class Moment(Generic[V]):
         self.before: dict[str, V | None] = {}
         """The rows of this moment that changed before `later` began. None means that there was no row."""
         self.later: Moment[V] | None = None
-        """The next moment that somebody reads. It knows of the changes since it began."""
+        """The next moment that somebody reads. It has the rows that changed since it began."""
 
     def get(self, key: str) -> V | None:
         """Returns the row of `key`, or None if there was none. It is valid until the end of this step."""
@@ -59,7 +59,7 @@ class Views(Generic[V]):
         return self._newest is not None and self._newest() is not None
 
     def moment(self) -> Moment[V]:
-        """Returns the rows as they are now. All who ask before the next change share the result."""
+        """Returns the rows as they are now. All callers before the next change share the result."""
         if self._pinned is not None:
             return self._pinned
         newest = None if self._newest is None else self._newest()

@@ -23,6 +23,7 @@ from proconsul.util.steps import Steps
 _KINDS = (INGRESS_GATEWAY, TERMINATING_GATEWAY)
 """The kinds of config entries from which this table is derived."""
 _ROW_EFFORT = 4
+"""The microseconds that making a row costs in addition to its changes."""
 
 
 def entry_written(

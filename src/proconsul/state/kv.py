@@ -27,10 +27,11 @@ SCOPES_WATCHED_MAX = 64
 COMMITS_COMPARED_MAX = 256
 """After so many commits, a list is made again: to compare their keys with its prefix would take longer."""
 TOUCHED_MAX = 64
-"""Up to this many keys of a deleted tree are reported to the watches one by one, and more as a whole."""
+"""Up to this many keys of a deleted tree are reported to the watches one by one, a larger tree as a whole."""
 _ROWS_PER_LIST_STEP = 16 * ROWS_PER_STEP
-"""These rows are only collected."""
+"""Listing only collects the rows, so a step may have more of them than usual."""
 _CUT_EFFORT = 100
+"""The microseconds that cutting a tree out of the table costs."""
 
 _Part = SortedRows[DirEntry] | dict[str, DirEntry]
 

@@ -141,7 +141,7 @@ _decode_entry = msgspec.msgpack.Decoder(DirEntry).decode
 
 
 def _keys(tx: Transaction, records: list[bytes]) -> None:
-    """Inserts rows of the key-value store. Those without a lock go in together, which is much faster."""
+    """Inserts rows of the key-value store together, which is much faster than one by one."""
     rows: dict[str, DirEntry] = {}
     for record in records:
         body = record[1:]

@@ -24,6 +24,7 @@ from proconsul.util.untracked import untracked
 V = TypeVar("V")
 
 CHUNK_ROWS_MAX = 512
+"""A larger chunk is split, so that copying one before a write stays cheap."""
 _UNKNOWN = -1
 _LAST_CHARACTER = "\U0010ffff"
 _KEYS, _NEWEST = attrgetter("keys"), attrgetter("newest")
@@ -207,7 +208,7 @@ class SortedRows(Generic[V]):
             yield
 
     def _own(self, place: int) -> _Chunk[V]:
-        """Returns the chunk at `place`, which may be changed then."""
+        """Returns the chunk at `place` for changing it. A shared chunk is first replaced by a copy."""
         chunk = self._chunks[place]
         if chunk.is_shared:
             keys = untracked(chunk.keys.copy())
@@ -239,6 +240,6 @@ def _joined(left: _Chunk[V], right: _Chunk[V]) -> list[_Chunk[V]]:
 
 
 def _behind(keys: list[str], prefix: str) -> int:
-    """Returns the place in sorted `keys` behind all that start with `prefix`, or would."""
+    """Returns the first place in sorted `keys` after the range of keys that start with `prefix`."""
     kept = prefix.rstrip(_LAST_CHARACTER)
     return bisect_left(keys, kept[:-1] + chr(ord(kept[-1]) + 1)) if kept else len(keys)

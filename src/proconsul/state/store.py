@@ -45,7 +45,7 @@ class Store:
 
     def __init__(self) -> None:
         self._tables = Tables()
-        """What readers see."""
+        """The tables that readers see. During a long command, these are the ones from before it."""
         self._watches = WatchRegistry()
         self.on_lock_delay: Callable[[list[str], int], None] | None = None
         """Told of keys that lost their lock with a session, and for how many ns to wait."""

@@ -44,6 +44,7 @@ GATEWAY_SERVICES = "gateway-services"
 EXTINCTION = "service_last_extinction"
 
 _RELEASE_ROWS = 512
+"""How many rows are freed in one step."""
 
 InstanceKey = tuple[str, str]
 """(node, service or check ID), both in lower case."""
@@ -120,7 +121,7 @@ class Tables:
         self.service_addresses: dict[str, dict[InstanceKey, None]] = {}
         """By each address that an instance has of its own."""
         self.service_kinds: dict[str, dict[InstanceKey, None]] = {}
-        """Proxies and gateways by their kind. Typical services are left out, since almost all are."""
+        """Proxies and gateways by their kind. Typical services are left out, since they are the majority."""
         self.connect_names: dict[str, dict[InstanceKey, str]] = {}
         """As `service_names`: what answers for a service in the mesh."""
         self.checks: dict[str, dict[str, HealthCheck]] = {}

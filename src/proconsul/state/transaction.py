@@ -22,13 +22,14 @@ V = TypeVar("V")
 CHANGES_PER_STEP = 256
 """A change costs about a microsecond, together with the code that decides on it."""
 _LARGE_ROWS = 1024
+"""In a table with more rows, new keys are hidden from the garbage collector."""
 
 
 class Unchanged:
     """The tables as they were before a long command. Readers get them while the command is half done.
 
     At first they share everything with the tables that are written. A `dict` is copied before its first
-    change, so the cost follows the kinds of rows that the command changes.
+    change, so only the tables that the command changes cost anything.
     """
 
     __slots__ = ("_names", "tables")
@@ -113,7 +114,7 @@ class Transaction:
     def is_due(self, effort: int = 0) -> bool:
         """Returns True if the command should `yield` now.
 
-        Changes are counted by themselves. `effort` is other work since the last call, in microseconds.
+        Changes are counted automatically. `effort` is other work since the last call, in microseconds.
         Counting gives the same steps on every server.
         """
         self._due_at -= effort
@@ -143,9 +144,8 @@ class Transaction:
         else:
             self._undo.append((table.pop, (key,)))
             if len(table) > _LARGE_ROWS and isinstance(key, tuple):
-                untracked(
-                    key
-                )  # otherwise the collector would visit the whole table again and again
+                # Otherwise the collector would visit the whole table again and again.
+                untracked(key)
         table[key] = row
 
     def remove(self, table: dict[K, V], key: K) -> None:
@@ -173,7 +173,7 @@ class Transaction:
             self.remove(self.group(table, key), member)
 
     def ungroup_all(self, table: dict[K, dict[Any, V]], members: dict[K, list[Any]]) -> Steps[None]:
-        """Does `ungroup` for many. All of them must be there, and each is named once."""
+        """Does the same as `ungroup` for many members. Each must be there, and be named only once."""
         for key, gone in members.items():
             if len(gone) == len(table[key]):
                 self.remove(table, key)
@@ -225,7 +225,7 @@ class Transaction:
         self.touched.update(keys)
 
     def touch_silently(self) -> None:
-        """Ends all answers that are kept, for a change that wakes nobody and moves no index."""
+        """Invalidates all cached answers, for a change that wakes nobody and moves no index."""
         self.trees.append(SortedRows())
 
     # -- the end

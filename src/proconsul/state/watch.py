@@ -18,6 +18,7 @@ T = TypeVar("T")
 Callback = Callable[[], None]
 
 _KEYS_PER_STEP = 256
+"""How many keys are looked up among the watches in one step."""
 _CHANGES_KEPT = 8192
 """How many keys are kept with the version of their last change: more than change while an answer is made."""
 _KV = "kv"
@@ -106,7 +107,7 @@ class WatchRegistry:
                 self.run(self._wake(woken))
 
     def _fired(self, touched: Iterable[Hashable], trees: Sequence[SortedRows[Any]]) -> Steps[None]:
-        """Callers that begin to wait between these steps may be woken, too. They just ask again."""
+        """Wakes the callers in steps. Those that begin to wait meanwhile may be woken, too, and ask again."""
         woken: dict[_Registration, None] = {}
         for count, key in enumerate(self._concerned(touched, trees), start=1):
             if waiting := self._by_key.get(key):
@@ -120,7 +121,10 @@ class WatchRegistry:
     def _concerned(
         self, touched: Iterable[Hashable], trees: Sequence[SortedRows[Any]]
     ) -> Iterator[Hashable]:
-        """Yields the keys of watches that a commit concerns, and None for each one that it does not."""
+        """Yields the keys of the watches that a commit concerns.
+
+        It yields None for each watch that is compared with a tree in vain, so that the caller can count it.
+        """
         lengths = list(self._prefix_lengths)
         for key in touched:
             yield key

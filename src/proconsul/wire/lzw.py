@@ -17,6 +17,7 @@ _WIDTH_MIN = 9
 _WIDTH_MAX = 12
 _CODE_MAX = (1 << _WIDTH_MAX) - 1
 _STEP_BYTES = 8192
+"""How much is compressed in one step, in less than a millisecond."""
 _LITERALS = [bytes((i,)) for i in range(256)] + [b"", b""]
 
 

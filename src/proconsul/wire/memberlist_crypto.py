@@ -145,7 +145,7 @@ class Keyring:
 
 
 def _version_of(sealed: bytes) -> int:
-    """Returns the version of encrypted bytes. Raises `WireError` if they cannot have it."""
+    """Returns the version of encrypted bytes. Raises `WireError` if it is unknown or they are too short."""
     if not sealed:
         raise WireError("Cannot decrypt empty payload")
     version = sealed[0]

@@ -104,7 +104,7 @@ def unwrap_packet(packet: bytes) -> list[tuple[int, bytes]]:
 
 
 class _Room(Struct, gc=False):
-    """What is left of the limits of one datagram."""
+    """The remaining limits while one datagram is unwrapped."""
 
     plain_bytes: int = PLAIN_PACKET_BYTES_MAX
     wrappers: int = _WRAPPERS_MAX

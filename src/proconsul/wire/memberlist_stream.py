@@ -46,6 +46,7 @@ _PORTION_BYTES, _PACKED_PORTION_BYTES = 8192, 512
 _STEP_BYTES, _PACKED_FACTOR = 64 << 10, 8
 """How much is read in one step, and how many times a compressed byte counts."""
 _SEALED_PIECE_BYTES = 256 << 10
+"""How much is decrypted in one step. The last piece may be almost twice as large."""
 _VALUE_BYTES_MAX = 64 << 10
 """The limit for a header or a row."""
 _ROWS_PER_STEP = 512

@@ -124,7 +124,7 @@ _NO_EXTENSIONS: dict[str, Any] = {"ext_hook": _refuse_extension, "timestamp": 1}
 class ItemCounter:
     """Limits the items of one value at all levels together.
 
-    Each may be one byte on the wire and need 60 in memory. There is room for `items_max` small maps.
+    An item may have one byte on the wire and need 60 in memory. The limit allows `items_max` small maps.
     """
 
     __slots__ = ("_most", "items")

@@ -16,6 +16,7 @@ _READ_BYTES = 8192
 _VALUE_BYTES_MAX = 32 << 20
 _FIELDS_MAX = 64
 _LEVELS_MAX = 1024
+"""The unpacker's own limit for nested lists and maps."""
 
 
 class StreamDecoder:
@@ -24,8 +25,8 @@ class StreamDecoder:
     Between values, the owner may take raw bytes (`next_raw`), because in Go's protocols a header may announce
     a blob. `value_bytes_max` limits a value together with the bytes that are fed after it, and
     `text_bytes_max` each text in it. Keep `items_max` small, because three bytes can announce a list that
-    is allocated at once, at each of 1,024 levels. If `long_list` is given, with a key and a number of items,
-    a map at the top may have such a list.
+    is allocated at once, at each of 1,024 levels. `long_list` is a key and a number of items: in `next_map`,
+    the list at this key may have that many.
     """
 
     __slots__ = (

@@ -25,7 +25,7 @@ MESSAGE_BYTES_MAX = 64 * 1024 * 1024
 HEADER_TEXT_BYTES_MAX = 256 * 1024
 """The error text is the only part of a header that can be long."""
 REQUEST_HEADER_BYTES_MAX = 1024
-"""A real one has less than 100 bytes. Errors repeat the name of the method."""
+"""A real header has less than 100 bytes. It is limited because errors repeat the name of the method."""
 _HEADER_FIELDS_MAX = 16
 READ_BYTES = 8192
 _UNPACKER_BYTES = 49 * 1024

@@ -34,6 +34,7 @@ ENTRY_BYTES_MAX: Final = 16 << 20
 """The limit for one entry, twice the size of our largest command."""
 
 _CONFIGURATION_BYTES_MAX: Final = 256 << 10
+"""The limit for a list of servers, which is decoded in one call."""
 
 ENTRIES_MAX: Final = 4096
 """The limit for one AppendEntries. hashicorp/raft refuses a setting above 1,024."""

@@ -23,12 +23,13 @@ from proconsul.wire.serf import (
 )
 
 _NAMES_PER_STEP = 2000
+"""How many members' status times are encoded in one step."""
 _VALUE_UNITS, _BYTES_PER_UNIT = 4, 32
 """The `Effort` of reading a value, and of its bytes."""
 _UNITS_MAX = 4_000_000
 """The limit for one state, which is enough for 200,000 members."""
 _AHEAD_BYTES = MESSAGE_BYTES_MAX + 16
-"""The unpacker always has the bytes of the longest text."""
+"""The unpacker is fed this far ahead, so that it always has the whole next text."""
 _MALFORMED = (msgpack.UnpackException, ValueError, TypeError, OverflowError)
 
 

@@ -179,7 +179,7 @@ def test_to_choose_among_many_small_works_does_not_hold_the_loop() -> None:
 
 
 @pytest.mark.parametrize("quick", [0, 2000], ids=["slow tasks", "slow tasks after quick ones"])
-def test_what_is_woken_together_goes_on_in_many_turns(quick: int) -> None:
+def test_tasks_that_are_woken_together_continue_over_many_turns(quick: int) -> None:
     async def run() -> None:
         clock = Clock()
         turns = Turns(slice_s=0.002, clock=clock)

@@ -20,7 +20,7 @@ from msgspec import Raw
 from server_support import running, server_config
 
 from proconsul.domain import decode_steps as limits
-from proconsul.domain.base import certain, encode, raw_bytes
+from proconsul.domain.base import encode, non_optional, raw_bytes
 from proconsul.domain.bounds import ITEMS_MAX, NAME_CHARS_MAX
 from proconsul.domain.config_entries import kinds
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
@@ -87,7 +87,7 @@ COUNTS = (ITEMS_MAX, limits.ITEMS_MAX)
 
 def variants(type_: Any, valid: Any, texts: tuple[str, ...], counts: tuple[int, ...]) -> Variants:
     """Yields (path, value) for values that are `valid`, except for one large text, list or map."""
-    type_ = certain(type_)
+    type_ = non_optional(type_)
     deeper = partial(variants, texts=texts, counts=counts)
     if type_ in {str, Any}:
         yield from ((f" of {len(text)}", text) for text in texts)
@@ -113,7 +113,7 @@ def _many(type_: Any, count: int) -> Raw:
 
 
 def _item(type_: Any, number: int) -> Any:
-    type_ = certain(type_)
+    type_ = non_optional(type_)
     if type_ in {str, Any}:
         return f"!{number}\udcff"
     if isinstance(type_, type) and issubclass(type_, msgspec.Struct):

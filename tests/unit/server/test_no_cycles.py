@@ -31,7 +31,7 @@ def _alive(name: str) -> int:
     return sum(type(value).__name__ == name for value in gc.get_objects())
 
 
-def test_an_http_connection() -> None:
+def test_an_ended_http_connection_leaves_no_cycle() -> None:
     async def scenario() -> None:
         server, before = HttpServer(lambda _: Response(200, b"")), _alive("Incoming")
         reader, writer = await asyncio.open_connection(*await server.listen_tcp("127.0.0.1", 0))
@@ -45,7 +45,7 @@ def test_an_http_connection() -> None:
     asyncio.run(scenario())
 
 
-def test_a_stream_of_yamux() -> None:
+def test_an_ended_yamux_stream_leaves_no_cycle() -> None:
     async def scenario() -> None:
         ours, theirs = memory_pair()
         sessions = YamuxSession(ours, client=True), YamuxSession(theirs, client=False)

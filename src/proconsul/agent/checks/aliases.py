@@ -31,13 +31,14 @@ FAILURES_MIN = 3
 BACKOFF_S_MAX = 60.0
 EXISTENCE_ATTEMPTS = 4
 PAUSE_S = 0.05
-"""The least time between two looks at the local state. Changes that come meanwhile count as one."""
+"""The least time between two evaluations of a local alias. Changes that come meanwhile count as one."""
 DENIED_S = 5.0
 """A token that may not read the followed service is tried again after this time."""
 HOPS_MAX = 8
-"""A failure is passed on through at most so many aliases. Aliases that follow each other would otherwise
+"""A failure is passed on through at most this many aliases. Aliases that follow each other would otherwise
 keep each other critical, and quote each other's output without end."""
 _QUOTING = "Aliased check "
+"""Each alias puts this before the output that it quotes, so its occurrences count the hops."""
 
 
 class AliasChecks:
@@ -64,31 +65,32 @@ class AliasChecks:
             await self._follow_local(spec)
 
     async def _follow_local(self, spec: CheckSpec) -> None:
-        changed, readable = _Signal(self._crowd), ""
-        ends = [self._state.subscribe(changed.set, each) for each in ("", spec.how.alias_service)]
+        changed, readable_name = _Signal(self._crowd), ""
+        service_ids = ("", spec.how.alias_service)  # the empty ID stands for the node's own checks
+        unsubscribes = [self._state.subscribe(changed.set, each) for each in service_ids]
         try:
             while True:
                 await self._crowd.turn()
                 changed.clear()
                 followed = self._state.service(spec.how.alias_service)
-                name = followed.service if followed else readable
-                if name != readable and await self._may_read(spec, name):
-                    readable = name
+                name = followed.service if followed else readable_name
+                if name != readable_name and await self._may_read(spec, name):
+                    readable_name = name
                     continue  # the ID may belong to another service by now
-                is_visible = followed is not None and name == readable
+                is_visible = followed is not None and name == readable_name
                 self._update(
                     spec.check_id, *(self._local_result(spec) if is_visible else _missing(spec))
                 )
                 await asyncio.sleep(PAUSE_S)
-                await changed.wait(REFRESH_S if name == readable else DENIED_S)
+                await changed.wait(REFRESH_S if name == readable_name else DENIED_S)
         finally:
-            for unsubscribe in ends:
+            for unsubscribe in unsubscribes:
                 unsubscribe()
 
     async def _may_read(self, spec: CheckSpec, name: str) -> bool:
-        """True if the check may show the health of this service, which may have come after the check.
+        """Returns True if the check may show the health of this service, which may be newer than the check.
 
-        The registration of a proxy has already needed the right to write its destination.
+        A proxy may read its destination, because its registration required the right to write that service.
         """
         check = self._state.check(spec.check_id)
         own = self._state.service(check.service_id) if check else None

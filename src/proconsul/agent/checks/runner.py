@@ -46,7 +46,7 @@ class CheckRunner:
         self._update, self._scope, self._rng = update, scope, rng
         self._probes, self._follow_alias = probes or Probes(), follow_alias
         self._crowd = Crowd()
-        """Checks that were registered together are due together, and take turns."""
+        """Checks that were registered together are due at the same time, so they start a few at a time."""
         self._specs: dict[str, CheckSpec] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._ttl: dict[str, asyncio.TimerHandle] = {}

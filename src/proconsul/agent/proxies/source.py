@@ -123,13 +123,13 @@ class ProxySource:
         answers, assembly = Answers(self._queries), Assembly(self._shared)
         unsubscribe = self._state.subscribe(answers.changed.set)
         run, last, problems = self._queries.turns.run, None, set[str]()
-        given = proxy = NodeService()
+        unparsed = proxy = NodeService()
         reading = _ReadingToken(proxy_id, token or self._default_token())
         try:
             while True:
                 answers.changed.clear()
-                if (present := await self._permitted(proxy_id, token)) is not given:
-                    given, proxy = present, await self._with_parsed_resources(present)
+                if (present := await self._permitted(proxy_id, token)) is not unparsed:
+                    unparsed, proxy = present, await self._with_parsed_resources(present)
                 kind = KINDS[proxy.kind]
                 registered = self._state.service_token(proxy_id) or self._default_token()
                 collecting = kind.snapshot(proxy, self._surroundings, answers)

@@ -96,7 +96,7 @@ def require_runnable(check: CheckType, settings: AgentSettings, *, local: bool) 
 
 
 def require_room(service: NodeService, checks: int, token: str) -> None:
-    """Raises `DefinitionError` if so many checks of this service would be too large together."""
+    """Raises `DefinitionError` if this number of checks of the service would be too large together."""
     each = repeated_bytes(service) + len(token)
     if checks * each > CHECKS_BYTES_MAX:
         raise DefinitionError(

@@ -18,8 +18,9 @@ from proconsul.drivers.slices import in_slices
 class GuardedRegistrations:
     """Changes registrations for HTTP clients. All changes outlive a restart.
 
-    A token is resolved before its request has its turn, so that others do not wait for that. The rights are
-    judged in that turn, because others may register something under the same ID until then.
+    Changes run one at a time. A token is resolved before its change is queued, so that other changes do not
+    wait for the servers. The rights are checked when the change runs, because an earlier change may have
+    registered something under the same ID.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Makes the changes of registrations one after the other."""
+"""Runs the changes of registrations one after the other."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from proconsul.drivers.scope import TaskScope
 class InOrder:
     """Runs one change at a time, because each waits for the disk and is applied in several steps.
 
-    Each begins in a new turn of the event loop. Otherwise one registration per connection could follow
-    another before any other request is served.
+    Each begins in a new turn of the event loop. Otherwise the registrations of all connections could run
+    before any other request is served.
     """
 
     def __init__(self, scope: TaskScope) -> None:

@@ -57,7 +57,7 @@ class LocalState:
         self._of_service: dict[str, dict[str, CheckEntry]] = {}
         """The same checks by service ID and check ID. Those of the node are under the empty ID."""
         self._subscribers: dict[str | None, dict[Callable[[], None], None]] = {}
-        """Ordered sets of callbacks, by the service ID that they follow."""
+        """Ordered sets of callbacks, by the service ID that they follow. Those under None follow all."""
         self.node_in_sync = False
         self.version = 0
         """Grows with every change."""
@@ -174,7 +174,7 @@ class LocalState:
         self.add_checks((check,), token, now=now)
 
     def add_checks(self, checks: Iterable[HealthCheck], token: str, *, now: float) -> None:
-        """Does the same for several checks, and reports them as one change."""
+        """Register or replace several checks as one change. Raises `LocalStateError` like `add_check`."""
         changed: set[str] = set()
         for given in checks:
             service = self.owner(given)
@@ -282,7 +282,7 @@ class LocalState:
         return self._checks
 
     def check_entries_of(self, service_id: str) -> list[CheckEntry]:
-        """Those of one service, deleted ones too."""
+        """The checks of one service, deleted ones too."""
         return list(self._of_service.get(service_id, {}).values())
 
     def forget_service(self, entry: ServiceEntry) -> None:

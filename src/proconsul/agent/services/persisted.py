@@ -74,7 +74,7 @@ class Registration:
             _write_beside(path, msgspec.json.encode(value), sync=True)
 
     def keep(self, fill: Callable[[Registration], None]) -> None:
-        """Writes what `fill` adds, and then lets it take effect. This blocks. Raises `NotKeptError`."""
+        """Writes the files that `fill` adds and moves them into place. Blocks. Raises `NotKeptError`."""
         try:
             fill(self)
             for path in self._paths:
@@ -98,18 +98,18 @@ class Persisted:
         self._checks = data_dir / "checks" if data_dir else None
         self._reports = self._checks / "state" if self._checks else None
         self._earlier_reports = _names_in(self._reports)
-        """The files of an earlier process. Knowing them saves looking for a file for each new check."""
+        """The file names of an earlier process's reports, so that a new check need not read the disk."""
         self._disk = Worker("registrations")
         self._unwritten: dict[str, StoredReport] = {}
-        """The newest report of each check that waits for the thread."""
+        """The reports that wait for the thread, by check ID. Only the newest of each check is kept."""
         self._unwritten_lock = threading.Lock()
         self._not_removed: OSError | None = None
         """Why a file could not be removed since the last call of `flushed`."""
 
     async def keep(self, fill: Callable[[Registration], None]) -> None:
-        """Writes the files that `fill` adds. It runs on the thread, so it must not read the local state.
+        """Writes the files that `fill` adds. `fill` runs on the thread, so it must not read the local state.
 
-        The caller registers only if this succeeds. Raises `NotKeptError`, and leaves what was kept before.
+        The caller registers only if this succeeds. Raises `NotKeptError`, and then the old files stay.
         """
         if self._services is not None:
             await self._disk.run(partial(Registration(self._services, self._checks).keep, fill))

@@ -52,7 +52,7 @@ log = logging.getLogger("proconsul.agent")
 
 
 class _Defined(NamedTuple):
-    """A service as its definition makes it."""
+    """The service and the checks that one definition describes."""
 
     service: NodeService
     checks: dict[str, tuple[HealthCheck, CheckType]]
@@ -138,7 +138,7 @@ class Registrations:
         return _Defined(service, checks, definition.token)
 
     def _add(self, defined: _Defined, *, local: bool) -> Steps[None]:
-        """The service and its checks appear in one step, or it might seem healthy for a moment."""
+        """Add the service and its checks in one step. Without them, it would seem healthy for a moment."""
         service, checks, token = defined
         before = {check.check_id: check for check in self._state.checks_of(service.id)}
         self._state.add_service(self.central.registered(service, token), token)

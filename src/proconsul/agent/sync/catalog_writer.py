@@ -23,8 +23,9 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.anti_entropy")
 
 CHECKS_BYTES_MAX = 64 * 1024
-"""The weight of the checks in one request, which is encoded and applied in one step. That is 256 at most."""
+"""The limit for the checks in one request, which is encoded in one step. At most 256 checks fit."""
 _WORST_FIRST = {WARNING: 1, PASSING: 2}
+"""The keys for sorting checks by status. Critical ones get 0."""
 
 
 class NodeIdentity(Struct, frozen=True):
@@ -145,7 +146,7 @@ class CatalogWriter:
             check.in_sync = check.check is result
 
     def _unsent_checks(self, entry: ServiceEntry) -> list[CheckEntry]:
-        """Returns those that fit into one request. The others are sent afterwards.
+        """Returns the service's unsent checks that fit into one request. The others are sent afterwards.
 
         The worst come first, so that the service is never healthier in the catalog than it is here.
         """

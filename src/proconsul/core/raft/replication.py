@@ -29,7 +29,8 @@ SILENCE_S = 0.1875
 
 Autopilot, in proconsul and in Consul, considers a server unhealthy if it has not heard from its leader for
 200 ms, regardless of `raft_multiplier`. hashicorp/raft sends empty appends every 50 to 100 ms
-(`CommitTimeout`). Such messages are most of an idle server's work. Multiples of 3/16 are exact.
+(`CommitTimeout`). Such messages are most of an idle server's work, so this time is as long as possible. It
+is 3/16, whose multiples are exact as floats.
 """
 
 
@@ -298,8 +299,8 @@ class Replication:
 
     def _plan_heartbeat(self, progress: Progress, now: float) -> None:
         interval = self._state.config.heartbeat_timeout_s / 10
-        alone = now + self._state.rng.uniform(interval, 2 * interval)
-        progress.heartbeat_at = min(alone, next_heartbeats(now))
+        by_timeout = now + self._state.rng.uniform(interval, 2 * interval)
+        progress.heartbeat_at = min(by_timeout, next_heartbeats(now))
 
     def _forget(self, progress: Progress) -> None:
         self._leaving = [other for other in self._leaving if other is not progress]

@@ -22,7 +22,7 @@ FRAMES_MAX = 1000
 NEW_STREAM_FRAMES = 50
 """A new stream costs as much time as this many other frames."""
 DATA_FRAMES = 8
-"""Data cost as much time as this many other frames, because they wake the reader of their stream."""
+"""A data frame costs as much time as this many other frames, because it wakes the reader of its stream."""
 
 
 class SessionClosedError(ProconsulError):

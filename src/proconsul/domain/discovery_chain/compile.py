@@ -54,7 +54,7 @@ def compile_chain(
         entries,
         plain=bool(override) and override not in HTTP_PROTOCOLS,
         nodes_max=NODES_MAX,
-        effort_max=2 * EFFORT_MAX,  # the leader admits half of this, without the merging of splits
+        effort_max=2 * EFFORT_MAX,  # the leader's check does not count the merging of splits
     )
     start = yield from graph.assemble()
     splits = yield from _merged_splits(request.service, graph)

@@ -38,6 +38,7 @@ NO_RESOLVER = ServiceResolverConfigEntry()
 EFFORT_MAX = 4_000_000
 """Suffices for about 25,000 steps to a target or splitter. Routes, failovers and redirects multiply."""
 _STEP_UNITS = 128
+"""The `Effort` of one such step, in addition to the length of its name."""
 
 
 def is_chain_error(error: BaseException) -> bool:

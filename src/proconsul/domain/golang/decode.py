@@ -119,7 +119,7 @@ def object_steps(body: bytes) -> Steps[Any]:
 
 
 def has_too_many_fields(value: Any) -> bool:
-    """Returns True for an object that cannot be meant as a struct."""
+    """Returns True for an object with more than `FIELDS_MAX` fields, which no struct has."""
     return isinstance(value, dict) and len(value) > FIELDS_MAX
 
 

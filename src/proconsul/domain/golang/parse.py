@@ -20,7 +20,7 @@ VALUES_MAX = 50_000
 """The limit for lists, maps and their items in one text. The largest real config entries have a tenth of
 it."""
 VALUES_AT_ONCE_MAX = 4096
-"""So many values are parsed in one call, which takes about a millisecond."""
+"""Up to this many values are parsed in one call, which takes about a millisecond."""
 NESTING_MAX = 32
 """The limit for nested lists and maps. Data in the log must be readable on every server, however deep its
 stack is at that moment. Nothing in Consul has half as many levels."""
@@ -74,7 +74,7 @@ class _Parser:
         self._scalars = json.JSONDecoder()
 
     def value(self, levels: int) -> Steps[Any]:
-        """Returns the next value, in which lists and maps may be nested in so many `levels`."""
+        """Returns the next value, which may have at most `levels` levels of lists and maps."""
         self._count += 1
         if not self._count % ROWS_PER_STEP:
             yield

@@ -26,6 +26,7 @@ T = TypeVar("T", bound=GoStruct)
 REPORTED_MAX = 32
 """How many errors, and how many unused keys, are reported. Each repeats its whole path."""
 _SHOWN_CHARS_MAX = 128
+"""How much of a key or a value an error quotes."""
 _NESTING_MAX = 64
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 _UINT32_MAX = (1 << 32) - 1

@@ -22,7 +22,7 @@ PROGRAM_MAX = 2_000
 SMALL_PROGRAM_MAX, SMALL_EFFORT_MAX = 500, 40_000
 """The limits for filters of events and queries, which all members of a pool apply at once: about 3 ms."""
 _COMPILING_UNITS = 8
-"""The cost of parsing a character, and of adding an instruction."""
+"""The `Effort` of parsing one character, and also that of adding one instruction."""
 
 
 class RegexpError(DomainError):
@@ -50,13 +50,8 @@ def compile_regexp(source: str) -> Regexp:
     return finished(regexp_in_steps(source))
 
 
-def small_regexp(source: str) -> Regexp:
-    """Does the same as `compile_regexp`, with the limit for filters of events and queries."""
-    return finished(regexp_in_steps(source, SMALL_PROGRAM_MAX))
-
-
 def matching(source: str, texts: Iterable[str], effort: Effort | None = None) -> set[str]:
-    """Returns those of `texts` that contain a match of a `small_regexp`.
+    """Returns those of `texts` that contain a match, within the limits for filters of events and queries.
 
     Raises `RegexpError`, also if that takes too long. Several calls may share an `effort`.
     """

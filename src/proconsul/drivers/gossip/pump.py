@@ -128,13 +128,13 @@ class Pump:
         self._metrics.incr("consul.memberlist.udp.received", len(data), self._labels)
         if len(self._turns) and len(data) > WAITING_PACKET_BYTES_MAX:
             return
-        before = client.set(source[0])
+        previous_client = client.set(source[0])
         try:
             _ = self._turns.begin(self._handled(data, source))
         except BusyError:
             return  # It is lost, as it would be in a full socket buffer.
         finally:
-            client.reset(before)
+            client.reset(previous_client)
 
     def _handled(self, data: bytes, source: Address) -> Steps[None]:
         try:
@@ -144,9 +144,9 @@ class Pump:
                     return
         except Exception:
             log.exception("gossip failed to handle a packet: from=%s", host_port(source))
-        before = client.set("")  # Tasks that the outputs start are the agent's own work.
+        previous_client = client.set("")  # Tasks that the outputs start are the agent's own work.
         self.run()
-        client.reset(before)
+        client.reset(previous_client)
 
     async def accept(self, stream: Stream) -> None:
         """Serves a stream that a peer opened, until it ends."""

@@ -1,6 +1,6 @@
 """Passes the events of a gossip pool from its event loop to the main loop, in order and in slices.
 
-Peers decide how many events there are, so what waits is bounded. User events and queries are dropped beyond
+Peers decide how many events there are, so the queue is limited. User events and queries are dropped beyond
 a limit. Events about members are never dropped, but a later one may replace an earlier one.
 """
 
@@ -22,15 +22,15 @@ PoolEvent = MemberEvent | UserEvent | QueryEvent
 """The events for `on_event`, which is called synchronously and in order, and must not block."""
 
 EXACT_MAX = 1024
-"""While more events wait, only the last one of each kind is kept for a member."""
+"""While this many events wait, a member's new event replaces its earlier one of the same kind."""
 WAITING_BYTES_MAX = 8 << 20
-"""The limit for user events and queries. It is twice as much as a member remembers for those that join."""
+"""The limit for user events and queries. It is twice the size of the events that a join can replay."""
 _EVENT_BYTES = 200
 """The memory of an event without its name and payload."""
 
 
 class EventRelay:
-    """Create it on the loop of `on_event`. Any thread may call `put`."""
+    """Queues events for `on_event`, and must be created on its loop. Any thread may call `put`."""
 
     def __init__(
         self, on_event: Callable[[PoolEvent], None], log: logging.Logger, slice_s: float = SLICE_S

@@ -138,7 +138,7 @@ class Incoming:
         self._left = 0
 
     def close(self) -> None:
-        """Ends the cycles with the parser and the connection, which would be freed late. Feed no more."""
+        """Breaks the reference cycles with the parser and the connection. `feed` must not follow."""
         self.refuse(plain_error(400))
         self._parser, self._kept = None, lambda _: None
 

@@ -54,7 +54,7 @@ class HttpConnection(asyncio.Protocol):
     def __init__(self, server: HttpServer) -> None:
         self._server = server
         self._incoming: Incoming
-        """It is made with the connection: after a failed TLS handshake, nothing would end its cycles."""
+        """Made in `connection_made`, since nothing would break its cycles after a failed TLS handshake."""
         self._outgoing = Outgoing(server)
         self._phase = Phase.IDLE
         """The phase for which `deadline` was set."""
@@ -405,7 +405,7 @@ class HttpConnection(asyncio.Protocol):
             self._answered()
         elif outgoing.unfinished:
             self._server.sending(self, response)
-            # Hundreds of tasks may get this answer in one turn. `Repeats` watches its own time.
+            # Hundreds of tasks may get this answer in one turn. `Repeats` limits its time itself.
             if request is _RECALLED or self._server.has_time():
                 self._send_more()
             else:

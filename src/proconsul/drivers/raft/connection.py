@@ -31,7 +31,9 @@ _ITEMS_MAX = 32
 """The limit for all maps and lists except the entries. Messages have about ten fields."""
 _READ_BYTES = 256 * 1024
 _REPEATED_BYTES_MAX = 512
+"""Messages up to this size, such as heartbeats, are remembered in case they are repeated."""
 _REQUESTS_PER_TURN = 16
+"""How many requests of one connection are read before the event loop does other work."""
 
 
 class Connection:
@@ -75,7 +77,7 @@ class Connection:
         return request
 
     def _is_one_message(self, data: bytes) -> bool:
-        """Returns True if `data`, with which a short message began, has ended with it."""
+        """Returns True if `data`, which began with the last message, is short and has nothing else."""
         return 0 < len(data) <= _REPEATED_BYTES_MAX and not self._decoder.buffered
 
     async def value(self) -> object:

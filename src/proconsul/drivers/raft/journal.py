@@ -101,7 +101,7 @@ class Journal:
         Blocks until it is on disk. Raises OSError.
         """
         if sum(len(entry.data) for entry in entries) > BATCH_BYTES_MAX:
-            return False  # before they are copied twice
+            return False  # checked first, because encoding copies the entries twice
         encoded = {entry.index: encode_entry(entry) for entry in entries}
         payload = _join(encoded)
         if (

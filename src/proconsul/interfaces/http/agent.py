@@ -30,8 +30,9 @@ from proconsul.util.steps import Steps, mapped
 
 ALL_SEGMENTS = "_all"
 MEMBER_BYTES = 1024
-"""Gossip allows no more for a member."""
+"""The estimated size of a member in an answer. Gossip limits its tags to half of this."""
 SERIES_PER_PORTION = 256
+"""How many series of metrics are encoded in one step."""
 UNKNOWN_DATE = "1970-01-01T00:00:01Z"
 """The date that Consul reports for a build without a date."""
 

@@ -243,9 +243,9 @@ async def health_by_name(api: HttpApi, ask: Ask) -> Response:
         code, status = 404, f"ServiceName {ask.rest} Not Found"
         for found in named:
             instances.append(_instance(api, found))
-            its_code, its_status = _health(instances[-1])
-            if code == 404 or its_code > code:
-                code, status = its_code, its_status
+            instance_code, instance_status = _health(instances[-1])
+            if code == 404 or instance_code > code:
+                code, status = instance_code, instance_status
             yield
         return code, status
 
@@ -257,8 +257,8 @@ async def health_by_name(api: HttpApi, ask: Ask) -> Response:
 
 
 def _instance(api: HttpApi, found: NodeService) -> CheckServiceNode:
-    counting = sorted(api.agent.local.checks_for(found.id), key=attrgetter("check_id"))
-    return CheckServiceNode(service=found, checks=counting)
+    checks = sorted(api.agent.local.checks_for(found.id), key=attrgetter("check_id"))
+    return CheckServiceNode(service=found, checks=checks)
 
 
 def _health(instance: CheckServiceNode) -> tuple[int, str]:

@@ -16,9 +16,9 @@ from proconsul.interfaces.http import views
 from proconsul.interfaces.http.long_json import HEAVY, Rows, each, packed_bytes
 
 _WEIGHED_MAX = 4096
-"""Longer lists count as heavy."""
-_ADDRESSES = 8
-"""Ordinary instances have at most so many tagged addresses."""
+"""Lists of more checks or tags count as `HEAVY`, because even weighing them would take long."""
+_ORDINARY_ADDRESSES_MAX = 8
+"""An instance with more tagged addresses is measured instead of estimated."""
 
 
 def checks(rows: Sequence[HealthCheck], *, nulls: bool = False) -> Rows[HealthCheck]:
@@ -66,7 +66,7 @@ def instance_bytes(row: CheckServiceNode) -> int:
     if (
         has_settings
         or service.connect.sidecar_service
-        or len(service.tagged_addresses or ()) > _ADDRESSES
+        or len(service.tagged_addresses or ()) > _ORDINARY_ADDRESSES_MAX
     ):
         total += packed_bytes(service)
     return total

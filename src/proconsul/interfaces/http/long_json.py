@@ -28,13 +28,14 @@ STEP_BYTES = 64 * 1024
 HEAVY = 1 << 30
 """The weight of a row that is too large to be weighed."""
 _STEP_ROWS = 32
+"""The most rows in one step, however light they are."""
 _COMPARED_ROWS = 8
 """Rows that are compared in one uninterrupted call. Each may be a key's value of 512 KiB."""
 _packer = msgspec.msgpack.Encoder()
 
 
 def packed_bytes(row: object) -> int:
-    """Returns the size of a row in msgpack. That is quickly known, and counts all that the row holds."""
+    """Returns the size of a row in msgpack. That is fast to find out, and includes all nested values."""
     try:
         return len(_packer.encode(row))
     except (UnicodeEncodeError, OverflowError):  # msgpack has no form for it
@@ -209,7 +210,7 @@ def _value(value: Any, newline: bytes) -> bytes:
 
 
 def _parts(rows: Sequence[T], weigh: Callable[[T], int]) -> Iterator[tuple[int, int, bool]]:
-    """Yields where the rows of each step begin and end, and whether that is one heavy row."""
+    """Yields where the rows of each step begin and end, and whether they are a single heavy row."""
     first = total = 0
     for at, weight in enumerate(map(weigh, rows)):
         if at > first and (total + weight > STEP_BYTES or at - first == _STEP_ROWS):

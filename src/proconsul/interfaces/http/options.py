@@ -14,6 +14,7 @@ from proconsul.util.goquote import go_quote
 
 SECOND_NS = 1_000_000_000
 _SHOWN_CHARS_MAX = 128
+"""How much of an invalid value an error quotes."""
 
 
 def token_of(ask: Ask, config: HttpApiConfig) -> str:

@@ -25,11 +25,13 @@ Certificate = tuple[bytes, bytes]
 FREE_S_MAX = 2.0
 """How long an old server may take to close its listeners. It usually takes a millisecond."""
 _LOOK_S = 0.005
+"""The pause between two tests whether the ports are free."""
 _UNTIL_STREAMS_END_S = 1e8
+"""A grace period that never ends in practice. Without one, gRPC would abort the streams."""
 
 
 class Ports:
-    """Some addresses, all with TLS or all without."""
+    """Listens on a group of addresses, either all with TLS or all without."""
 
     def __init__(
         self, binds: Sequence[str], handler: Any, options: Sequence[tuple[str, int]]

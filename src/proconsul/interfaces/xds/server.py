@@ -83,7 +83,7 @@ class XdsServer:
             raise
 
     async def renew(self, certificate: Certificate) -> None:
-        """Shows another certificate to new connections. Streams go on. Raises like `start`."""
+        """Shows another certificate to new connections. Raises `ProconsulError` if it cannot bind."""
         await self._secure.open(certificate)
 
     async def stop(self) -> None:

@@ -33,13 +33,13 @@ log = logging.getLogger("proconsul.envoy")
 
 TOKEN_KEY = "x-consul-token"
 FIRST_REQUEST_S_MAX = 3.0
-"""Envoy sends it together with the stream's headers."""
+"""How long the first request may take. Envoy sends it together with the stream's headers."""
 FIRST_REQUESTS_AT_ONCE = 8
-"""Each may have 4 MB, and takes three times that while it is decoded."""
+"""How many first requests are read at once. Each may have 4 MB, and decoding takes three times that."""
 NAMES_BYTES_MAX, ALL_NAMES_BYTES_MAX = 32 << 20, 256 << 20
 """The memory for the names that one stream subscribes to, and for those of all streams."""
 FEW_NAMES_BYTES = 256 * 1024
-"""A stream may always have so much, which is enough for hundreds of upstreams."""
+"""A stream may use this much even beyond `ALL_NAMES_BYTES_MAX`. It is enough for hundreds of upstreams."""
 _LOGGED_CHARS_MAX = 4096
 
 Watch = Callable[[str, str], AsyncGenerator[ResourceSet, None]]
@@ -52,7 +52,7 @@ closed when the proxy goes away. For the empty id, it only checks the token and 
 
 
 class Streams:
-    """What the streams of one server share."""
+    """The state that all streams of one server share."""
 
     def __init__(self, watch: Watch, turns: Turns) -> None:
         self.watch, self.turns = watch, turns
@@ -110,7 +110,7 @@ class Stream:
         return status, reason
 
     async def _denial(self) -> str | None:
-        """Returns why the token may act for no proxy at all. Nothing is read from such a peer."""
+        """Returns why the token may not act for any proxy, or None. Nothing is read from a denied peer."""
         try:
             async with contextlib.aclosing(self._shared.watch("", self._token())) as watching:
                 await anext(watching, None)

@@ -115,7 +115,7 @@ class Subscriptions:
         first = state is None
         if state is None:
             state = self._types[url] = self._begun(request)
-            yield from mapped(request.initial_versions.items(), lambda item: state.has(*item))
+            yield from mapped(request.initial_versions.items(), lambda item: state.resume(*item))
         yield from mapped(request.subscribe, partial(state.subscribe, again=not first))
         yield from mapped(request.unsubscribe, state.unsubscribe)
         if first or request.subscribe or request.unsubscribe or request.error is not None:

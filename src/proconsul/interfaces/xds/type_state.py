@@ -1,4 +1,4 @@
-"""What one Envoy has and wants of one type of resources.
+"""Tracks which resources of one type an Envoy has, and which it wants.
 
 A peer may name a hundred thousand resources that do not exist. Only the methods for single names look at
 those. All others take time in proportion to the resources that exist.
@@ -14,7 +14,7 @@ from proconsul.envoy.resources import Resource
 
 WILDCARD = "*"
 REMOVALS_MAX = 2048
-"""How many removals one response has. Further ones follow its acknowledgement."""
+"""The most removals in one response. Further ones are sent after its acknowledgement."""
 NAME_COST_BYTES = 150
 """The memory of a name in addition to its text."""
 
@@ -32,7 +32,7 @@ class TypeState:
     sent: dict[str, str] = field(default_factory=dict)
     """Name -> version, of what Envoy has or was offered."""
     missing: dict[str, None] = field(default_factory=dict)
-    """Names that Envoy has or has asked for, and of which it was not told that they do not exist."""
+    """Names that do not exist, although Envoy has them or has asked for them. It has not been told yet."""
     refused: set[str] = field(default_factory=set)
     """Names whose newest version Envoy refused. It still has an older one, or none."""
     halves: list[tuple[str, ...]] = field(default_factory=list)
@@ -58,7 +58,7 @@ class TypeState:
                 self._miss(name)
 
     def _miss(self, name: str) -> None:
-        """Endpoints, secrets and routes are never reported as gone.
+        """Notes `name` as missing if it does not exist. Endpoints, secrets and routes are never reported.
 
         A listener of Envoy 1.40 never starts if it is told that its routes do not exist. Without an answer
         it starts after 15 s.
@@ -96,16 +96,16 @@ class TypeState:
         is_awaited = self.wildcard and not self.answered
         return bool(is_awaited or self.halves or self.missing or self.owed())
 
-    def has(self, name: str, version: str) -> None:
+    def resume(self, name: str, version: str) -> None:
         """Notes a resource that Envoy has from an earlier stream."""
         self.sent[name] = version
         self.size += NAME_COST_BYTES + len(name) + len(version)
         self._miss(name)
 
     def subscribe(self, name: str, *, again: bool) -> None:
-        """Adds a name. To subscribe `again` asks for a resource again, even if it was sent.
+        """Adds a name. With `again`, its resource is sent once more, even if it was sent before.
 
-        Envoy does so for the endpoints of a cluster that it builds anew.
+        Envoy subscribes again to the endpoints of a cluster that it builds anew.
         """
         self.is_complete = False
         if name == WILDCARD:

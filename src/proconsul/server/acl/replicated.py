@@ -186,15 +186,15 @@ async def _ask(context: ServerContext, method: str, **fields: Any) -> Any:
     return await context.call(method, request)
 
 
-def _hashes(mine: AclQueries, table: Table[Named]) -> Steps[list[tuple[str, Raw]]]:
-    rows = (yield from mine.all(table)).value
+def _hashes(local: AclQueries, table: Table[Named]) -> Steps[list[tuple[str, Raw]]]:
+    rows = (yield from local.all(table)).value
     return (yield from mapped(rows, lambda row: (row.id, row.raw_hash)))
 
 
-def _displaced(mine: AclQueries, table: Table[Named], rows: Sequence[Named]) -> Steps[list[Named]]:
+def _displaced(local: AclQueries, table: Table[Named], rows: Sequence[Named]) -> Steps[list[Named]]:
     found = []
     for row in rows:
-        holder = mine.by_name(table, row.name).value
+        holder = local.by_name(table, row.name).value
         if holder is not None and holder.id != row.id:
             found.append(replace(holder, name=holder.id).hashed())
         yield

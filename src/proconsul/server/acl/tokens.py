@@ -94,7 +94,7 @@ class Tokens:
     async def batch_read(
         self, request: r.ACLTokenBatchGetRequest, call: Call
     ) -> r.ACLTokenBatchResponse:
-        """For replication: expired tokens too, until the primary deletes them.
+        """Returns tokens for replication, including expired ones that the primary has not deleted yet.
 
         For callers who may not read them, all count as removed, whether they exist or not.
         """

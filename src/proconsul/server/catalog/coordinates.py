@@ -68,7 +68,7 @@ class Coordinates:
     def _check_segment(self, node: str, segment: str) -> None:
         """Limits the segments of a node, since its coordinates stay until it is deregistered."""
         known = {*self._context.store.coordinates.set_of(node)}
-        known.update(other for of, other in self._pending if of == node)
+        known.update(other for owner, other in self._pending if owner == node)
         if segment not in known and len(known) >= SEGMENTS_MAX:
             raise RequestError(f"the node has coordinates in {SEGMENTS_MAX} segments already")
 

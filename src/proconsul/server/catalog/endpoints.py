@@ -40,7 +40,8 @@ from proconsul.state.watch import Answer
 from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, mapped, ordered
 
 MESH_GATEWAYS_MAX = 512
-"""Every server compares all of them after each change, and the leader sends them to all datacenters."""
+"""The limit for one datacenter. Every server compares all of them after each change, and the leader sends
+them to all datacenters."""
 _ANY_ADDRESSES = frozenset({"0.0.0.0", "::", "[::]"})
 
 
@@ -290,7 +291,7 @@ def prepared_service(service: c.NodeService) -> c.NodeService:
 
 
 def refuse_surplus_gateway(node: str, service: c.NodeService, stored: CatalogQueries) -> None:
-    """Raises `RequestError` if the service would be one mesh gateway too many."""
+    """Raises `RequestError` if the service is a new mesh gateway and the datacenter has no room for it."""
     if service.kind == c.MESH_GATEWAY and stored.count_of_kind(service.kind) >= MESH_GATEWAYS_MAX:
         known = stored.instance(node, service.id)
         if known is None or known.kind != service.kind:

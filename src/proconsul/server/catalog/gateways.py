@@ -97,7 +97,7 @@ def _behind(gateway: GatewayService, row: CheckServiceNode) -> ServiceInfo:
 
 
 def _sees_names(authorizer: Authorizer, row: GatewayService) -> bool:
-    """The gateway was found in any case of letters, so its stored name is checked, too."""
+    """Checks the gateway's stored name, too, because the request may spell it in another case."""
     return authorizer.service_read(row.gateway.name) and authorizer.service_read(row.service.name)
 
 

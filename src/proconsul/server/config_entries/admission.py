@@ -1,9 +1,9 @@
-"""What the leader checks about a config entry in addition to Consul's rules.
+"""The leader's checks of a config entry, in addition to Consul's rules.
 
 The state machine compiles discovery chains whatever they cost, because Consul's servers do. The leader
 therefore refuses a change that makes a chain too large, before it proposes it.
 
-Entries are found in any case of letters, but ACL rules are not. A caller therefore needs its rights for
+Lookups of entries ignore upper and lower case, but ACL rules do not. A caller therefore needs the rights for
 every spelling of a name that is in use.
 """
 
@@ -24,12 +24,12 @@ from proconsul.state.store import Store
 from proconsul.util.steps import Steps
 
 OF_CHAINS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
-_OF_SERVICES = (c.SERVICE_DEFAULTS, *OF_CHAINS)
+OF_SERVICES = (c.SERVICE_DEFAULTS, *OF_CHAINS)
 
 
 def require_for_entries(store: Store, service: str, allows: Callable[[str], bool]) -> None:
     """Raises `PermissionDeniedError` unless a right holds for a service, however its entries spell it."""
-    entries = (store.config_entries.find(kind, service) for kind in _OF_SERVICES)
+    entries = (store.config_entries.find(kind, service) for kind in OF_SERVICES)
     require(all(map(allows, {service, *(entry.name for entry in entries if entry is not None)})))
 
 
@@ -38,7 +38,7 @@ def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = Fal
 
     Other errors of chains are left to the state, which finds them at the same small cost.
     """
-    if entry.kind not in _OF_SERVICES:
+    if entry.kind not in OF_SERVICES:
         return
 
     def lookup(kind: str, name: str) -> c.ConfigEntry | None:

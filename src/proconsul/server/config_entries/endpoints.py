@@ -30,6 +30,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.vetting import require
 from proconsul.server.config_entries.admission import (
     OF_CHAINS,
+    OF_SERVICES,
     check_chain_sizes,
     require_for_entries,
 )
@@ -81,7 +82,7 @@ class ConfigEntries:
     def _require_spellings(self, entry: c.ConfigEntry, call: Call) -> Steps[None]:
         """Requires the rights for the services of an entry, as the catalog and other entries spell them."""
         store, authorizer = self._context.store, call.authorizer
-        if authorizer.is_unrestricted() or entry.kind not in {*OF_CHAINS, c.SERVICE_DEFAULTS}:
+        if authorizer.is_unrestricted() or entry.kind not in OF_SERVICES:
             return
         require(authorizer.service_write(store.catalog.spelled(entry.name)))
         require_for_entries(store, entry.name, authorizer.service_write)
@@ -139,9 +140,8 @@ class ConfigEntries:
             raise PermissionDeniedError
 
         def build(entry: c.ConfigEntry | None) -> dict[str, Any]:
-            require(
-                entry is None or can_read(entry, call.authorizer)
-            )  # as the entry spells the name
+            # The stored entry may spell the name differently.
+            require(entry is None or can_read(entry, call.authorizer))
             return {"entry": entry}
 
         query = partial(self._context.store.config_entries.get, request.kind, request.name)

@@ -36,7 +36,7 @@ from proconsul.util.steps import Steps, chosen
 
 NOT_FOUND = "Intention not found"
 MATCHES_MAX = 200_000
-"""The most intentions that a request for several names may return. Wildcards match each of them."""
+"""The most intentions that a request for several names may return. Wildcards repeat for every name."""
 
 
 class Intentions:

@@ -75,11 +75,9 @@ class Kvs:
             scopes = authorizer.key_scopes(request.key)
             index, rows, watch = yield from self._context.store.kv.entries(request.key, scopes)
             if not authorizer.is_unrestricted():
-                every, rows = (
-                    rows,
-                    (yield from chosen(rows, lambda row: authorizer.key_read(row.key))),
-                )
-                yield from emptied(every)
+                unfiltered = rows
+                rows = yield from chosen(unfiltered, lambda row: authorizer.key_read(row.key))
+                yield from emptied(unfiltered)
             return Answer(index, {"entries": rows or None}, watch)
 
         sharing = Sharing(self._reads, "List", authorizer)

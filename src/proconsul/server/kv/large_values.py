@@ -1,7 +1,7 @@
 """Lets writes of large values take turns.
 
-A value is copied about ten times on its way to the log, the followers and the state, and all writes that wait
-together take these steps in the same turn of a loop.
+A value is copied about ten times on its way to the log, the followers and the state. Without a limit, all
+concurrent writes would make their copies in the same turn of an event loop.
 """
 
 from __future__ import annotations
@@ -16,11 +16,13 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 LARGE_BYTES = 128 * 1024
+"""Writes with smaller values never wait."""
 AT_ONCE_MAX = 2
+"""How many large writes may be under way."""
 
 
 class LargeValues:
-    """The writes of one server that have more than `LARGE_BYTES` of values."""
+    """Limits the concurrent writes of one server that have more than `LARGE_BYTES` of values."""
 
     def __init__(self) -> None:
         self._slots = FairSlots(AT_ONCE_MAX)

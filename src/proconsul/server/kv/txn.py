@@ -64,7 +64,7 @@ class Txn:
         ops = list(prepared.values())
         if any(map(_changes, ops)):
             answer = await self._context.apply(MessageType.TXN, replace(request, ops=ops))
-        else:  # it needs no right to write, and so must not reach the log
+        else:  # anybody may send such a transaction, so it must not reach the log
             await self._context.consistent_read()
             answer = self._context.store.read_transaction(ops)
         if not isinstance(answer, Outcome):
@@ -141,7 +141,7 @@ class Txn:
             )
 
     def _check_state(self, op: TxnOp) -> None:
-        """Raises `RequestError` for a key with a lock delay, and for one mesh gateway too many."""
+        """Raises `RequestError` for a key with a lock delay, and for a mesh gateway beyond their limit."""
         if op.service is not None and op.service.verb in {"set", "cas"}:
             refuse_surplus_gateway(op.service.node, op.service.service, self._context.store.catalog)
         if op.kv is None or op.kv.verb != kv.KV_LOCK:
@@ -186,7 +186,7 @@ def _bounded(ops: list[TxnOp] | None) -> list[TxnOp]:
 
 
 def _changes(op: TxnOp) -> bool:
-    """Returns True for a write. An empty operation is none, although `Txn.Read` refuses it."""
+    """Returns True for a write. An empty operation does not count, although `Txn.Read` refuses it."""
     return writes(op) and any((op.kv, op.node, op.service, op.check, op.session))
 
 
@@ -204,7 +204,7 @@ def _check_kv(op: TxnKVOp) -> None:
 
 
 def _allowed(results: Results, authorizer: Authorizer, done: str = "") -> Steps[list[TxnResult]]:
-    """Returns the results that the caller may see. `done` tells in an error what has happened already."""
+    """Returns the results that the caller may see. In an error, `done` says that writes were applied."""
     shown: list[TxnResult] = []
     for result in results:
         found = (yield from result.results()) if isinstance(result, Tree) else [result]

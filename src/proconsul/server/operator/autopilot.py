@@ -39,8 +39,8 @@ log = logging.getLogger("proconsul.server.autopilot")
 HEALTH_S = 2.0
 """The pause between two looks at the servers. Each server has half of it to answer."""
 AFTER_HEARTBEATS_S = 0.02
-"""A look follows a round of heartbeats by this time. Just before one, a short delay would make idle followers
-seem unhealthy."""
+"""The servers are asked this long after a round of heartbeats. Just before a round, a short delay would make
+idle followers seem unhealthy."""
 ROUND_S = 10.0
 """The pause between two searches for dead servers. A server unknown to gossip is kept for this time."""
 CHANGE_S = 10.0

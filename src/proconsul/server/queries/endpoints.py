@@ -51,7 +51,8 @@ class PreparedQueries:
             if problem := q.query_problem(query):
                 raise RequestError(f"Invalid prepared query: {problem}")
             if query.session and self._context.store.sessions.get(query.session).value is None:
-                # The state refuses it, too. But without a name it needs no rights to reach the log.
+                # The state refuses this, too. But a query without a name needs no rights, so anybody
+                # could fill the log with them.
                 raise RequestError(f'invalid session "{query.session}"')
             if query.is_template:
                 await self._check_template(query)

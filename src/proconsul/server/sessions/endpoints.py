@@ -27,7 +27,7 @@ from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, chosen
 
 SESSION_CHARS_MAX = 256 * 1024
-"""The limit for its name and the IDs of its checks together."""
+"""The limit for all texts of a session together, such as its name and the IDs of its checks."""
 TTL_NS_MAX = 24 * 3600 * 1_000_000_000
 
 

@@ -81,7 +81,7 @@ def test_a_registration_follows_one_whose_client_hung_up(
     asyncio.run(test())
 
 
-def test_what_was_removed_does_not_return_with_a_restart(tmp_path: Path) -> None:
+def test_removed_registrations_do_not_return_after_a_restart(tmp_path: Path) -> None:
     async def test() -> None:
         files = _Files(tmp_path)
         await _register(files, "web")

@@ -1,4 +1,4 @@
-"""Floods of datagrams and events: what waits is bounded, and other work goes on."""
+"""Floods of datagrams and events: the queues are limited, and other work goes on."""
 
 from __future__ import annotations
 

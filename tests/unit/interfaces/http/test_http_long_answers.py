@@ -336,7 +336,7 @@ def test_answers_that_cannot_be_compressed_in_time_are_sent_as_they_are(
 
 
 def _heavy() -> FakeAgent:
-    """One that knows few rows, each of which has many bytes to escape."""
+    """Returns an agent with few rows, each of which has many bytes to escape."""
     found, tags = FakeAgent(), ["<\u2028" * 10_000]
     instance = web_instance(tags)
     checks = [

@@ -94,7 +94,7 @@ class BroadcastQueue:
         retransmit_mult: int,
         message_bytes_max: int = 1 << 16,
     ) -> None:
-        """`cluster_size` returns the number of nodes. No packet has room beyond `message_bytes_max`."""
+        """`cluster_size` returns the number of nodes. `message_bytes_max` is the room in a packet."""
         self._cluster_size, self._message_bytes_max = cluster_size, message_bytes_max
         self._mult = retransmit_mult
         # Tier t contains the broadcasts that were sent t times.
@@ -112,7 +112,7 @@ class BroadcastQueue:
     def queue(
         self, message: bytes, name: str = "", finished: Callable[[], None] | None = None
     ) -> None:
-        """Adds a message. Without a name, it replaces nothing. One that could never be sent is dropped."""
+        """Adds a message. Without a name, it replaces nothing. It is dropped if it fits into no packet."""
         if name:
             old = self._by_name.get(name)
             if old is not None:

@@ -16,6 +16,9 @@ from proconsul.util.errors import ConfigError
 from proconsul.wire.memberlist import VERSION_MAX, VERSION_MIN
 from proconsul.wire.memberlist_crypto import Keyring
 
+_PACKET_OVERHEAD_BYTES = 50
+"""Encryption adds up to 45 bytes, a compound with one message 4, and the type of a user message 1."""
+
 
 class MemberlistConfig(Struct, frozen=True, kw_only=True):
     """The defaults are memberlist's for a LAN."""
@@ -107,7 +110,7 @@ class MemberlistConfig(Struct, frozen=True, kw_only=True):
     @property
     def rumour_bytes_max(self) -> int:
         """The size of the largest rumour that fits into a packet, with all headers and any encryption."""
-        return self.udp_buffer_bytes - 50
+        return self.udp_buffer_bytes - _PACKET_OVERHEAD_BYTES
 
     @property
     def encryption_version(self) -> int:

@@ -39,7 +39,7 @@ from proconsul.wire.memberlist_packet import unwrap_packet
 
 _SCALE_THRESHOLD = 32
 PINGS_PER_PACKET_MAX = 4
-"""Members send one. Each is answered by a larger packet, to an address that the sender chooses."""
+"""Real members send one. Each ping causes a larger answer, to an address that the sender chooses."""
 _PINGS = (int(Kind.PING), int(Kind.INDIRECT_PING))
 
 
@@ -73,7 +73,7 @@ class Memberlist:
         self._timers = TimerHeap()
         self._now = 0.0
         self._gossip_at: float | None = None
-        """The time of a round of gossip, while no round is planned. Without rumours, rounds are left out."""
+        """The earliest time for the next round of gossip; None while a timer for it is set."""
         self._started = False
         self._throttle = Throttle()
         self._left = False

@@ -450,7 +450,7 @@ class Membership:
         return found
 
     def rows(self) -> Iterator[NodeRow]:
-        """Returns the whole table for a push/pull. Each row shows its node at the time when it is taken."""
+        """Returns the whole table for a push/pull. Each row is made only when it is iterated."""
         return (
             NodeRow(n.name, n.addr, n.port, n.meta, n.incarnation, n.state, n.versions)
             for n in self._ring.copy()

@@ -181,7 +181,7 @@ class Streams:
         self._read(sid, session, lambda: session.reader.feed(data), now)
 
     def _continue_later(self, sid: int, now: float, *, first: bool = False) -> None:
-        """Schedules the next portion of a stream's work, after that of all others unless `first`."""
+        """Schedules the next portion of a stream's work: behind all other streams, or `first`."""
         if first:
             if sid in self._unread:
                 self._unread.remove(sid)

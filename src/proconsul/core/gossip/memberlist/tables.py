@@ -21,7 +21,7 @@ _VERSIONS_MAX = 1000
 
 
 class Tables:
-    """The two halves of a push/pull."""
+    """Encodes our table and merges a peer's. These are the two halves of a push/pull."""
 
     def __init__(self, delegate: Delegate, membership: Membership) -> None:
         self._delegate, self._membership = delegate, membership
@@ -38,7 +38,7 @@ class Tables:
         return join_push_pull(join, encoded, (yield from self._delegate.local_state(join)))
 
     def merged(self, message: PushPull, join: bool, *, asked: bool) -> Steps[str | None]:
-        """Merges a peer's table. `asked`: we requested it. Returns why it is refused, or None."""
+        """Merges a peer's table. `asked` is True if we requested it. Returns why it is refused, or None."""
         error = yield from self._incompatible(message.rows)
         if error is None and join:
             error = yield from self._refusal(message.rows)
@@ -53,7 +53,7 @@ class Tables:
         return None
 
     def _incompatible(self, rows: Sequence[NodeRow]) -> Steps[str | None]:
-        """Compares the versions. One row stands for all that have the same."""
+        """Returns why the versions do not fit ours, or None. Rows with equal versions are compared once."""
         different: dict[tuple[bytes, NodeState], NodeRow] = {}
         for portion in _portions(rows, _COMPARED_AT_ONCE):
             different.update(((row.versions, row.state), row) for row in portion)
@@ -64,7 +64,7 @@ class Tables:
         return self._membership.incompatible(list(different.values()))
 
     def _refusal(self, rows: Sequence[NodeRow]) -> Steps[str | None]:
-        """Asks the owner whether these nodes may join."""
+        """Returns why the delegate does not let these nodes join, or None."""
         for portion in _portions(rows, _JUDGED_AT_ONCE):
             nodes = [
                 Node(r.name, r.addr, r.port, r.meta, r.versions, r.state, r.incarnation)

@@ -47,7 +47,7 @@ class SerfConfig(Struct, frozen=True, kw_only=True):
     reconnect_timeout_s: float = 3 * 24 * 3600.0
     tombstone_timeout_s: float = 24 * 3600.0
     gone_max: int = 30_000
-    """Failed members and those that left, together. Beyond this, the oldest are forgotten early."""
+    """How many members that failed or left are remembered. Beyond this, the oldest are forgotten early."""
     recent_intent_timeout_s: float = 300.0
     queue_check_interval_s: float = 30.0
     queue_depth_min: int = 4096

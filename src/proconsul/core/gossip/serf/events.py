@@ -74,7 +74,7 @@ class SnapshotAppend(msgspec.Struct, frozen=True):
 
 
 class KeysChanged(msgspec.Struct, frozen=True):
-    """A key query has changed the keyring. Save it, and then answer `query` with a `KeyResponse`."""
+    """A key query has changed the keyring. The driver saves it, and then answers with a `KeyResponse`."""
 
     query: QueryEvent
 

@@ -56,7 +56,7 @@ class RecentRing(Generic[T]):
         self._slots: dict[int, _Slot[T]] = {}
         self._bytes = 0
         self.min_time = 0
-        """Earlier items are ignored, because they may have been delivered already, or are not wanted."""
+        """Earlier items are ignored, because they are not wanted or may have been delivered already."""
 
     def add(self, ltime: int, item: T, current: int, size: int = 0) -> bool:
         """Returns True if `item` of `size` bytes is new. `current` is the clock after it received `ltime`."""

@@ -227,7 +227,7 @@ class SerfNode:
         return max(self.config.queue_depth_min, 2 * len(self.roster))
 
     def trim_broadcasts(self) -> None:
-        """Shortens queues that are too long. Received messages never make them so."""
+        """Shortens queues that are too long. A received message shortens its queue at once."""
         depth = self.queue_depth
         queues = (self.intent_broadcasts, self.event_broadcasts, self.query_broadcasts)
         for queue in queues:

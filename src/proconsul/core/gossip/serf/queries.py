@@ -26,7 +26,7 @@ _TIMEOUT_S_MAX: Final = 3600.0
 _RELAY_FACTOR_MAX: Final = 5
 """The highest value that Consul allows. Each relay costs this node a packet."""
 _FILTER_UNITS_MAX: Final = 12_000
-"""The `Effort` of all filters of one query together."""
+"""The limit for the `Effort` of all filters of one query together."""
 
 
 class QueryParams(Struct, frozen=True, kw_only=True):

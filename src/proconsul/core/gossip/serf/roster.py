@@ -238,9 +238,8 @@ class Roster:
 
     def next_prune(self) -> float | None:
         """Returns when `handle_prunes` must be called; None if there is nothing to prune."""
-        return next(
-            iter(self._prunes.values()), None
-        )  # They are added in the order of their times.
+        # They are added in the order of their times.
+        return next(iter(self._prunes.values()), None)
 
     def handle_prunes(self, now: float) -> None:
         """Forgets pruned members after their leave has had time to spread."""
