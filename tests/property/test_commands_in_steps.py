@@ -26,14 +26,14 @@ from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.prepared_query import PreparedQuery, PreparedQueryRequest
 from proconsul.domain.session import Session, SessionRequest
 from proconsul.domain.txn import TxnKVOp, TxnNodeOp, TxnOp, TxnRequest, TxnServiceOp
-from proconsul.state import sorted_rows, store, transaction
+from proconsul.state import catalog_queries, sorted_rows, store, transaction
 from proconsul.state.fsm import Fsm
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import Tables
 from proconsul.state.txn import Outcome
-from proconsul.util.steps import finished
+from proconsul.util.steps import Steps, finished
 
-_NODE, _NAME = st.sampled_from(["n1", "n2"]), st.sampled_from(["a", "b"])
+_NODE, _NAME = st.sampled_from(["n1", "n2", "N2"]), st.sampled_from(["a", "b"])
 _KEY, _SESSION = st.sampled_from(["k", "k1", "k2", "l"]), st.sampled_from(["s1", "s2"])
 _NODE_ID = st.sampled_from(["", "11111111-1111-1111-1111-111111111111"])
 _SERVICE = st.builds(
@@ -156,6 +156,16 @@ def _seen(fsm: Fsm) -> dict[str, Any]:
     }
 
 
+def _begun(fsm: Fsm) -> list[Steps[Any]]:
+    """Returns the queries of `_seen` after their first step. Without two nodes, they would end in it."""
+    if len(fsm.store.tables.services) < 2:
+        return []
+    queries: list[Steps[Any]] = [fsm.store.catalog.node_dump(), fsm.store.catalog.service_dump()]
+    for query in queries:
+        next(query)
+    return queries
+
+
 def _copied(table: Any) -> Any:
     if isinstance(table, (dict, SortedRows)):
         return {key: _copied(row) for key, row in table.items()}
@@ -167,9 +177,9 @@ def _comparable(result: object) -> object:
 
 
 @settings(max_examples=400, deadline=None)
-@given(st.lists(_COMMAND, min_size=1, max_size=8))
+@given(st.lists(_COMMAND, min_size=1, max_size=8), st.sampled_from([1, 1000]))
 def test_readers_see_nothing_before_the_last_step_and_everything_after_it(
-    commands: list[bytes],
+    commands: list[bytes], steps_at_once: int
 ) -> None:
     at_once, in_steps = _world(), _world()
     for index, command in enumerate(commands, start=20):
@@ -177,14 +187,33 @@ def test_readers_see_nothing_before_the_last_step_and_everything_after_it(
         version = in_steps.store.version
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(transaction, "CHANGES_PER_STEP", 1)
-            patch.setattr(store, "STEPS_AT_ONCE_MAX", 1)
+            patch.setattr(store, "STEPS_AT_ONCE_MAX", steps_at_once)
             patch.setattr(sorted_rows, "CHUNK_ROWS_MAX", 2)
-            steps = in_steps.apply_steps(index, command)
+            patch.setattr(catalog_queries, "ROWS_PER_STEP", 1)
+            steps, begun = in_steps.apply_steps(index, command), []
             try:
                 while True:
                     next(steps)
                     assert (_seen(in_steps), in_steps.store.version) == (before, version)
+                    begun.append(_begun(in_steps))
             except StopIteration as done:
                 result = done.value
+        for queries in filter(None, begun):
+            assert [finished(query)[:2] for query in queries] == before["dumps"]
         assert _comparable(result) == _comparable(expected)
         assert _seen(in_steps) == _seen(at_once)
+
+
+@settings(max_examples=400, deadline=None)
+@given(st.lists(_COMMAND, min_size=1, max_size=8))
+def test_the_snapshot_of_every_state_can_be_restored(commands: list[bytes]) -> None:
+    original, restored = _world(), Fsm()
+    for index, command in enumerate(commands, start=20):
+        original.apply(index, command)
+    restored.restore(list(original.snapshot()))
+    assert _checks(restored) == _checks(original)
+
+
+def _checks(fsm: Fsm) -> set[tuple[str, str]]:
+    groups = fsm.store.tables.checks.values()
+    return {(check.node, check.check_id) for group in groups for check in group.values()}

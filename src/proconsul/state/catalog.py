@@ -72,7 +72,10 @@ def ensure_registration(tx: Transaction, request: RegisterRequest) -> Steps[None
             except StateError as error:
                 raise StateError(f"failed inserting service: {error}") from error
     for check in ([request.check] if request.check else []) + (request.checks or []):
-        if check.node != request.node:
+        # Older snapshots may spell the name in two ways, because the node was registered in both.
+        if check.node != request.node and not (
+            tx.preserve and check.node.lower() == request.node.lower()
+        ):
             raise StateError(f'check node "{check.node}" does not match node "{request.node}"')
         try:
             yield from ensure_check(tx, check)
@@ -300,7 +303,6 @@ def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
     rows = t.services.get(key)
     if not rows:
         return
-    t.node_changes(key)
     names: dict[str, list[InstanceKey]] = defaultdict(list)
     tags: dict[tuple[str, str], list[InstanceKey]] = defaultdict(list)
     addresses: dict[str, list[InstanceKey]] = defaultdict(list)
@@ -322,6 +324,7 @@ def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
             targets[target].append(member)
         if tx.is_due(3 + len(row.tags or ())):
             yield
+    t.node_changes(key)
     yield from tx.ungroup_all(t.service_names, names)
     yield from tx.ungroup_all(t.service_tags, tags)
     yield from tx.ungroup_all(t.service_addresses, addresses)
@@ -472,13 +475,13 @@ def _delete_checks_of(tx: Transaction, key: str) -> Steps[None]:
     checks = t.checks.get(key)
     if not checks:
         return
-    t.node_changes(key)
     of_services: dict[str, list[InstanceKey]] = defaultdict(list)
     for check_id, check in checks.items():
         if check.service_name:
             of_services[check.service_name.lower()].append((key, check_id))
         if tx.is_due(1):
             yield
+    t.node_changes(key)
     yield from tx.ungroup_all(t.check_services, of_services)
     tx.remove_group(t.checks, key)
     tx.bump(CHECKS)

@@ -6,7 +6,7 @@ reaped by a command of the leader.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import chain, islice
 
@@ -24,6 +24,8 @@ from proconsul.util.untracked import untracked
 
 SCOPES_WATCHED_MAX = 64
 """How many scopes a query watches one by one. With more of them, it watches the whole prefix."""
+SCOPES_PER_STEP = 8
+"""A scope costs up to 0.2 ms, for the two chunks of rows in which it begins and ends."""
 COMMITS_COMPARED_MAX = 256
 """After so many commits, a list is made again: to compare their keys with its prefix would take longer."""
 TOUCHED_MAX = 64
@@ -231,8 +233,8 @@ class KvQueries:
 
         Other rows do not count for the index, because it would reveal when they change.
         """
-        index, watch = self._seen(prefix, scopes)
-        left = chain.from_iterable(part.values() for part in self._parts(prefix, scopes))
+        index, parts, watch = yield from self._selected(prefix, scopes)
+        left = chain.from_iterable(part.values() for part in parts)
         rows: list[DirEntry] = untracked([])
         while batch := list(islice(left, _ROWS_PER_LIST_STEP)):
             rows += batch
@@ -250,8 +252,8 @@ class KvQueries:
 
         Keys in none of the `scopes` do not count for the index; others that are not `readable` do.
         """
-        index, watch = self._seen(prefix, scopes)
-        keys, found = chain.from_iterable(self._parts(prefix, scopes)), untracked(list[str]())
+        index, parts, watch = yield from self._selected(prefix, scopes)
+        keys, found = chain.from_iterable(parts), untracked(list[str]())
 
         def cut(key: str) -> str:
             at = key.find(separator, len(prefix))
@@ -266,38 +268,46 @@ class KvQueries:
             yield
         return Answer(index, found, watch)
 
-    def _seen(self, prefix: str, scopes: Sequence[Scope] | None) -> tuple[int, Watch]:
-        """The index and the watch of the keys below `prefix` that are in `scopes`."""
-        t = self._tables()
+    def _selected(self, prefix: str, scopes: Sequence[Scope] | None) -> Steps[Answer[list[_Part]]]:
+        """Returns the rows below `prefix` that are in `scopes`. They may be read while the table changes."""
         if scopes is None:
             scopes = [Scope(prefix, is_prefix=True)]
-        index, watched = 0, list[Hashable]()
-        for name, is_prefix in scopes:
-            if not is_prefix:
-                row = t.kvs.get(name)
-                index = max(index, row.modify_index if row else t.tombstones.get(name) or 0)
-                watched.append(kv_key(name))
-                continue
-            if name:
-                index = max(index, t.kvs.newest(name), t.tombstones.newest(name))
-            watched.append(kv_prefix_key(name))
-        if len(watched) > SCOPES_WATCHED_MAX:  # keys outside of the scopes then wake the query, too
-            watched = [kv_prefix_key(prefix)]
+        t, watch = self._tables(), self._watch(prefix, scopes)
+        kvs, tombstones, index_of_all = t.kvs, t.tombstones, t.max_index(KVS, TOMBSTONES)
+        if len(scopes) > SCOPES_PER_STEP:
+            kvs, tombstones = kvs.part(prefix), tombstones.part(prefix)
+        index, parts = 0, list[_Part]()
+        for number, scope in enumerate(scopes):
+            if number and not number % SCOPES_PER_STEP:
+                yield
+            index = max(index, _index_in(kvs, tombstones, scope))
+            if scope.is_prefix:
+                parts.append(kvs.part(scope.name))
+            elif (row := kvs.get(scope.name)) is not None:
+                parts.append({scope.name: row})
+        return Answer(index or index_of_all or 1, parts, watch)
+
+    def _watch(self, prefix: str, scopes: Sequence[Scope]) -> Watch:
+        if len(scopes) > SCOPES_WATCHED_MAX:  # keys outside of the scopes then wake the query, too
+            return Watch(self._watches, (kv_prefix_key(prefix),))
+        watched = [kv_prefix_key(name) if is_prefix else kv_key(name) for name, is_prefix in scopes]
         version = self._watches.version
 
         def index_now() -> int:
-            is_recent = self._watches.version - version <= COMMITS_COMPARED_MAX
-            return self._seen(prefix, scopes)[0] if is_recent else 0
+            if self._watches.version - version > COMMITS_COMPARED_MAX:
+                return 0
+            t = self._tables()
+            index = max((_index_in(t.kvs, t.tombstones, scope) for scope in scopes), default=0)
+            return index or t.max_index(KVS, TOMBSTONES) or 1
 
-        watch = Watch(self._watches, tuple(watched), index_now)
-        return index or t.max_index(KVS, TOMBSTONES) or 1, watch
+        is_cheap = len(scopes) <= SCOPES_PER_STEP
+        return Watch(self._watches, tuple(watched), index_now if is_cheap else None)
 
-    def _parts(self, prefix: str, scopes: Sequence[Scope] | None) -> list[_Part]:
-        """Returns the rows of this moment in order. They may be read while the table changes."""
-        kvs, parts = self._tables().kvs, list[_Part]()
-        for name, is_prefix in [Scope(prefix, is_prefix=True)] if scopes is None else scopes:
-            if is_prefix:
-                parts.append(kvs.part(name))
-            elif (row := kvs.get(name)) is not None:
-                parts.append({name: row})
-        return parts
+
+def _index_in(kvs: SortedRows[DirEntry], tombstones: SortedRows[int], scope: Scope) -> int:
+    """Returns the index of the last change in a scope; 0 if there was none, or if it is the whole table."""
+    name, is_prefix = scope
+    if not is_prefix:
+        row = kvs.get(name)
+        return row.modify_index if row else tombstones.get(name) or 0
+    return max(kvs.newest(name), tombstones.newest(name)) if name else 0

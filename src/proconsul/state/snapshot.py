@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from operator import itemgetter
 
+from msgspec.structs import replace
+
 from proconsul.domain.base import GoStruct, encode
 from proconsul.domain.catalog import RegisterRequest
 from proconsul.domain.federation import FEDERATION_UPSERT, FederationStateRequest
@@ -115,4 +117,7 @@ def _registrations(
                 create_index=node.create_index,
                 modify_index=node.modify_index,
             )
+            if check is not None and check.node != node.node:
+                # The names differ in case, and Consul refuses a check unless they are equal.
+                request = replace(request, node=check.node, skip_node_update=True)
             yield MessageType.REGISTER, encode(request)

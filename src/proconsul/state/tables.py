@@ -166,7 +166,10 @@ class Tables:
         """By type and key: fields of rows that our structs lack (`domain.unknown_fields`)."""
 
     def node_changes(self, key: str) -> None:
-        """To be called before a node, or a service or check on it, is inserted, replaced or removed."""
+        """Must be called before a node, or a service or check on it, is inserted, replaced or removed.
+
+        The command must not yield between this call and its first change: a query could begin there.
+        """
         self.node_views.keep(key)
         self.instances.pop(key, None)
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from proconsul.domain.acl.authorizer import Scope
 from proconsul.domain.base import encode
 from proconsul.domain.catalog import NodeService, RegisterRequest
 from proconsul.domain.config_entries.forms import from_map
@@ -107,6 +108,20 @@ def test_a_list_of_very_many_keys_shows_the_state_of_its_first_step() -> None:
         fsm.apply(KEYS + 1, encode_command(MessageType.KVS, request))
     assert finished(names).value == [f"k{number:06}" for number in range(KEYS)]
     assert finished(beginnings).value == ["k0"]
+
+
+def test_a_list_for_a_token_with_hundreds_of_rules_takes_many_steps_and_shows_one_state() -> None:
+    fsm = Fsm()
+    fsm.restore(_pieces())
+    scopes = [Scope(f"k{number:04}", is_prefix=True) for number in range(0, 1000, 2)]
+    expected = [f"k{number:06}" for number in range(KEYS) if number // 100 % 2 == 0]
+    names = fsm.store.kv.keys("k", scopes=scopes)
+    next(names)
+    request = KVSRequest(op="delete", dir_ent=DirEntry.of("k099800", b""))
+    fsm.apply(KEYS + 1, encode_command(MessageType.KVS, request))
+    assert finished(names)[:2] == (99_900, expected)
+    assert finished(fsm.store.kv.keys("k", scopes=scopes)).index == KEYS + 1
+    assert sum(1 for _ in fsm.store.kv.entries("k", scopes)) > len(scopes) // 10
 
 
 def test_a_config_entry_is_soon_judged_where_thousands_of_services_are_behind_it() -> None:
