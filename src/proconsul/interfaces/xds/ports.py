@@ -46,18 +46,22 @@ class Ports:
         """The bound ports, in the order of `binds`."""
 
     async def open(self, certificate: Certificate | None) -> None:
-        """Listens, with this certificate from now on. Raises `ProconsulError` if an address is not free."""
-        if not self._binds:
+        """Listens, with this certificate from now on.
+
+        Raises `ProconsulError` if an address is not free, or if gRPC cannot use the certificate. In the
+        second case the previous certificate stays in use.
+        """
+        if not self._binds or (self._server is not None and certificate == self._certificate):
             return
+        if certificate is not None:
+            await _require_usable(certificate)
         if self._server is not None:
-            if certificate == self._certificate:
-                return
             await self._retire(self._server)
         server = grpc.aio.server(handlers=(self._handler,), options=self._options)
         try:
             self.numbers = [_bind(server, bind, certificate) for bind in self._binds]
         except ProconsulError:
-            await server.stop(None)  # noqa: ASYNC120 - if this is cancelled, nobody needs the reason
+            await _discard(server)  # noqa: ASYNC120 - if this is cancelled, nobody needs the reason
             raise
         self._binds = [
             f"{bind[:-1]}{number}" if bind.endswith(":0") else bind
@@ -84,6 +88,25 @@ class Ports:
             await asyncio.sleep(_LOOK_S)
             if all(map(_is_free, self._binds)):
                 return
+
+
+async def _require_usable(certificate: Certificate) -> None:
+    """Tries the certificate on a port of its own. gRPC accepts fewer types of keys than `ssl` does."""
+    trial = grpc.aio.server()
+    try:
+        _bind(trial, "localhost:0", certificate)
+    except ProconsulError:
+        raise ProconsulError(
+            "gRPC cannot use the certificate of cert_file and key_file; use an ECDSA key or an"
+            " ordinary RSA key"
+        ) from None
+    await _discard(trial)
+
+
+async def _discard(server: grpc.aio.Server) -> None:
+    """Frees the ports of a server that has not started. gRPC closes them only after a start."""
+    await server.start()
+    await server.stop(None)
 
 
 def _bind(server: grpc.aio.Server, bind: str, certificate: Certificate | None) -> int:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 import ssl
 from pathlib import Path
 
 import grpc
+import pytest
 import uvloop
 from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryResponse
 from test_xds_server import Source, request, status_of
@@ -16,6 +18,7 @@ from proconsul.drivers.scope import TaskScope
 from proconsul.envoy.resources import LISTENER
 from proconsul.interfaces.xds.server import SERVICE, XdsConfig, XdsServer
 from proconsul.testing.certs import CertificateFiles, TestAuthority
+from proconsul.util.errors import ProconsulError
 
 
 def test_every_connection_sees_the_certificate_of_its_time(tmp_path: Path) -> None:
@@ -79,6 +82,38 @@ def test_streams_go_on_while_certificates_are_renewed_during_many_handshakes(
             assert (await status_of(call))[0] is grpc.StatusCode.UNAVAILABLE
 
     uvloop.run(main())
+
+
+def test_a_certificate_that_grpc_cannot_use_leaves_the_previous_one_in_use(tmp_path: Path) -> None:
+    authority = TestAuthority(tmp_path)
+    old = _pems(authority.issue("old", ["old.example"]))
+
+    async def main() -> None:
+        config = XdsConfig(binds=(), tls_binds=("127.0.0.1:0",), certificate=old)
+        server = XdsServer(config, Source().watch)
+        await server.start()
+        try:
+            with pytest.raises(ProconsulError, match="gRPC cannot use the certificate"):
+                await server.renew((old[0], b"a key of another type"))
+            assert await _names(server.ports[0], authority.ca_file) == ["old.example"]
+        finally:
+            await server.stop()
+
+    asyncio.run(main())
+
+
+def test_a_start_that_fails_on_one_address_leaves_the_others_free() -> None:
+    async def main() -> None:
+        with socket.create_server(("127.0.0.1", 0)) as taken:
+            port = taken.getsockname()[1]
+            config = XdsConfig(binds=(f"127.0.0.2:{port}", f"127.0.0.1:{port}"))
+            server = XdsServer(config, Source().watch)
+            with pytest.raises(ProconsulError, match=r"cannot serve gRPC on 127\.0\.0\.1"):
+                await server.start()
+        await server.start()
+        await server.stop()
+
+    asyncio.run(main())
 
 
 def _pems(files: CertificateFiles) -> tuple[bytes, bytes]:
