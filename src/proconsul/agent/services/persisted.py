@@ -100,8 +100,8 @@ class Persisted:
         self._earlier_reports = _names_in(self._reports)
         """The file names of an earlier process's reports, so that a new check need not read the disk."""
         self._disk = Worker("registrations")
-        self._unwritten: dict[str, StoredReport] = {}
-        """The reports that wait for the thread, by check ID. Only the newest of each check is kept."""
+        self._unwritten: dict[str, list[StoredReport]] = {}
+        """By check ID: the newest report that waits for the thread, in a list that its job shares."""
         self._unwritten_lock = threading.Lock()
         self._not_removed: OSError | None = None
         """Why a file could not be removed since the last call of `flushed`."""
@@ -126,16 +126,17 @@ class Persisted:
         if self._reports is None:
             return
         with self._unwritten_lock:
-            is_waiting = report.check_id in self._unwritten
-            self._unwritten[report.check_id] = report
+            newest = self._unwritten.setdefault(report.check_id, [])
+            is_waiting = bool(newest)
+            newest[:] = [report]
         if not is_waiting:
-            self._disk.post(partial(self._write_report, self._reports, report.check_id))
+            self._disk.post(partial(self._write_report, self._reports, report.check_id, newest))
 
-    def _write_report(self, directory: Path, check_id: str) -> None:
+    def _write_report(self, directory: Path, check_id: str, newest: list[StoredReport]) -> None:
         with self._unwritten_lock:
-            report = self._unwritten.pop(check_id, None)
-        if report is None:
-            return
+            if self._unwritten.get(check_id) is not newest:  # the check was forgotten meanwhile
+                return
+            (report,) = self._unwritten.pop(check_id)
         path = _path(directory, check_id)
         try:
             _write_beside(path, msgspec.json.encode(report), sync=False)
@@ -153,7 +154,8 @@ class Persisted:
 
     def forget_report(self, check_id: str) -> None:
         """Remove the last report of a check."""
-        self._unwritten.pop(check_id, None)
+        with self._unwritten_lock:
+            self._unwritten.pop(check_id, None)
         self._earlier_reports.discard(_name(check_id))
         self._remove(self._reports, check_id)
 

@@ -13,6 +13,7 @@ import pytest
 
 from proconsul.agent.services.in_order import InOrder
 from proconsul.agent.services.persisted import Persisted
+from proconsul.agent.services.stored import StoredReport
 from proconsul.domain.catalog import NodeService
 from proconsul.drivers.scope import TaskScope
 
@@ -107,3 +108,18 @@ def test_a_change_is_dropped_if_its_client_hangs_up_before_its_turn(
         assert _names(files) == files.registered == ["gone", "later"]
 
     asyncio.run(test())
+
+
+def test_the_report_of_a_check_that_was_removed_and_added_again_is_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        files = _Files(tmp_path)
+        async with _hung_up(files, monkeypatch):
+            files.save_report(StoredReport("ttl", "old"))
+            files.forget_report("ttl")
+            files.save_report(StoredReport("ttl", "new"))
+        await files.flushed()
+
+    asyncio.run(main())
+    assert Persisted(tmp_path).report("ttl") == StoredReport("ttl", "new")

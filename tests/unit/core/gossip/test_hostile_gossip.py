@@ -79,6 +79,12 @@ def test_only_a_few_pings_of_one_datagram_are_answered() -> None:
     assert len(told(started(), make_compound([PING] * 255), SendPacket)) == PINGS_PER_PACKET_MAX
 
 
+def test_other_messages_behind_too_many_pings_are_handled() -> None:
+    serf = started()
+    tell(serf, make_compound([*[PING] * 10, alive("late")]))
+    assert len(serf.roster) == 2
+
+
 def test_each_message_of_a_datagram_is_a_step() -> None:
     serf = started()
     packet = make_compound([alive(f"n{number}") for number in range(50)])

@@ -215,7 +215,7 @@ class Memberlist:
             yield
             pings += kind in _PINGS
             try:
-                if pings > PINGS_PER_PACKET_MAX:
+                if kind in _PINGS and pings > PINGS_PER_PACKET_MAX:
                     raise WireError(f"more than {PINGS_PER_PACKET_MAX} pings in a packet")
                 handlers[kind](body, source, now)
             except WireError as error:
