@@ -42,7 +42,9 @@ async def _raft_connection(data: bytes) -> None:
     ours, theirs = memory_pair()
     theirs.write_nowait(data)
     await theirs.write_eof()
-    handler: Any = SimpleNamespace(handle=handle, install=install)
+    handler: Any = SimpleNamespace(
+        handle=handle, install=install, connection_lost=lambda _leader: None
+    )
     await Transport(opened).serve(ours, handler)
 
 

@@ -60,7 +60,7 @@ def test_a_sum_stands_before_packets_that_are_not_encrypted() -> None:
     assert Keyring(KEY).open(sent(sealed, message)) == message
 
 
-@pytest.mark.parametrize(("size", "compressed"), [(127, False), (128, True)])
+@pytest.mark.parametrize(("size", "compressed"), [(191, False), (192, True)])
 def test_small_packets_are_not_compressed(size: int, compressed: bool) -> None:
     machine, _ = started()
     packet = sent(machine, bytes((ml.Kind.USER,)) + b"a" * (size - 1))
