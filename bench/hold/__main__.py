@@ -17,7 +17,7 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -78,15 +78,14 @@ class Outcome:
         return not self.lost and self.waited.seconds <= limit_s
 
     def events(self) -> str:
-        """What happened to leadership and members."""
-        found = ["leader lost"] if self.leadership_lost else []
-        found += [f"{self.members_failed} failed"] if self.members_failed else []
+        """What the cluster lost: its leadership, or members that it declared failed."""
+        found = ["leadership"] if self.leadership_lost else []
+        found += [f"{self.members_failed} members"] if self.members_failed else []
         return ", ".join(found) or "-"
 
 
 def measure(cluster: Cluster, target: Target, scenario: Scenario) -> Outcome:
     """Sends one scenario's requests while the honest client asks."""
-    cluster.calm_down()
     before, failed = cluster.standing(), cluster.failed_members()
     cluster.reset_peak_memory(before.leader)
     memory = cluster.peak_memory_mb(before.leader)
@@ -96,8 +95,8 @@ def measure(cluster: Cluster, target: Target, scenario: Scenario) -> Outcome:
         except OSError as error:  # an ordinary request of the scenario was refused
             answers = str(error)
         waited = honest.longest()
-    after = cluster.standing()
-    grown = cluster.peak_memory_mb(before.leader) - memory
+    after = cluster.agreed()
+    grown = max(0.0, cluster.peak_memory_mb(before.leader) - memory)
     return Outcome(waited, after != before, cluster.failed_members() - failed, grown, answers)
 
 
@@ -105,7 +104,7 @@ def repeated(cluster: Cluster, target: Target, scenario: Scenario, limit: Limit)
     """The best of some attempts: a pause that does not come again was the machine's."""
     outcome = measure(cluster, target, scenario)
     for _ in range(limit.tries - 1):
-        if outcome.holds(limit.pause_s) or outcome.lost:
+        if outcome.holds(limit.pause_s) or outcome.lost or not cluster.calms_down():
             break
         again = measure(cluster, target, scenario)
         if again.lost or again.waited.seconds < outcome.waited.seconds:
@@ -120,8 +119,23 @@ def run(
     scale: float,
     limit: Limit,
 ) -> list[Outcome]:
-    """The outcome of every scenario for one program."""
-    outcomes = []
+    """The outcome of every scenario for one program.
+
+    Agents that a scenario has damaged or keeps busy are replaced, so that the next one finds the usual state.
+    """
+    outcomes: list[Outcome] = []
+    while left := scenarios[len(outcomes) :]:
+        outcomes += _until_damaged(name, command, left, scale, limit)
+    return outcomes
+
+
+def _until_damaged(
+    name: str,
+    command: Sequence[str],
+    scenarios: Sequence[Scenario],
+    scale: float,
+    limit: Limit,
+) -> Iterator[Outcome]:
     with (
         tempfile.TemporaryDirectory(prefix="hold") as scratch,
         running(name, command, Path(scratch)) as cluster,
@@ -130,12 +144,15 @@ def run(
         began = time.monotonic()
         target = Target(cluster, leader, fill(cluster, leader, scale))
         print(f"{name}: state written in {time.monotonic() - began:.0f} s", file=sys.stderr)
+        cluster.calms_down()
         for scenario in scenarios:
             outcome = repeated(cluster, target, scenario, limit)
-            outcomes.append(outcome)
             waited = f"{outcome.waited.seconds * 1e3:.0f} ms"
             print(f"{name}: {scenario.name}: {waited}, {outcome.events()}", file=sys.stderr)
-    return outcomes
+            yield outcome
+            if outcome.lost or not cluster.calms_down():
+                print(f"{name}: the agents have not recovered", file=sys.stderr)
+                return
 
 
 def report(
@@ -144,7 +161,7 @@ def report(
     """Prints the table."""
     width = max(len(scenario.name) for scenario in scenarios)
     print(f"{'request':{width}}  {'by':10}  {'ours ms':>8}  {'Consul':>7}  {'ratio':>6}  "
-          f"{'+MB':>5}  {'leader, members':16}  answers")  # fmt: skip
+          f"{'+MB':>5}  {'ours lost':21}  {'Consul lost':21}  answers")  # fmt: skip
     for scenario, mine, other in itertools.zip_longest(scenarios, ours, theirs):
         pause_ms = mine.waited.seconds * 1e3
         beside = [f"{'':7}", f"{'':6}"]
@@ -152,7 +169,8 @@ def report(
             their_ms = other.waited.seconds * 1e3
             beside = [f"{their_ms:7.0f}", f"{pause_ms / their_ms:6.1f}"]
         print(f"{scenario.name:{width}}  {scenario.who:10}  {pause_ms:8.0f}  {'  '.join(beside)}  "
-              f"{mine.memory_mb:5.0f}  {mine.events():16}  {mine.answers}")  # fmt: skip
+              f"{mine.memory_mb:5.0f}  {mine.events():21}  {other.events() if other else '':21}  "
+              f"{mine.answers}")  # fmt: skip
 
 
 def main() -> int:

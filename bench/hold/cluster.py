@@ -74,9 +74,15 @@ class Cluster:
         return json.loads(text) if text else None
 
     def standing(self) -> Standing:
-        """Waits until all servers name one leader of one term. Raises SystemExit if they do not."""
+        """Like `agreed`, but raises SystemExit if the servers do not agree."""
+        agreed = self.agreed()
+        if agreed is None:
+            raise SystemExit(f"the servers of {self.program} do not agree on a leader")
+        return agreed
+
+    def agreed(self) -> Standing | None:
+        """Waits until all servers name one leader of one term. Returns None after `START_S`."""
         deadline = time.monotonic() + START_S
-        found: set[Standing] = set()
         while time.monotonic() < deadline:
             try:
                 found = {self._standing(host) for host in self.servers}
@@ -85,7 +91,7 @@ class Cluster:
             if len(found) == 1 and (agreed := next(iter(found))).leader:
                 return agreed
             time.sleep(0.2)
-        raise SystemExit(f"the servers of {self.program} do not agree on a leader: {found}")
+        return None
 
     def failed_members(self) -> int:
         """How often an agent has declared another one failed, since the start."""
@@ -97,9 +103,10 @@ class Cluster:
         Path(f"/proc/{self.processes[host].pid}/clear_refs").write_text("5")
 
     def peak_memory_mb(self, host: str) -> float:
-        """The most memory that the agent has had resident since the last reset."""
+        """The most memory that the agent has had resident since the last reset; 0 if it has ended."""
         status = Path(f"/proc/{self.processes[host].pid}/status").read_text()
-        return int(status.partition("VmHWM:")[2].split()[0]) / 1024
+        peak = re.search(r"VmHWM:\s*(\d+)", status)
+        return int(peak[1]) / 1024 if peak else 0.0
 
     def _standing(self, host: str) -> Standing:
         stats = self.ask("GET", "/v1/agent/self", host=host)["Stats"]
@@ -110,14 +117,13 @@ class Cluster:
     def _log(self, host: str) -> Path:
         return self.directory / host / "log"
 
-    def calm_down(self) -> None:
-        """Waits until the servers have ended what they were asked for; restarts them if they do not."""
+    def calms_down(self) -> bool:
+        """Waits until the agents are idle. Returns False if one has ended, or after `CALM_S`."""
         deadline = time.monotonic() + CALM_S
         while self._busy():
             if time.monotonic() > deadline:
-                self.stop()
-                self.start()
-                return
+                return False
+        return all(process.poll() is None for process in self.processes.values())
 
     @property
     def ca_file(self) -> Path:

@@ -70,7 +70,8 @@ def _watch(host: str, token: str, pipe: Pipe) -> None:
         ("DNS", lambda: _resolve(host)),
     ]
     for _, ask in questions:
-        ask()
+        with suppress(OSError):  # if it fails again, that is measured
+            ask()
     pipe.send(None)
     longest = Waited()
     for name, ask in itertools.cycle(questions):

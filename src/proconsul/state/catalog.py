@@ -476,16 +476,19 @@ def _delete_checks_of(tx: Transaction, key: str) -> Steps[None]:
     if not checks:
         return
     of_services: dict[str, list[InstanceKey]] = defaultdict(list)
+    has_node_check = False
     for check_id, check in checks.items():
         if check.service_name:
             of_services[check.service_name.lower()].append((key, check_id))
+        if not check.service_id:
+            has_node_check = True
         if tx.is_due(1):
             yield
     t.node_changes(key)
     yield from tx.ungroup_all(t.check_services, of_services)
     tx.remove_group(t.checks, key)
     tx.bump(CHECKS)
-    if any(not check.service_id for check in checks.values()):
+    if has_node_check:
         tx.bump(SERVICES)
     tx.touch(CHECKS, ("node-checks", key))
     tx.touched.update(("check-service", name) for name in of_services)
