@@ -28,6 +28,10 @@ def _put(target: Target, path: str, body: object, count: int = 1) -> str:
     return in_turn(target, [("PUT", path, json.dumps(body).encode())] * count, 1, MANAGER)
 
 
+def _deregister(target: Target, node: str) -> str:
+    return _put(target, "/v1/catalog/deregister", {"Node": node})
+
+
 def _read(target: Target, *paths: str) -> str:
     requests = [http("GET", path, token=target.token(READER), close=True) for path in paths]
     return exchange({target.leader: requests})
@@ -35,7 +39,7 @@ def _read(target: Target, *paths: str) -> str:
 
 def _large_node(target: Target) -> str:
     _fill_node(target)
-    return _put(target, "/v1/catalog/deregister", _NODE)
+    return _deregister(target, "large")
 
 
 def _renamed_node(target: Target) -> str:
@@ -45,8 +49,7 @@ def _renamed_node(target: Target) -> str:
     failed = _put(target, "/v1/txn", [{"Node": {"Verb": "delete", "Node": _NODE}}, missing], 3)
     renamed = {**_NODE, "Node": "renamed"}
     answer = _put(target, "/v1/catalog/register", renamed)
-    _put(target, "/v1/catalog/deregister", renamed)
-    return f"{failed}, then {answer}"
+    return f"{failed}, then {answer}, then {_deregister(target, 'renamed')}"
 
 
 def _fill_node(target: Target) -> None:
@@ -64,7 +67,7 @@ def _sessions(target: Target) -> str:
     made = _put(target, "/v1/session/create", {"Node": "large", "NodeChecks": []}, _SESSIONS)
     critical = [{"CheckID": f"check-{number}"} for number in range(100)]
     _put(target, "/v1/catalog/register", {**_NODE, "Checks": critical})
-    return f"{made}, then {_put(target, '/v1/catalog/deregister', _NODE)}"
+    return f"{made}, then {_deregister(target, 'large')}"
 
 
 def _locks(target: Target) -> str:
