@@ -67,7 +67,7 @@ BROKEN_OFF: tuple[int, dict[str, str], Any] = (0, {}, "the agent broke off")
 UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 DIVERGENCES = {
     # step: difference that is excused; docs/divergence.md has the reasons
-    r"/ca/roots": r"X-(Consul-Knownleader|Consul-Index|Cache): ",
+    r"/ca/roots": r"X-Consul-(Knownleader|Index): |X-Cache: ours 'HIT', theirs 'MISS'",
     r'"PrivateKey": "x"': r"private key cannot be read",
     r'"Session": "x"': r"invalid session",
     r"\$\{bad": r"Bad format",

@@ -101,7 +101,10 @@ class Persisted:
         """The file names of an earlier process's reports, so that a new check need not read the disk."""
         self._disk = Worker("registrations")
         self._unwritten: dict[str, list[StoredReport]] = {}
-        """By check ID: the newest report that waits for the thread, in a list that its job shares."""
+        """The newest unwritten report of each check, alone in a list.
+
+        The job that will write the report has the same list. If it finds another one here, the check was
+        removed meanwhile."""
         self._unwritten_lock = threading.Lock()
         self._not_removed: OSError | None = None
         """Why a file could not be removed since the last call of `flushed`."""

@@ -46,7 +46,7 @@ class Ports:
         """The bound ports, in the order of `binds`."""
 
     async def open(self, certificate: Certificate | None) -> None:
-        """Listens, with this certificate from now on.
+        """Starts listening, or replaces the certificate for new connections.
 
         Raises `ProconsulError` if an address is not free, or if gRPC cannot use the certificate. In the
         second case the previous certificate stays in use.

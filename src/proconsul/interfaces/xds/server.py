@@ -83,7 +83,10 @@ class XdsServer:
             raise
 
     async def renew(self, certificate: Certificate) -> None:
-        """Shows another certificate to new connections. Raises `ProconsulError` if it cannot bind."""
+        """Shows another certificate to new connections.
+
+        Raises `ProconsulError` if gRPC cannot use it, or if an address is no longer free.
+        """
         await self._secure.open(certificate)
 
     async def stop(self) -> None:
