@@ -18,6 +18,9 @@ from bench.hold.state import MANAGER, NOBODY, OWN_KEYS, READER, WRITER
 
 from proconsul.wire.netrpc import encode_request
 
+_NO_OUTPUTS = ("PUT", "/v1/catalog/deregister", b'{"Node": "outputs"}')
+_NO_VALUES = ("DELETE", f"/v1/kv/{OWN_KEYS}huge?recurse", b"")
+
 
 def _packed(value: object) -> bytes:
     packed: bytes = msgpack.packb(value, use_bin_type=False, unicode_errors="surrogateescape")
@@ -83,6 +86,33 @@ def _large_node(target: Target) -> str:
     return ", ".join(read)
 
 
+def _stored(
+    method: str, fields: Callable[[], dict[str, object]], *undo: tuple[str, str, bytes]
+) -> Send:
+    """Sends a large write on four connections, and then the HTTP requests that `undo` it."""
+
+    def send(target: Target) -> str:
+        answers = _call(method, fields, MANAGER)(target)
+        in_turn(target, undo, 1, MANAGER)
+        return answers
+
+    return send
+
+
+def _long_outputs() -> dict[str, object]:
+    checks = [{"CheckID": f"check-{n}", "Output": "x" * 1950} for n in range(1024)]
+    return {"Node": "outputs", "Address": "10.255.0.3", "Checks": checks}
+
+
+def _value(size: int) -> dict[str, object]:
+    return {"Op": "set", "DirEnt": {"Key": f"{OWN_KEYS}huge", "Value": bytes(size)}}
+
+
+def _large_operations() -> dict[str, object]:
+    entries = [{"Key": f"{OWN_KEYS}huge/{n}", "Value": bytes(16_000)} for n in range(64)]
+    return {"Ops": [{"KV": {"Verb": "set", "DirEnt": entry}} for entry in entries]}
+
+
 def _accessors() -> dict[str, object]:
     return {"AccessorIDs": [str(uuid.UUID(int=number)) for number in range(200_000)]}
 
@@ -105,11 +135,18 @@ RPC_ENDPOINTS = (
              _call("ACL.TokenBatchRead", _accessors, MANAGER)),
     Scenario("RPC: a long text that an error quotes", NOBODY,
              _call("Session.Apply", lambda: {"Op": "\u0101" * 30_000})),
+    Scenario("RPC: one accessor of 8 MB", NOBODY,
+             _call("ACL.TokenBatchRead", lambda: {"AccessorIDs": ["a" * 8_000_000]})),
     Scenario("RPC: a million tags", NOBODY,
              _call("Health.ServiceNodes", lambda: {"ServiceName": "web", "ServiceTags": [""] * 1_000_000})),
     Scenario("RPC: one field 500,000 times", NOBODY, _one_field_repeated),
     Scenario("RPC: a million lists as the kind of an entry", NOBODY, _kind_of_lists),
     Scenario("RPC: 100 values of 500 KB in one answer", READER, _large_values),
+    Scenario("RPC: 2 MB of outputs of checks", MANAGER,
+             _stored("Catalog.Register", _long_outputs, _NO_OUTPUTS)),
+    Scenario("RPC: a value of 1 MB", MANAGER, _stored("KVS.Apply", lambda: _value(1_000_000), _NO_VALUES)),
+    Scenario("RPC: a value of 8 MB", MANAGER, _stored("KVS.Apply", lambda: _value(8_000_000), _NO_VALUES)),
+    Scenario("RPC: a transaction of 1 MB", MANAGER, _stored("Txn.Apply", _large_operations, _NO_VALUES)),
     Scenario("RPC: a node with 10,000 checks, read", READER, _large_node),
     Scenario("1,024 routes to 4,000 failover datacenters", WRITER, _multiplying_chain),
 )  # fmt: skip

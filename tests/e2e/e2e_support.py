@@ -233,7 +233,7 @@ def server_rpc(world: World, server: Host, method: str, body: bytes) -> bytes:
             decoder.feed(data)
     if answer.error:
         raise OSError(answer.error)
-    return answer.body
+    return b"".join(answer.parts)
 
 
 def apply_federation_state(world: World, server: Host, op: str, datacenter: str) -> None:

@@ -44,7 +44,7 @@ def test_round_trip(calls: list[tuple[str, int, object]], cut: int) -> None:
     for start in range(0, len(data), cut):
         decoder.feed(data[start : start + cut])
         while (request := decoder.next()) is not None:
-            got.append(tuple(request))
+            got.append((request.method, request.seq, b"".join(request.parts)))
     assert got == expected
 
 

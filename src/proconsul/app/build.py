@@ -138,6 +138,7 @@ def server_config(config: AgentConfig, replication_token: Callable[[], str]) -> 
         rpc_handshake_s=limits.rpc_handshake_timeout_s,
         rpc_max_conns_per_client=limits.rpc_max_conns_per_client,
         request_limits=request_limits(config),
+        value_bytes_max=max(limits.kv_max_value_size, limits.txn_max_req_len),
         default_query_s=config.http.default_query_time_s,
         max_query_s=config.http.max_query_time_s,
         coordinate_update_s=config.coordinate_update_period_s,

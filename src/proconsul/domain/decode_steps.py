@@ -63,7 +63,7 @@ def decode_steps(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
 
 
 def decode_answer(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
-    """Decodes a server's answer that fills `data`. Raises `WireError`."""
+    """Decodes a server's answer or a committed command that fills `data`. Raises `WireError`."""
     if len(data) <= 2 * ANSWER_PIECE_BYTES:
         return decode(data, type_)
     if isinstance(type_, type) and issubclass(type_, SelfMarshalled):

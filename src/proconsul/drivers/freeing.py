@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from proconsul.util.steps import Steps, emptied
@@ -34,6 +34,12 @@ class Freeing:
         if not self._kept:
             asyncio.get_running_loop().call_later(LOOK_S, self._look)
         self._kept.append(rows)
+
+    def add_among(self, fields: Iterable[object]) -> None:
+        """Adds the lists among the fields of a message."""
+        for field in fields:
+            if isinstance(field, list):
+                self.add(field)
 
     def _look(self) -> None:
         kept, self._kept = [*self._kept, []], []

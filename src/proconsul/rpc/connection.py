@@ -8,14 +8,14 @@ from __future__ import annotations
 import asyncio
 from typing import Generic, TypeVar
 
-from proconsul.drivers.buffer import StreamError
+from proconsul.drivers.buffer import StreamError, joined
 from proconsul.drivers.stream import PushStream
 from proconsul.drivers.time_limit import TimeLimit
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.yamux_session import YamuxSession
 from proconsul.rpc.yamux_stream import YamuxStream
 from proconsul.util.errors import RemoteError, WireError
-from proconsul.wire.netrpc import encode_request, response_decoder
+from proconsul.wire.netrpc import PART_BYTES, encode_request, response_decoder
 
 RESPONSE_BYTES_MAX = 256 * 1024 * 1024
 """An answer may contain a whole catalog."""
@@ -43,7 +43,11 @@ class RpcClientStream(Generic[S]):
         self._seq += 1
         sent = False
         try:
-            self.stream.write_nowait(encode_request(method, self._seq, body))
+            if len(body) <= PART_BYTES:
+                self.stream.write_nowait(encode_request(method, self._seq, body))
+            else:
+                self.stream.write_nowait(encode_request(method, self._seq, b""))
+                self.stream.write_nowait(body)
             sent = True
             if self.stream.write_paused:
                 # A peer that has closed its side will never open the window again.
@@ -64,7 +68,7 @@ class RpcClientStream(Generic[S]):
             raise TransportError("rpc error making call: answer out of order", safe_to_retry=False)
         if response.error:
             raise RemoteError(response.error)
-        return response.body
+        return response.parts[0] if len(response.parts) == 1 else await joined(response.parts)
 
 
 class PooledConnection:

@@ -33,7 +33,7 @@ from proconsul.rpc.outages import SLOW_S, Outages
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.shared_calls import SharedCalls
 from proconsul.rpc.shared_reads import Encodings
-from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, Route
+from proconsul.rpc.table import REQUEST_BYTES_MAX, Call, Endpoint, EndpointTable, Method, Route
 from proconsul.util import defaults
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -184,6 +184,8 @@ class Forwarder:
         self._server.request_limits.admit(endpoint.method, peer.address)
         client.set((host,))
         request = await self._server.turns.run(decode_steps(body, endpoint.method.request))
+        if len(body) > REQUEST_BYTES_MAX:  # only such requests can have long lists of IDs
+            self._server.turns.freeing.add_among(msgspec.structs.astuple(request))
         acls, token = self._config.acls, getattr(request, "token", "")
         if acls and token and self._rights(request) is None:
             token = ""  # otherwise every invented token would get a share of its own

@@ -17,7 +17,9 @@ from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
 from proconsul.drivers.http.limits import Unsent
 from proconsul.drivers.turns import SLICE_S, TurnTime
 from proconsul.drivers.unfinished import Holder, Unfinished
-from proconsul.rpc.table import Method
+from proconsul.rpc import methods
+from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
+from proconsul.util import defaults
 from proconsul.util.address import host_port
 from proconsul.util.metrics import Metrics
 from proconsul.util.throttle import Bucket, Throttle
@@ -61,6 +63,8 @@ class ConnectionLimiter:
 
 UNSENT_BYTES_MAX = 256 << 20
 """The limit for the unread answers of all streams together."""
+ENVELOPE_BYTES_MAX = 256 << 10
+"""How much larger than its HTTP body a transaction may become, because RPC spells out every field."""
 WAITERS_PER_TURN = 32
 """How many waiting requests begin in one turn of the event loop."""
 
@@ -101,10 +105,18 @@ class Pace:
 class SharedLimits:
     """The time and the memory that all RPC streams of a server share."""
 
-    def __init__(self) -> None:
+    def __init__(self, value_bytes_max: int = defaults.KV_VALUE_BYTES_MAX) -> None:
+        """`value_bytes_max` is the larger of `limits.kv_max_value_size` and `limits.txn_max_req_len`."""
+        self.values_bytes_max = max(REQUEST_BYTES_MAX, value_bytes_max + ENVELOPE_BYTES_MAX)
+        """The limit for requests with values, and for each text in others. Both are copied in one call."""
         self.pace = Pace()
         self.unfinished = Unfinished()
         self.unsent: Unsent[Holder] = Unsent()
+
+    def request_bytes_max(self, method: str) -> int:
+        """Returns the size limit of a request on this server."""
+        limit = methods.request_bytes_max(method)
+        return min(limit, self.values_bytes_max) if methods.has_values(method) else limit
 
     def hold_answer(self, stream: Holder, body: object, size: int) -> None:
         """Counts an answer until `unsent.release`. Beyond the limit, the slowest streams are closed."""

@@ -67,6 +67,8 @@ class ListenerConfig(Struct, frozen=True):
     """Serve type byte 7: TLS without a client certificate, for AutoEncrypt and AutoConfig."""
     servers_have_names: bool = False
     """True if all servers' certificates contain server names, as a federation through gateways requires."""
+    value_bytes_max: int = defaults.KV_VALUE_BYTES_MAX
+    """The larger of `limits.kv_max_value_size` and `limits.txn_max_req_len`."""
 
 
 class Handlers(Struct, frozen=True):
@@ -101,7 +103,7 @@ class RpcListener:
         self._config, self._handlers, self._metrics, self._tls = config, handlers, metrics, tls
         self.limiter = ConnectionLimiter(config.max_conns_per_client)
         """Assign `limiter.gateways` when the known gateways change."""
-        self.shared = SharedLimits()
+        self.shared = SharedLimits(config.value_bytes_max)
         self._streams = ConnectionLimiter(0)
         """Counts multiplexed streams by the keys of `limiter`, on the main loop."""
         self._crowd = Crowd()

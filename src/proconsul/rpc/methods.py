@@ -40,7 +40,10 @@ class RaftStats(GoStruct, frozen=True, gc=False):
     last_index: int = 0
 
 
+_REGISTRATION_BYTES_MAX = 2 << 20
+"""This allows the largest HTTP body, and 450 checks with outputs of the default size."""
 _LARGE: Any = {"request_bytes_max": LARGE_REQUEST_BYTES_MAX}
+_WITH_VALUES = frozenset({"KVS.Apply", "Txn.Apply", "Txn.Read"})
 _HERE, _DC, _LEADER, _PRIMARY = Route.HERE, Route.DATACENTER, Route.LEADER, Route.PRIMARY
 
 
@@ -59,7 +62,7 @@ _METHODS = (
     _read("Status.Leader", o.DCSpecificRequest, str, _DC),
     _read("Status.Peers", o.DCSpecificRequest, list[str] | None, _DC),
     _read("Status.RaftStats", Empty | None, RaftStats, _HERE),
-    _write("Catalog.Register", c.RegisterRequest, Empty, **_LARGE),
+    _write("Catalog.Register", c.RegisterRequest, Empty, request_bytes_max=_REGISTRATION_BYTES_MAX),
     _write("Catalog.Deregister", c.DeregisterRequest, Empty),
     _read("Catalog.ListDatacenters", o.DatacentersRequest, list[str] | None, _HERE),
     _read("Catalog.ListNodes", o.DCSpecificRequest, c.IndexedNodes),
@@ -205,3 +208,8 @@ def request_bytes_max(method: str) -> int:
     """Returns the size limit of a request. Unknown methods have one, too, since they get an answer."""
     known = METHODS.get(method)
     return REQUEST_BYTES_MAX if known is None else known.request_bytes_max
+
+
+def has_values(method: str) -> bool:
+    """Returns True if the size of a request also depends on the server's limits for values."""
+    return method in _WITH_VALUES

@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TypeAlias
 
-from proconsul.drivers.buffer import StreamError
+from proconsul.drivers.buffer import StreamError, joined
 from proconsul.drivers.stream import PeerInfo, PushStream
 from proconsul.rpc import methods
 from proconsul.rpc.limits import SharedLimits
@@ -20,7 +21,7 @@ from proconsul.rpc.yamux_stream import YamuxStream
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.metrics import Metrics
-from proconsul.wire.netrpc import TooLargeError, encode_response, request_decoder
+from proconsul.wire.netrpc import PART_BYTES, TooLargeError, encode_response, request_decoder
 
 log = logging.getLogger("proconsul.rpc")
 
@@ -29,8 +30,11 @@ MESSAGE_S = 60.0
 """How long one message may take to arrive. Callers give up much earlier."""
 ANSWER_BYTES_PER_MESSAGE_S = 4 << 20
 """The peer has `MESSAGE_S` to read an answer, and `MESSAGE_S` more for every 4 MiB of it."""
+DISCARD_S = 5.0
+"""How long the rest of a refused request may take to arrive."""
 COUNTED_ANSWER_BYTES = 8192
 """Smaller unread answers are not counted. They need less memory than their streams, which are limited."""
+_VALUES_HINT = ": raise limits.kv_max_value_size or limits.txn_max_req_len on the servers, too"
 
 Dispatch: TypeAlias = Callable[[str, bytes, PeerInfo], Awaitable[list[bytes]]]
 """(method, body, caller) -> body of the answer, in parts. The text of a `ProconsulError` is sent as the
@@ -50,8 +54,10 @@ class RpcServerSession:
     ) -> None:
         """Without `shared`, this stream shares its limits with no other."""
         self._stream, self._dispatch, self._metrics = stream, dispatch, metrics
-        self._decoder = request_decoder(request_bytes_max, methods.request_bytes_max)
-        self._shared = shared or SharedLimits()
+        self._shared = shared = shared or SharedLimits()
+        self._decoder = request_decoder(
+            request_bytes_max, shared.request_bytes_max, shared.values_bytes_max
+        )
         self._deadline: float | None = None
         """The time by which the current message must be complete."""
         self._task: asyncio.Task[object] | None = None
@@ -112,30 +118,33 @@ class RpcServerSession:
         if (request := decoder.next()) is None:
             return False
         self._deadline = None
-        self._hold(decoder.held_bytes, len(request.body))
-        await self._send(await self._answer(request.method, request.seq, request.body))
+        method, seq, parts = request
+        self._hold(decoder.held_bytes, sum(map(len, parts)))
+        body = parts[0] if len(parts) == 1 else await joined(parts)
+        parts.clear()
+        await self._send(await self._answer(method, seq, body))
         return True
 
     async def _send(self, parts: list[bytes]) -> None:
         """Writes an answer. Raises `StreamError`, also if the peer does not read it in time."""
-        stream = self._stream
-        for written, part in enumerate(parts, 1):
-            stream.write_nowait(part)
-            if stream.write_paused:
-                await self._send_slowly(parts, written)
-                return
+        self._stream.write_nowait(parts[0])
+        if len(parts) > 1 or self._stream.write_paused:
+            await self._send_rest(parts)
 
-    async def _send_slowly(self, parts: list[bytes], written: int) -> None:
-        """Writes the rest of an answer as the peer reads it, and counts its memory meanwhile."""
-        stream, size = self._stream, sum(map(len, parts))
+    async def _send_rest(self, parts: list[bytes]) -> None:
+        """Writes all parts but the first as the peer reads them, and counts their memory meanwhile."""
+        stream, pace, size = self._stream, self._shared.pace, sum(map(len, parts))
         if size >= COUNTED_ANSWER_BYTES:
             # The parts in the middle are rows, which all callers with the same answer share.
             self._shared.hold_answer(stream, parts[len(parts) // 2], size)
         try:
             async with asyncio.timeout(MESSAGE_S * (1 + size / ANSWER_BYTES_PER_MESSAGE_S)):
                 await stream.drain()
-                for part in parts[written:]:
-                    await stream.write(part)
+                for part in parts[1:]:
+                    for start in range(0, len(part), PART_BYTES):
+                        if not pace.is_left():  # a peer may read as fast as we write
+                            await pace.turn(stream.peer.address[0])
+                        await stream.write(part[start : start + PART_BYTES])
         except TimeoutError:
             log.error("closing an RPC stream whose answer is not read: conn=%s", _from(stream.peer))
             stream.abort()
@@ -144,12 +153,23 @@ class RpcServerSession:
             self._shared.unsent.release(stream)
 
     async def _refuse(self, error: TooLargeError) -> None:
-        """Answers with the error and ends the stream, without reading the rest of the message."""
+        """Answers with the error, and discards the rest of the message until the caller ends the stream.
+
+        Callers read an answer only after they have sent the whole request.
+        """
+        stream, pace, left = self._stream, self._shared.pace, REQUEST_BYTES_MAX
         self._metrics.incr("consul.rpc.request_error")
-        try:
-            await self._send([encode_response(error.method, error.seq, b"", str(error))])
-        except StreamError:
-            return
+        stream.on_end(None)
+        self._decoder = request_decoder()  # frees what has arrived
+        self._hold(0, 0)
+        text = str(error) + (_VALUES_HINT if methods.has_values(error.method) else "")
+        with suppress(StreamError, TimeoutError):
+            await self._send([encode_response(error.method, error.seq, b"", text)])
+            async with asyncio.timeout(DISCARD_S):
+                while left > 0 and (data := await stream.read()):
+                    left -= len(data)
+                    if not pace.is_left():
+                        await pace.turn(stream.peer.address[0])
 
     def _hold(self, unfinished: int, busy: int) -> None:
         """Reports how many bytes this stream keeps, of unfinished messages and of requests in progress."""
@@ -161,6 +181,8 @@ class RpcServerSession:
     async def _answer(self, method: str, seq: int, body: bytes) -> list[bytes]:
         try:
             first, *rest = await self._dispatch(method, body, self._stream.peer)
+            if len(first) > PART_BYTES:
+                return [encode_response(method, seq, b""), first, *rest]
             return [encode_response(method, seq, first), *rest]
         except ProconsulError as error:
             return [encode_response(method, seq, b"", str(error) or type(error).__name__)]

@@ -62,9 +62,8 @@ class Reading(Generic[T]):
         self._version = self._store.version
         answer = yield from self._query()
         self.rows = _rows_of(answer.value)
-        for field in answer.value.values() if isinstance(answer.value, dict) else ():
-            if isinstance(field, list):
-                self._freeing.add(field)
+        if isinstance(answer.value, dict):
+            self._freeing.add_among(answer.value.values())
         return answer
 
 

@@ -45,6 +45,8 @@ class ServerConfig(Section, frozen=True):
     rpc_handshake_s: float = defaults.HANDSHAKE_S
     rpc_max_conns_per_client: int = defaults.RPC_CONNS_PER_CLIENT_MAX
     request_limits: Rates = field(default_factory=Rates)
+    value_bytes_max: int = defaults.KV_VALUE_BYTES_MAX
+    """The larger of `limits.kv_max_value_size` and `limits.txn_max_req_len`."""
     default_query_s: float = defaults.QUERY_S
     max_query_s: float = defaults.QUERY_MAX_S
     session_ttl_min_s: float = defaults.SESSION_TTL_MIN_S

@@ -48,6 +48,7 @@ class ServerPort:
             config.rpc_max_conns_per_client,
             insecure_tls=config.auto_encrypt,
             servers_have_names=config.mesh_gateway_federation,
+            value_bytes_max=config.value_bytes_max,
         )
         handlers = Handlers(
             on_rpc=self._serve_rpc,

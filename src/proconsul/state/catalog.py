@@ -18,6 +18,7 @@ from proconsul.domain.catalog import (
     CRITICAL,
     DEFAULT_WEIGHTS,
     SERF_CHECK_ID,
+    TYPICAL,
     HealthCheck,
     Node,
     NodeService,
@@ -322,22 +323,23 @@ def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
             addresses[address].append(member)
         if target := connect_target(row):
             targets[target].append(member)
-        if tx.is_due(3 + len(row.tags or ())):
+        if tx.is_due(4 + len(row.tags or ())):
             yield
     t.node_changes(key)
+    tx.touched.update(("connect", target) for target in targets)
     yield from tx.ungroup_all(t.service_names, names)
     yield from tx.ungroup_all(t.service_tags, tags)
     yield from tx.ungroup_all(t.service_addresses, addresses)
-    yield from tx.ungroup_all(t.service_kinds, {kind: kinds[kind] for kind in kinds if kind})
+    for kind in kinds:
+        tx.raise_to(kind_index(kind), tx.index)
+        tx.touch(("kind", kind))
+    kinds.pop(TYPICAL, None)
+    yield from tx.ungroup_all(t.service_kinds, kinds)
     yield from tx.ungroup_all(t.connect_names, targets)
     tx.remove_group(t.services, key)
     tx.bump(CHECKS)
     tx.bump(SERVICES)
     tx.touch(SERVICES, ("node-services", key))
-    tx.touched.update(("connect", target) for target in targets)
-    for kind in kinds:
-        tx.raise_to(kind_index(kind), tx.index)
-        tx.touch(("kind", kind))
     last = {name: as_written for as_written, name in spelt.items()}
     for as_written, name in spelt.items():
         tx.touch(("service", name))
@@ -379,10 +381,11 @@ def _raise_services_of_node(tx: Transaction, key: str) -> Steps[None]:
     tx.touch(raised)
     left, done = iter(tx.t.services.get(key, {}).values()), set[tuple[str, str]]()
     while batch := {(row.service, row.kind) for row in islice(left, ROWS_PER_STEP)}:
-        for name, kind in batch - done:  # often the same for thousands
+        batch -= done  # often the same for thousands
+        for name, kind in batch:
             _raise(tx, name, kind, tx.index)
         done |= batch
-        if tx.is_due(ROWS_PER_STEP // 4):
+        if tx.is_due(ROWS_PER_STEP // 4 + 2 * len(batch)):
             yield
 
 
@@ -484,6 +487,7 @@ def _delete_checks_of(tx: Transaction, key: str) -> Steps[None]:
             has_node_check = True
         if tx.is_due(1):
             yield
+    tx.touched.update(("check-service", name) for name in of_services)
     t.node_changes(key)
     yield from tx.ungroup_all(t.check_services, of_services)
     tx.remove_group(t.checks, key)
@@ -491,4 +495,3 @@ def _delete_checks_of(tx: Transaction, key: str) -> Steps[None]:
     if has_node_check:
         tx.bump(SERVICES)
     tx.touch(CHECKS, ("node-checks", key))
-    tx.touched.update(("check-service", name) for name in of_services)

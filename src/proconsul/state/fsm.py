@@ -18,6 +18,7 @@ from proconsul.domain.base import decode
 from proconsul.domain.catalog import DeregisterRequest, RegisterRequest
 from proconsul.domain.connect import CA_LEAF_INCREMENT_INDEX, CALeafRequest, CARequest
 from proconsul.domain.coordinate import NodeCoordinate
+from proconsul.domain.decode_steps import decode_answer
 from proconsul.domain.federation import FederationState, FederationStateRequest
 from proconsul.domain.kv import KVSRequest, TombstoneRequest
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
@@ -45,6 +46,9 @@ from proconsul.state.store import Store, set_autopilot
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps, finished
+
+_AT_ONCE_BYTES_MAX = 64 * 1024
+"""A larger command is decoded in steps, and without copying it first."""
 
 
 class _TxnFailedError(Exception):
@@ -87,12 +91,20 @@ class Fsm:
             if data[0] & IGNORE_UNKNOWN_TYPE_FLAG:
                 return None
             raise FsmError(f"log entry {index} has unknown type {number}: upgrade this server")
-        body = data[1:]
         try:
+            request: Any
+            if (type_ := _REQUESTS.get(number)) is None:
+                request = data[1:]
+            elif len(data) <= _AT_ONCE_BYTES_MAX:
+                request = decode(
+                    data[1:], type_
+                )  # a row would keep a view, which needs 300 bytes more
+            else:
+                request = yield from decode_answer(memoryview(data)[1:], type_)
             if number in _AT_ONCE:
-                return self.store.write(index, lambda tx: _AT_ONCE[number](tx, body))
+                return self.store.write(index, lambda tx: _AT_ONCE[number](tx, request))
             return (
-                yield from self.store.write_steps(index, lambda tx: _IN_STEPS[number](tx, body))
+                yield from self.store.write_steps(index, lambda tx: _IN_STEPS[number](tx, request))
             )
         except StateError as error:
             return error
@@ -135,12 +147,7 @@ class Fsm:
         return replace
 
 
-def _register(tx: Transaction, body: bytes) -> Steps[None]:
-    return catalog.ensure_registration(tx, decode(body, RegisterRequest))
-
-
-def _deregister(tx: Transaction, body: bytes) -> Steps[None]:
-    request = decode(body, DeregisterRequest)
+def _deregister(tx: Transaction, request: DeregisterRequest) -> Steps[None]:
     if request.service_id:
         return catalog.delete_service(tx, request.node, request.service_id)
     if request.check_id:
@@ -148,8 +155,7 @@ def _deregister(tx: Transaction, body: bytes) -> Steps[None]:
     return catalog.delete_node(tx, request.node)
 
 
-def _kvs(tx: Transaction, body: bytes) -> Steps[bool | None]:
-    request = decode(body, KVSRequest)
+def _kvs(tx: Transaction, request: KVSRequest) -> Steps[bool | None]:
     entry = request.dir_ent
     match request.op:
         case kv_domain.KV_SET:
@@ -173,8 +179,7 @@ def _kvs(tx: Transaction, body: bytes) -> Steps[bool | None]:
             raise StateError(f"Invalid KVS operation '{request.op}'")
 
 
-def _session(tx: Transaction, body: bytes) -> Steps[str | None]:
-    request = decode(body, SessionRequest)
+def _session(tx: Transaction, request: SessionRequest) -> Steps[str | None]:
     match request.op:
         case session_domain.SESSION_CREATE:
             return sessions.create(tx, request.session)
@@ -185,43 +190,27 @@ def _session(tx: Transaction, body: bytes) -> Steps[str | None]:
             raise StateError(f"Invalid Session operation '{request.op}'")
 
 
-def _tombstone(tx: Transaction, body: bytes) -> Steps[None]:
-    request = decode(body, TombstoneRequest)
+def _tombstone(tx: Transaction, request: TombstoneRequest) -> Steps[None]:
     if request.op != "reap":
         raise StateError(f"Invalid Tombstone operation '{request.op}'")
     return kv.reap_tombstones(tx, request.reap_index)
 
 
-def _coordinates(tx: Transaction, body: bytes) -> None:
-    coordinates.batch_update(tx, decode(body, list[NodeCoordinate]))
-
-
-def _txn(tx: Transaction, body: bytes) -> Steps[txn.Outcome]:
-    request = decode(body, TxnRequest)
+def _txn(tx: Transaction, request: TxnRequest) -> Steps[txn.Outcome]:
     outcome = yield from txn.apply(tx, request.ops or [])
     if outcome.errors:
         raise _TxnFailedError(outcome)
     return outcome
 
 
-def _autopilot(tx: Transaction, body: bytes) -> bool | None:
-    return set_autopilot(tx, decode(body, AutopilotSetConfigRequest))
-
-
-def _connect_ca(tx: Transaction, body: bytes) -> bool | int | None:
-    return connect.apply(tx, decode(body, CARequest))
-
-
-def _ca_leaf(tx: Transaction, body: bytes) -> int:
-    request = decode(body, CALeafRequest)
+def _ca_leaf(tx: Transaction, request: CALeafRequest) -> int:
     if request.op != CA_LEAF_INCREMENT_INDEX:
         raise StateError(f"Invalid CA operation '{request.op}'")
     # Consul means to raise an index of the table here, and never commits it.
     return tx.index
 
 
-def _federation_state(tx: Transaction, body: bytes) -> bool | None:
-    request = decode(body, FederationStateRequest)
+def _federation_state(tx: Transaction, request: FederationStateRequest) -> bool | None:
     state = request.state or FederationState()
     match request.op:
         case federation_domain.FEDERATION_UPSERT:
@@ -234,8 +223,23 @@ def _federation_state(tx: Transaction, body: bytes) -> bool | None:
             raise StateError(f"invalid federation state operation type: {request.op}")
 
 
-_IN_STEPS: dict[int, Callable[[Transaction, bytes], Steps[Any]]] = {
-    MessageType.REGISTER: _register,
+_REQUESTS: dict[int, Any] = {
+    MessageType.REGISTER: RegisterRequest,
+    MessageType.DEREGISTER: DeregisterRequest,
+    MessageType.KVS: KVSRequest,
+    MessageType.SESSION: SessionRequest,
+    MessageType.TOMBSTONE: TombstoneRequest,
+    MessageType.TXN: TxnRequest,
+    MessageType.COORDINATE_BATCH_UPDATE: list[NodeCoordinate],
+    MessageType.AUTOPILOT: AutopilotSetConfigRequest,
+    MessageType.CONNECT_CA: CARequest,
+    MessageType.CONNECT_CA_LEAF: CALeafRequest,
+    MessageType.FEDERATION_STATE: FederationStateRequest,
+}
+"""These commands are decoded in steps before they are applied. The others get their bytes, because they
+keep the fields that our structs lack."""
+_IN_STEPS: dict[int, Callable[[Transaction, Any], Steps[Any]]] = {
+    MessageType.REGISTER: catalog.ensure_registration,
     MessageType.DEREGISTER: _deregister,
     MessageType.KVS: _kvs,
     MessageType.SESSION: _session,
@@ -246,10 +250,10 @@ _IN_STEPS: dict[int, Callable[[Transaction, bytes], Steps[Any]]] = {
     **acl.COMMANDS_IN_STEPS,
 }
 """The commands that may read or change many rows."""
-_AT_ONCE: dict[int, Callable[[Transaction, bytes], Any]] = {
-    MessageType.COORDINATE_BATCH_UPDATE: _coordinates,
-    MessageType.AUTOPILOT: _autopilot,
-    MessageType.CONNECT_CA: _connect_ca,
+_AT_ONCE: dict[int, Callable[[Transaction, Any], Any]] = {
+    MessageType.COORDINATE_BATCH_UPDATE: coordinates.batch_update,
+    MessageType.AUTOPILOT: set_autopilot,
+    MessageType.CONNECT_CA: connect.apply,
     MessageType.CONNECT_CA_LEAF: _ca_leaf,
     MessageType.FEDERATION_STATE: _federation_state,
     MessageType.INTENTION: intentions.apply,

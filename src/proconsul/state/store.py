@@ -36,8 +36,9 @@ from proconsul.util.steps import Steps, finished
 T = TypeVar("T")
 
 _ONLY = ""
-STEPS_AT_ONCE_MAX = 8
-"""A command with up to this many steps after its first change is not interrupted: 2 to 4 ms."""
+STEPS_AT_ONCE_MAX = 5
+"""A command with up to this many steps after its first change is not interrupted. That is enough for a
+transaction with 64 services."""
 
 
 class Store:
@@ -141,7 +142,8 @@ class Store:
             raise
         yield from self._delay_locks(tx)
         self._tables = written
-        tx.dropped += (unchanged.release(), tx.forget())
+        # The copies go first. If they were the last to hold the deleted rows, all would be freed at once.
+        tx.dropped = [unchanged.release(), *tx.dropped, tx.forget()]
         self._commit(tx)
         return result
 

@@ -173,8 +173,12 @@ class Transaction:
             self.remove(self.group(table, key), member)
 
     def ungroup_all(self, table: dict[K, dict[Any, V]], members: dict[K, list[Any]]) -> Steps[None]:
-        """Does the same as `ungroup` for many members. Each must be there, and be named only once."""
-        for key, gone in members.items():
+        """Does the same as `ungroup` for many members. Each must be there, and be named only once.
+
+        `members` is emptied on the way, so that it is not freed in one step.
+        """
+        while members:
+            key, gone = members.popitem()
             if len(gone) == len(table[key]):
                 self.remove(table, key)
             else:
@@ -183,7 +187,7 @@ class Transaction:
                     self.remove(inner, member)
                     if self.is_due():
                         yield
-            if self.is_due():
+            if self.is_due(1 + len(gone) // 16):
                 yield
 
     def remove_group(self, table: dict[K, dict[Any, V]], key: K) -> None:

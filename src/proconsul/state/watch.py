@@ -12,6 +12,7 @@ from collections.abc import Set as AbstractSet
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from proconsul.state.sorted_rows import SortedRows
+from proconsul.state.tables import released
 from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
 
 T = TypeVar("T")
@@ -141,8 +142,8 @@ class WatchRegistry:
         """Notes that the present version changed `touched`; without `is_all`, and other keys."""
         changed = self._changed
         if not is_all or len(changed) + len(touched) > _CHANGES_KEPT:
-            changed.clear()
-            self._known_since = self.version
+            self._changed, self._known_since = {}, self.version
+            self.run(released(changed))
             return
         for key in touched:
             changed.pop(key, None)  # so that it becomes the last one

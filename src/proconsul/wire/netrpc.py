@@ -2,7 +2,8 @@
 
 A request is the map `{ServiceMethod, Seq}` and a body. A response is `{ServiceMethod, Seq, Error}` and a
 body. Messages have no length, so we find the end of a body by skipping one msgpack value (in C). Bodies stay
-bytes, and the layer that knows the method decodes them.
+bytes, and the layer that knows the method decodes them. A long body comes in parts, because joining them
+takes milliseconds, and the caller decides where that happens.
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ REQUEST_HEADER_BYTES_MAX = 1024
 """A real header has less than 100 bytes. It is limited because errors repeat the name of the method."""
 _HEADER_FIELDS_MAX = 16
 READ_BYTES = 8192
+PART_BYTES = 256 * 1024
+"""About this much of a body is copied in one call."""
 _UNPACKER_BYTES = 49 * 1024
 """The memory of an unpacker with its first buffer."""
 
@@ -40,26 +43,26 @@ _SEQ = struct.Struct(">Q")
 class TooLargeError(WireError):
     """The request of `method` is too large. The bytes after it in the stream are lost."""
 
-    def __init__(self, method: str, seq: int, bytes_max: int) -> None:
-        super().__init__(f"the request of {method} is larger than {bytes_max} bytes")
+    def __init__(self, method: str, seq: int, bytes_max: int, what: str = "the request") -> None:
+        super().__init__(f"{what} of {method} is larger than {bytes_max} bytes")
         self.method, self.seq = method, seq
 
 
 class Request(NamedTuple):
-    """One call. `body` is one msgpack value."""
+    """One call. Together, `parts` are its body, which is one msgpack value."""
 
     method: str
     seq: int
-    body: bytes
+    parts: list[bytes]
 
 
 class Response(NamedTuple):
-    """One answer. If `error` is not empty, ignore `body`."""
+    """One answer. If `error` is not empty, ignore the `parts` of its body."""
 
     method: str
     seq: int
     error: str
-    body: bytes
+    parts: list[bytes]
 
 
 def encode_request(method: str, seq: int, body: bytes) -> bytes:
@@ -106,20 +109,31 @@ def _raw(data: bytes) -> bytes:
     return b"\xdb" + struct.pack(">I", size) + data
 
 
+class _Limits(NamedTuple):
+    """The sizes of a message, of its header, of its body by method, and of one text in the body."""
+
+    bytes_max: int
+    header_bytes_max: int
+    bytes_max_of: SizeOf | None = None
+    text_bytes_max: int | None = None
+
+
 class _Splitter:
     """Finds (header, body) pairs in a stream of msgpack values, and continues when more bytes arrive."""
 
-    def __init__(self, bytes_max: int, header_bytes_max: int, bytes_max_of: SizeOf | None) -> None:
-        self._bytes_max, self._bytes_max_of = bytes_max, bytes_max_of
-        self._header_bytes_max = header_bytes_max
+    def __init__(self, limits: _Limits) -> None:
+        self._bytes_max, self._header_bytes_max, self._bytes_max_of, self._text_bytes_max = limits
         self._unpacker: msgpack.Unpacker | None = None
         """Exists only while an unfinished message needs it, because a peer may open thousands of streams."""
         self._pending = bytearray()
+        self._parts: list[bytes] = []
+        """The beginning of a long body. Its rest is in `_pending`."""
+        self._parts_bytes = 0
         self._base = 0
         """How many bytes the unpacker has used before the first byte in `_pending`."""
         self._header: Header | None = None
         self._body_start = 0
-        self._body_max = bytes_max
+        self._body_max = self._bytes_max
 
     def _new_unpacker(self) -> msgpack.Unpacker:
         return msgpack.Unpacker(
@@ -141,10 +155,14 @@ class _Splitter:
 
     @property
     def held_bytes(self) -> int:
-        return len(self._pending) + (0 if self._unpacker is None else _UNPACKER_BYTES)
+        return (
+            self._parts_bytes
+            + len(self._pending)
+            + (0 if self._unpacker is None else _UNPACKER_BYTES)
+        )
 
     def feed(self, data: bytes) -> None:
-        if len(self._pending) + len(data) > self._bytes_max + 65536:
+        if self._parts_bytes + len(self._pending) + len(data) > self._bytes_max + 65536:
             raise WireError(f"RPC message is larger than {self._bytes_max} bytes")
         self._pending += data
         if self._unpacker is not None:
@@ -158,7 +176,7 @@ class _Splitter:
         if self._bytes_max_of is not None and end - self._body_start > self._body_max:
             raise TooLargeError(_text(header, "ServiceMethod"), _seq(header), self._body_max)
 
-    def next(self) -> tuple[Header, bytes] | None:
+    def next(self) -> tuple[Header, list[bytes]] | None:
         """Returns the next pair; None if more bytes are needed."""
         if not self._pending:
             return None
@@ -180,20 +198,37 @@ class _Splitter:
             if self._header is None:
                 self._check_header(self._base + len(self._pending))
             else:
-                self._check_body(self._header, self._base + len(self._pending))
+                self._keep_unfinished(self._header, unpacker.tell())
             return None
         except (ValueError, TypeError, OverflowError) as error:
             # FormatError, StackError (more than 1,024 levels) and exceeded limits are ValueErrors.
             raise WireError(f"malformed RPC message: {error or type(error).__name__}") from error
         end = unpacker.tell()
         self._check_body(self._header, end)
-        body = bytes(memoryview(self._pending)[self._body_start - self._base : end - self._base])
-        del self._pending[: end - self._base]
-        self._base = end
+        self._take_part(end)
         if not self._pending:
             self._unpacker, self._base = None, 0
-        header, self._header = self._header, None
-        return header, body
+        pair = self._header, self._parts
+        self._header, self._parts, self._parts_bytes = None, [], 0
+        return pair
+
+    def _keep_unfinished(self, header: Header, skipped: int) -> None:
+        """Checks and keeps the beginning of a body. The unpacker still holds all bytes after `skipped`."""
+        end = self._base + len(self._pending)
+        self._check_body(header, end)
+        if self._text_bytes_max is not None and end - skipped > self._text_bytes_max:
+            method, limit = _text(header, "ServiceMethod"), self._text_bytes_max
+            raise TooLargeError(method, _seq(header), limit, "a text in the request")
+        if len(self._pending) >= PART_BYTES:
+            self._take_part(end)
+
+    def _take_part(self, end: int) -> None:
+        """Moves the body's bytes up to the position `end` from `_pending` to `_parts`."""
+        start, stop = max(self._body_start - self._base, 0), end - self._base
+        self._parts.append(bytes(memoryview(self._pending)[start:stop]))
+        self._parts_bytes += stop - start
+        del self._pending[:stop]
+        self._base = end
 
 
 class MessageDecoder(Generic[T]):
@@ -202,15 +237,9 @@ class MessageDecoder(Generic[T]):
     `request_decoder` and `response_decoder` create it.
     """
 
-    def __init__(
-        self,
-        build: Callable[[Header, bytes], T],
-        bytes_max: int,
-        header_bytes_max: int,
-        bytes_max_of: SizeOf | None = None,
-    ) -> None:
+    def __init__(self, build: Callable[[Header, list[bytes]], T], limits: _Limits) -> None:
         self._build = build
-        self._splitter = _Splitter(bytes_max, header_bytes_max, bytes_max_of)
+        self._splitter = _Splitter(limits)
 
     @property
     def idle(self) -> bool:
@@ -233,24 +262,32 @@ class MessageDecoder(Generic[T]):
 
 
 def request_decoder(
-    bytes_max: int = MESSAGE_BYTES_MAX, bytes_max_of: SizeOf | None = None
+    bytes_max: int = MESSAGE_BYTES_MAX,
+    bytes_max_of: SizeOf | None = None,
+    text_bytes_max: int | None = None,
 ) -> MessageDecoder[Request]:
-    """Returns the decoder for the server's side. `bytes_max_of` limits the body depending on its method."""
-    return MessageDecoder(_request, bytes_max, REQUEST_HEADER_BYTES_MAX, bytes_max_of)
+    """Returns the decoder for the server's side.
+
+    `bytes_max_of` limits the body depending on its method. `text_bytes_max` limits each text in it, because
+    the unpacker copies an unfinished text whenever its buffer grows.
+    """
+    return MessageDecoder(
+        _request, _Limits(bytes_max, REQUEST_HEADER_BYTES_MAX, bytes_max_of, text_bytes_max)
+    )
 
 
 def response_decoder(bytes_max: int = MESSAGE_BYTES_MAX) -> MessageDecoder[Response]:
     """Returns the decoder for the client's side."""
-    return MessageDecoder(_response, bytes_max, 2 * HEADER_TEXT_BYTES_MAX)
+    return MessageDecoder(_response, _Limits(bytes_max, 2 * HEADER_TEXT_BYTES_MAX))
 
 
-def _request(header: Header, body: bytes) -> Request:
-    return Request(_text(header, "ServiceMethod"), _seq(header), body)
+def _request(header: Header, parts: list[bytes]) -> Request:
+    return Request(_text(header, "ServiceMethod"), _seq(header), parts)
 
 
-def _response(header: Header, body: bytes) -> Response:
+def _response(header: Header, parts: list[bytes]) -> Response:
     method, error = _text(header, "ServiceMethod"), _text(header, "Error")
-    return Response(method, _seq(header), error, body)
+    return Response(method, _seq(header), error, parts)
 
 
 def _text(header: Header, key: str) -> str:

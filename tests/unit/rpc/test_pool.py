@@ -12,6 +12,7 @@ from proconsul.drivers.stream import PushStream, memory_pair
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.errors import DeadlineError, TransportError
+from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.yamux_session import YamuxSession
 from proconsul.rpc.yamux_stream import YamuxStream
@@ -261,7 +262,7 @@ def test_over_the_network(tmp_path: Path, way: str) -> None:
         authority = TestAuthority(tmp_path)
         ours = contexts(authority.server("s1", "dc1"), verify_outgoing=way == "wrapped")
         dialer = NativeDialer(ours) if way == "native" else DirectDialer(ours)
-        service = Service()
+        service = Service(shared=SharedLimits(value_bytes_max=3_000_000))
         async with service.listening(ours) as listener:
             to = Destination("dc1", "s1", listener.address)
             pool = ConnectionPool(dialer, Metrics())

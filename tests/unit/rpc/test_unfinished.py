@@ -11,10 +11,12 @@ from proconsul.drivers.stream import PeerInfo, PushStream
 from proconsul.drivers.tcp import connect
 from proconsul.drivers.unfinished import Unfinished
 from proconsul.rpc import server_session
-from proconsul.rpc.connection import RpcClientStream
+from proconsul.rpc.connection import PooledConnection, RpcClientStream
 from proconsul.rpc.dialer import Purpose
+from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.listener import RpcListener
 from proconsul.rpc.table import REQUEST_BYTES_MAX
+from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError
 from proconsul.wire.netrpc import encode_request, response_decoder
 
@@ -46,9 +48,9 @@ def test_when_all_connections_hold_too_much_the_largest_is_dropped(
     assert "from=large:1 bytes=60" in caplog.text
 
 
-async def dialled(listener: RpcListener) -> PushStream:
+async def dialled(listener: RpcListener, purpose: Purpose = Purpose.RPC_SINGLE) -> PushStream:
     stream = await connect(listener.address, soon())
-    await stream.write(bytes((Purpose.RPC_SINGLE.type_byte or 0,)))
+    await stream.write(bytes((purpose.type_byte or 0,)))
     return stream
 
 
@@ -65,6 +67,47 @@ def test_a_call_larger_than_its_method_needs_is_answered_with_an_error() -> None
             assert answer.seq == 7
             assert answer.error == "the request of Status.Leader is larger than 1048576 bytes"
             assert service.calls == []
+            stream.abort()
+
+    run(test)
+
+
+def _text_of(size: int) -> bytes:
+    return b"\xdb" + size.to_bytes(4, "big") + bytes(size)
+
+
+@pytest.mark.parametrize(
+    ("method", "error"),
+    [
+        ("KVS.Apply", r"raise limits\.kv_max_value_size or limits\.txn_max_req_len on the servers"),
+        (
+            "ACL.TokenBatchRead",
+            r"a text in the request of ACL\.TokenBatchRead is larger than 1048576",
+        ),
+    ],
+)
+def test_a_caller_that_is_still_sending_a_huge_value_gets_the_reason(
+    method: str, error: str
+) -> None:
+    async def test() -> None:
+        service = Service()
+        async with service.listening() as listener:
+            connection = PooledConnection(await dialled(listener, Purpose.RPC_MULTI), 0.0, 1)
+            with pytest.raises(RemoteError, match=error):
+                await connection.call(method, _text_of(3_000_000), soon())
+            assert service.calls == []
+            await connection.aclose()
+
+    run(test)
+
+
+def test_a_server_accepts_the_values_that_its_own_limits_allow() -> None:
+    async def test() -> None:
+        service = Service(shared=SharedLimits(value_bytes_max=3_000_000))
+        async with service.listening() as listener:
+            stream = await dialled(listener)
+            stream.write_nowait(encode_request("KVS.Apply", 1, _text_of(3_000_000)))
+            await until(lambda: service.calls == ["KVS.Apply"])
             stream.abort()
 
     run(test)

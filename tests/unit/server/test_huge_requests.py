@@ -8,16 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import cache, partial
-from types import FrameType
 from typing import Any, get_args, get_origin
 
 import msgspec
 import pytest
 from msgspec import Raw
 from server_support import running, server_config
+from turn_calls import Calls
 
 from proconsul.domain import decode_steps as limits
 from proconsul.domain.base import encode, non_optional, raw_bytes
@@ -30,9 +29,8 @@ from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Method
 from proconsul.server.acl.settings import AclSettings
 from proconsul.server.server import Server
-from proconsul.state import fsm
 from proconsul.testing.waiting import until
-from proconsul.util.errors import ProconsulError, WireError
+from proconsul.util.errors import WireError
 from proconsul.util.metrics import Metrics
 from proconsul.util.steps import finished
 
@@ -147,33 +145,6 @@ def test_no_huge_text_list_or_map_reaches_an_endpoint() -> None:
                 continue
             accepted.add(path)
     assert accepted == {f".{name}IDs of 8193" for name in ("Accessor", "Policy", "Role")}
-
-
-class Calls:
-    """Counts the calls of functions on this thread, except for those that apply commands to the state."""
-
-    def __init__(self) -> None:
-        self.count = self._applying = 0
-
-    def note(self, frame: FrameType, event: str, _argument: object) -> None:
-        if frame.f_code.co_filename == fsm.__file__:
-            self._applying += (event == "call") - (event == "return")
-        elif not self._applying and event in {"call", "c_call"}:
-            self.count += 1
-
-    async def most_in_a_turn(self, work: Callable[[], Any]) -> int:
-        """Returns the most calls in one turn of the loop while `work` runs, which may be refused."""
-        task, most = asyncio.ensure_future(work()), 0
-        sys.setprofile(self.note)
-        try:
-            while not task.done():
-                before = self.count
-                await asyncio.sleep(0)
-                most = max(most, self.count - before)
-        finally:
-            sys.setprofile(None)
-        assert isinstance(task.exception(), ProconsulError | None), task.exception()
-        return most
 
 
 @pytest.mark.timeout(600)

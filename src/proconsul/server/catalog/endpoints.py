@@ -10,10 +10,17 @@ from msgspec.structs import replace
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.bounds import excess, excess_in_checks, excess_in_node, excess_in_service
+from proconsul.domain.bounds import (
+    ITEMS_MAX,
+    excess,
+    excess_in_checks,
+    excess_in_node,
+    excess_in_service,
+)
 from proconsul.domain.definitions import multierror
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.messages import MessageType
+from proconsul.domain.row_bytes import check_bytes
 from proconsul.domain.validate import check_service, wrong_uuid
 from proconsul.drivers.gossip.pool import GossipPool
 from proconsul.rpc.methods import METHODS, Empty
@@ -33,6 +40,7 @@ from proconsul.server.catalog.internal import Internal
 from proconsul.server.catalog.near import near
 from proconsul.server.catalog.write_rights import vet_deregister, vet_register
 from proconsul.server.context import ServerContext
+from proconsul.server.large_values import LargeValues
 from proconsul.server.reads import RequestError, Sharing, count_query, refuse, scan
 from proconsul.server.subject import Subject
 from proconsul.state.catalog_queries import CatalogQueries, has_meta, service_node
@@ -230,8 +238,9 @@ class Catalog:
 
     def endpoints(self) -> list[Endpoint]:
         """All of `Catalog` except for gateways."""
+        register = LargeValues().in_turn(self.register, _text_bytes)
         return [
-            Endpoint(METHODS["Catalog.Register"], Cost.WRITE, self.register),
+            Endpoint(METHODS["Catalog.Register"], Cost.WRITE, register),
             Endpoint(METHODS["Catalog.Deregister"], Cost.WRITE, self.deregister, _of_node),
             Endpoint(
                 METHODS["Catalog.ListDatacenters"],
@@ -259,6 +268,11 @@ def _names_and_tags(rows: list[c.ServiceNode]) -> Steps[dict[str, list[str]]]:
         names[name] = yield from ordered(list(found[name]))
         yield
     return names
+
+
+def _text_bytes(request: c.RegisterRequest) -> int:
+    """Estimates the size of a registration's command. Only its checks can make it large."""
+    return sum(map(check_bytes, request.checks[:ITEMS_MAX])) if request.checks else 0
 
 
 def _of_node(request: c.DeregisterRequest) -> c.DeregisterRequest:

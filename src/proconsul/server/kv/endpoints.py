@@ -17,9 +17,9 @@ from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.vetting import require
 from proconsul.server.context import ServerContext
-from proconsul.server.kv.large_values import LargeValues
 from proconsul.server.kv.leader import LockDelays, reap_forever
 from proconsul.server.kv.txn import Txn
+from proconsul.server.large_values import LargeValues
 from proconsul.server.reads import RequestError, Sharing, read, scan
 from proconsul.server.subject import Subject
 from proconsul.state.watch import Answer

@@ -32,9 +32,9 @@ from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.catalog.endpoints import check_node, prepared_service, refuse_surplus_gateway
 from proconsul.server.context import ServerContext
-from proconsul.server.kv.large_values import LargeValues
 from proconsul.server.kv.leader import LockDelays
 from proconsul.server.kv.txn_rights import GET, TxnRights
+from proconsul.server.large_values import LargeValues
 from proconsul.server.reads import RequestError, meta, refuse
 from proconsul.state.txn import Outcome, Results, Tree
 from proconsul.util.goquote import go_quote

@@ -6,7 +6,7 @@ import asyncio
 
 from proconsul.domain.acl.authorizers import EVERYTHING
 from proconsul.rpc.table import Call
-from proconsul.server.kv.large_values import AT_ONCE_MAX, LARGE_BYTES, LargeValues
+from proconsul.server.large_values import AT_ONCE_MAX, LARGE_BYTES, LargeValues
 
 
 def test_only_a_few_large_writes_are_under_way() -> None:
