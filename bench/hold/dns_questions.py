@@ -52,6 +52,16 @@ def _over_tcp(questions: Sequence[bytes]) -> Send:
     return send
 
 
+def _on_connections(one: bytes, count: int) -> Send:
+    """The same question on `count` TCP connections at once."""
+
+    def send(target: Target) -> str:
+        packet = struct.pack(">H", len(one)) + one
+        return exchange({target.leader: [packet] * count}, DNS_PORT, DNS_ANSWER, 1)
+
+    return send
+
+
 def _where_open(send: Send) -> Send:
     """The same while the anonymous token may read nodes and services."""
 
@@ -84,6 +94,10 @@ DNS_QUESTIONS = (
     Scenario("DNS: 300 a second, each for another tag", NOBODY, _asked(_TAGS)),
     Scenario("DNS: 300 a second, each for another tag", OPEN, _where_open(_asked(_TAGS)), short=True),
     Scenario("DNS: 300 a second, SRV of a large service", OPEN, _where_open(_asked(_SPELT))),
+    Scenario("DNS: SRV of a large service, 50 TCP connections", OPEN,
+             _where_open(_on_connections(_SPELT[0], 50))),
+    Scenario("DNS: addresses of a large service, 50 TCP connections", OPEN,
+             _where_open(_on_connections(question("web.service.consul", _A), 50))),
     Scenario("DNS: 300 a second, reverse", OPEN, _where_open(_asked(_REVERSE))),
     Scenario("DNS: 300 a second, nodes", OPEN, _where_open(_asked(_NODES))),
     Scenario("DNS: 300 a second, 60 labels", NOBODY, _asked(_LONG)),

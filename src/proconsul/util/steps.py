@@ -9,10 +9,11 @@ it on the event loop.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Sequence
 from itertools import islice
 from typing import Any, TypeAlias, TypeVar
 
+from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
 from proconsul.util.untracked import untracked
 
@@ -131,3 +132,16 @@ def ordered(rows: list[T], key: Callable[[T], Any] = lambda row: row) -> Steps[l
         result += bucket
         yield
     return result
+
+
+def sampled(rows: Sequence[T], count: int, rng: Rng) -> Steps[list[T]]:
+    """Returns `count` of the rows, chosen at random, in steps (Fisher and Yates's shuffle, ended early)."""
+    if count <= 4 * ROWS_PER_STEP:
+        return rng.sample(rows, count)
+    pool = untracked(list(rows))
+    for at in range(count):
+        other = rng.randrange(at, len(pool))
+        pool[at], pool[other] = pool[other], pool[at]
+        if at % ROWS_PER_STEP == 0:
+            yield
+    return pool[:count]

@@ -21,7 +21,7 @@ from proconsul.wire import dns
 ENTRIES_MAX = 1024
 REQUEST_BYTES_MAX = 512
 """Answers to longer questions are not stored."""
-POOL_MAX = 4096
+POOL_MAX = 1024
 """Larger pools take too long to encode, and choosing a few records from them is quick anyway."""
 BYTES_MAX = 4 << 20
 """The limit of all entries together, as clients choose how many questions they ask."""

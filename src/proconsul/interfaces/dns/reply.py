@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+from itertools import chain
 
 from msgspec import Struct, field
 
 from proconsul.interfaces.dns.instances import Instance
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.interfaces.dns.srv_entries import Entries
-from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps
+from proconsul.util.steps import ROWS_PER_STEP, Steps, mapped
 from proconsul.wire import dns
 from proconsul.wire.dns import Name, Record
 
@@ -54,22 +54,17 @@ class Reply(Struct):
     choices: int = 0
     """The number of instances from which the answer was drawn."""
 
-    def size(self, compress: bool, at_most: int) -> int:
+    def size(self, compress: bool, at_most: int) -> Steps[int]:
         """Returns the bytes of the message. They are exact only if it exceeds `at_most` uncompressed."""
         own = self.question.name
-        total = dns.HEADER_BYTES + dns.name_bytes(own) + 4
-        sections = (self.answer, self.authority, self.additional)
-        total += sum(dns.record_bytes(record, own) for part in sections for record in part)
+        records = [*self.answer, *self.authority, *self.additional]
+        total = _empty_bytes(self) + sum((yield from _sizes(self, records, compress=False)))
         if not compress or total <= at_most:
             return total
-        records = [record for part in sections for record in part]
         if own and all(one.name is None and isinstance(one.data[-1], bytes) for one in records):
             # All records refer only to the question's name.
             return total - len(records) * (dns.name_bytes(own) - dns.POINTER_BYTES)
-        try:
-            return len(dns.encode(0, 0, self.question, sections))
-        except WireError:
-            return dns.MESSAGE_BYTES_MAX + 1
+        return _empty_bytes(self) + sum((yield from _sizes(self, records, compress=True)))
 
 
 def udp_answers_max(settings: DnsSettings) -> int:
@@ -103,8 +98,7 @@ def trim(
 ) -> Steps[None]:
     """Removes what does not fit, and marks the answer as truncated if the settings ask for that.
 
-    `dropped` means that records were left out before. Measuring a large answer takes milliseconds, so
-    each measurement is a step.
+    `dropped` means that records were left out before.
     """
     before = len(reply.answer)
     if tcp:
@@ -119,9 +113,9 @@ def trim(
         limit = udp_answers_max(settings)
         if at_most == UDP_BYTES and before > limit:
             compress = False
-            known = _Additional(reply)
+            known = yield from _Additional.of(reply)
             del reply.answer[max(limit, 0) :]
-            known.sync(reply)
+            yield from known.sync(reply)
         yield from _fit(reply, at_most - UDP_SPARE, at_most, compress)
     trimmed = dropped or len(reply.answer) < before
     if trimmed and settings.enable_truncate:
@@ -130,30 +124,28 @@ def trim(
 
 def _fit(reply: Reply, limit: int, nominal: int, compress: bool) -> Steps[None]:
     """Removes records until the answer fits. At least one stays, whatever its size."""
-    if len(reply.answer) <= 1 or reply.size(False, 0) <= limit:
+    if len(reply.answer) <= 1 or (yield from reply.size(False, 0)) <= limit:
         return
-    known = _Additional(reply)
+    known = yield from _Additional.of(reply)
     while len(reply.answer) > 1:
-        yield
-        over = _roughly(reply, compress) - nominal
-        yield
+        over = (yield from _roughly(reply, compress)) - nominal
         if over <= BINARY_BEYOND + _ROUGHNESS:
-            over = reply.size(compress, limit) - nominal
+            over = (yield from reply.size(compress, limit)) - nominal
             if over <= limit - nominal:
                 return
         count = -1
         if over > BINARY_BEYOND:
             count = yield from _most(reply, nominal, known, compress)
         del reply.answer[count:]
-        known.sync(reply)
+        yield from known.sync(reply)
 
 
-def _roughly(reply: Reply, compress: bool) -> int:
+def _roughly(reply: Reply, compress: bool) -> Steps[int]:
     """Returns the size as if each record's own name were compressed. It is usually a lower bound."""
     if not compress:
-        return reply.size(False, 0)
-    sections = (reply.answer, reply.authority, reply.additional)
-    return _empty_bytes(reply) + sum(_short_bytes(r) for part in sections for r in part)
+        return (yield from reply.size(False, 0))
+    records = chain(reply.answer, reply.authority, reply.additional)
+    return _empty_bytes(reply) + sum((yield from mapped(records, _short_bytes)))
 
 
 def _empty_bytes(reply: Reply) -> int:
@@ -168,68 +160,76 @@ def _most(reply: Reply, at_most: int, known: _Additional, compress: bool) -> Ste
     """Returns how many records fit together with the additional ones. It corrects an estimate."""
     whole = reply.answer
 
-    def size(count: int) -> int:
+    def size(count: int) -> Steps[int]:
         reply.answer = whole[:count]
-        known.sync(reply)
-        return reply.size(compress, 0)
+        yield from known.sync(reply)
+        return (yield from reply.size(compress, 0))
 
     records = [*whole, *reply.additional]
-    sizes = dict(zip(map(id, records), _sizes(reply, records, compress), strict=True))
-    yield
+    sizes = dict(zip(map(id, records), (yield from _sizes(reply, records, compress)), strict=True))
     count, room = 0, at_most - _empty_bytes(reply)
     counted: set[Name] = set()
     for record in whole:
-        room -= sum(sizes[id(part)] for part in (record, *known.needed([record], counted)))
+        room -= sum(sizes[id(part)] for part in (record, *known.needed(record, counted)))
         if room < 0:
             break
         count += 1
-    yield
+        if count % ROWS_PER_STEP == 0:
+            yield
     try:
-        while count > 0 and size(count) > at_most:
+        while count > 0 and (yield from size(count)) > at_most:
             count -= 1
-            yield
-        while count < len(whole) and size(count + 1) <= at_most:
+        while count < len(whole) and (yield from size(count + 1)) <= at_most:
             count += 1
-            yield
     finally:
         reply.answer = whole
     return count
 
 
-def _sizes(reply: Reply, records: Sequence[Record], compress: bool) -> list[int]:
+def _sizes(reply: Reply, records: Sequence[Record], compress: bool) -> Steps[list[int]]:
     if compress:
-        return dns.record_sizes(reply.question, (records,))
-    return [dns.record_bytes(record, reply.question.name) for record in records]
+        return dns.record_sizes(reply.question, records)
+    own = reply.question.name
+    return mapped(records, lambda record: dns.record_bytes(record, own))
 
 
-class _Additional:
+class _Additional(Struct):
     """The additional records by name. Of those, an answer keeps the ones that it refers to."""
 
-    def __init__(self, reply: Reply) -> None:
-        self._by_name: dict[Name, Record] = {}
-        for record in reply.additional:
-            name = reply.question.name if record.name is None else record.name
-            self._by_name.setdefault(dns.lower(name), record)
+    by_name: dict[Name, Record]
 
-    def sync(self, reply: Reply) -> None:
-        if self._by_name:
-            reply.additional = list(self.needed(reply.answer, set()))
+    @classmethod
+    def of(cls, reply: Reply) -> Steps[_Additional]:
+        """Returns the first of the reply's additional records for each name."""
+        own, records = reply.question.name, reply.additional[::-1]
+        names = yield from mapped(
+            records, lambda row: dns.lower(own if row.name is None else row.name)
+        )
+        return cls(dict(zip(names, records, strict=True)))
 
-    def needed(self, answer: Iterable[Record], resolved: set[Name]) -> Iterable[Record]:
-        """Returns the records that `answer` refers to, each once, without names in `resolved`."""
-        for record in answer:
-            if record.rtype != dns.SRV:
-                continue
-            target = dns.lower(srv_target(record))
-            while target not in resolved:
-                resolved.add(target)
-                found = self._by_name.get(target)
-                if found is None:
-                    break
-                yield found
-                if found.rtype != dns.CNAME:
-                    break
-                target = dns.lower(srv_target(found))
+    def sync(self, reply: Reply) -> Steps[None]:
+        """Gives the reply those additional records that its answer refers to."""
+        if self.by_name:
+            resolved: set[Name] = set()
+            needed = yield from mapped(reply.answer, lambda record: self.needed(record, resolved))
+            reply.additional = list(chain.from_iterable(needed))
+
+    def needed(self, record: Record, resolved: set[Name]) -> list[Record]:
+        """Returns the records that `record` refers to, except for the names in `resolved`, and adds those."""
+        needed: list[Record] = []
+        if record.rtype != dns.SRV:
+            return needed
+        target = dns.lower(srv_target(record))
+        while target not in resolved:
+            resolved.add(target)
+            found = self.by_name.get(target)
+            if found is None:
+                break
+            needed.append(found)
+            if found.rtype != dns.CNAME:
+                break
+            target = dns.lower(srv_target(found))
+        return needed
 
 
 def srv_target(record: Record) -> Name:

@@ -8,7 +8,8 @@ import re
 import struct
 import time
 from collections.abc import Callable, Hashable
-from typing import NamedTuple
+from functools import partial
+from typing import NamedTuple, TypeVar
 
 from proconsul.agent.agent import Agent
 from proconsul.domain import catalog as c
@@ -53,9 +54,11 @@ from proconsul.rpc.table import Cost
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.goduration import parse_duration_ns
-from proconsul.util.steps import ROWS_PER_STEP, finished
+from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, finished, sampled
 from proconsul.wire import dns
 from proconsul.wire.dns import Name, Record
+
+T = TypeVar("T")
 
 log = logging.getLogger("proconsul.dns")
 
@@ -221,38 +224,45 @@ class Resolver:
         if not found.any_rows:
             self._nothing(reply, dns.NXDOMAIN)
             return
-        instances, dropped = found.instances, False
-        if found.plain:
-            reply.choices = len(instances)
-            instances, dropped = self._drawn(ask, found, compress=reply.compress)
-            reply.drawn = len(instances)
-            reply.pool = found.instances
-        elif not ordered:
-            if ask.question.qtype == dns.SRV:
-                reply.choices, reply.entries = len(instances), found.entries
-            else:
-                reply.is_repeatable = len(instances) <= 1
-            count = INSTANCES_MAX
-            if ask.question.qtype == dns.SRV:
-                count = bytes_max(ask.edns, tcp=ask.tcp) // SRV_BYTES_MIN + 1
-            instances = self._rng.sample(instances, min(len(instances), count))
-        if ask.question.qtype == dns.SRV:
-            dropped = await self._srv(ask, shape, instances, reply)
-        else:
-            await self._addresses(ask, shape, instances, reply)
+        choosing = self._chosen(ask, found, reply, ordered=ordered)
+        instances, dropped = await self.in_turn(choosing, len(found.instances))
+        add = self._srv if ask.question.qtype == dns.SRV else self._addresses
+        await add(ask, shape, instances, reply)
         trimming = trim(reply, self.settings, ask.edns, tcp=ask.tcp, dropped=dropped)
-        if len(reply.answer) <= ROWS_PER_STEP:
-            finished(trimming)
-        else:
-            await self._agent.turns.run(trimming)
+        await self.in_turn(trimming, len(reply.answer))
         if not reply.answer and not reply.truncated:
             reply.authority.append(self._soa())
 
-    def _drawn(self, ask: Ask, found: Prepared, *, compress: bool) -> tuple[list[Instance], bool]:
-        """Returns as many instances as the answer can hold, chosen at random.
+    async def in_turn(self, steps: Steps[T], rows: int) -> T:
+        """Runs work on so many `rows`: at once if they are few, and otherwise in turns with other clients."""
+        return finished(steps) if rows <= ROWS_PER_STEP else await self._agent.turns.run(steps)
 
-        The second value is True if others were left out.
+    def _chosen(
+        self, ask: Ask, found: Prepared, reply: Reply, *, ordered: bool
+    ) -> Steps[tuple[list[Instance], bool]]:
+        """Returns the instances of an answer, and True if others were left out because they cannot fit.
+
+        It notes in `reply` from what they were chosen, for the cache of answers.
         """
+        instances, is_srv = found.instances, ask.question.qtype == dns.SRV
+        if found.plain:
+            held, dropped = self._held(ask, found, compress=reply.compress)
+            reply.choices, reply.drawn, reply.pool = len(instances), held, instances
+            return (yield from sampled(instances, held, self._rng)), dropped
+        if not ordered:
+            count = INSTANCES_MAX
+            if is_srv:
+                reply.choices, reply.entries = len(instances), found.entries
+                count = bytes_max(ask.edns, tcp=ask.tcp) // SRV_BYTES_MIN + 1
+            else:
+                reply.is_repeatable = len(instances) <= 1
+            instances = yield from sampled(instances, min(len(instances), count), self._rng)
+        if is_srv:
+            return (yield from _fitting_srv(ask, instances))
+        return (yield from _distinct_addresses(ask, instances)), False
+
+    def _held(self, ask: Ask, found: Prepared, *, compress: bool) -> tuple[int, bool]:
+        """Returns how many plain addresses the answer can hold, and True if others are left out."""
         instances = found.instances
         limit = self.settings.a_record_limit
         count = len(instances) if limit <= 0 else min(len(instances), limit)
@@ -266,19 +276,14 @@ class Resolver:
         )
         if not ask.tcp and bytes_max(ask.edns, tcp=False) <= UDP_BYTES:
             held = min(count, max(udp_answers_max(self.settings), 0))
-        return self._rng.sample(instances, held), held < count
+        return held, held < count
 
     async def _addresses(
         self, ask: Ask, shape: Shape, instances: list[Instance], reply: Reply
     ) -> None:
-        seen: set[Hashable] = set()
         aliased: list[Record] = []
         count = 0
-        for found in instances:
-            instance = _not_aliased_to_itself(ask.question.name, found)
-            if not instance.answer or instance.key in seen:
-                continue
-            seen.add(instance.key)
+        for instance in instances:
             if instance.alias is not None:
                 # An alias counts only if there are no addresses, and then only the first one.
                 if not aliased:
@@ -292,25 +297,14 @@ class Resolver:
         if not reply.answer:
             reply.answer = aliased
 
-    async def _srv(self, ask: Ask, shape: Shape, instances: list[Instance], reply: Reply) -> bool:
-        """Returns True if instances were left out because they certainly do not fit."""
-        seen: set[Hashable] = set()
-        room = bytes_max(ask.edns, tcp=ask.tcp) + BYTES_BEYOND
+    async def _srv(self, ask: Ask, shape: Shape, instances: list[Instance], reply: Reply) -> None:
         followed = 0
-        for found in instances:
-            if found.key in seen:
-                continue
-            seen.add(found.key)
-            instance = _not_aliased_to_itself(ask.question.name, found)
-            room -= SRV_BYTES_MIN + dns.name_bytes(srv_target(instance.answer[0]))
-            if room < 0:
-                return len(reply.answer) < TCP_SRV_RECORDS_MAX
+        for instance in instances:
             reply.answer.extend(instance.answer)
             if instance.alias is not None and followed < ALIASES_MAX:
                 followed += 1
                 reply.additional.extend(await self._alias(ask, instance.alias, shape.ttl))
             reply.additional.extend(instance.additional)
-        return False
 
     async def _alias(self, ask: Ask, alias: Name, ttl: int) -> list[Record]:
         """Returns the records to which an alias leads, with our TTL."""
@@ -379,15 +373,13 @@ class Resolver:
         except (ProconsulError, TimeoutError) as error:
             self._log.warning("Unable to get list of servers: error=%s", error)
             return [], []
-        rows = [
-            r
-            for r in out.nodes or ()
-            if addresses.is_healthy(r, only_passing=settings.only_passing)
-        ]
+        every = out.nodes or ()
+        is_healthy = partial(addresses.is_healthy, only_passing=settings.only_passing)
+        rows = await self.in_turn(chosen(every, is_healthy), len(every))
         if not rows:
             self._log.warning("no servers found")
         reply.is_repeatable = len(rows) == 1
-        self._rng.shuffle(rows)
+        rows = self._rng.sample(rows, min(len(rows), ROWS_PER_STEP))
         records: list[Record] = []
         glue: list[Record] = []
         for row in rows:
@@ -436,6 +428,34 @@ class Resolver:
         if rcode == dns.NXDOMAIN:
             reply.authority.append(self._soa())
         reply.rcode = rcode
+
+
+def _distinct_addresses(ask: Ask, instances: list[Instance]) -> Steps[list[Instance]]:
+    """Returns the first instance with each address."""
+    distinct: dict[Hashable, Instance] = {}
+    for count, found in enumerate(instances, start=1):
+        instance = _not_aliased_to_itself(ask.question.name, found)
+        if instance.answer:
+            distinct.setdefault(instance.key, instance)
+        if count % ROWS_PER_STEP == 0:
+            yield
+    return list(distinct.values())[:INSTANCES_MAX]
+
+
+def _fitting_srv(ask: Ask, instances: list[Instance]) -> Steps[tuple[list[Instance], bool]]:
+    """Returns the first instances whose SRV records may fit, and True if the answer is truncated by that."""
+    distinct: dict[Hashable, Instance] = {}
+    room = bytes_max(ask.edns, tcp=ask.tcp) + BYTES_BEYOND
+    for count, found in enumerate(instances, start=1):
+        if found.key not in distinct:
+            instance = _not_aliased_to_itself(ask.question.name, found)
+            room -= SRV_BYTES_MIN + dns.name_bytes(srv_target(instance.answer[0]))
+            if room < 0:
+                return list(distinct.values()), len(distinct) < TCP_SRV_RECORDS_MAX
+            distinct[found.key] = instance
+        if count % ROWS_PER_STEP == 0:
+            yield
+    return list(distinct.values()), False
 
 
 def _not_aliased_to_itself(asked: Name, instance: Instance) -> Instance:

@@ -20,6 +20,7 @@ from proconsul.interfaces.dns.settings import DnsSettings, Exchange
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.clock import Rng
 from proconsul.util.errors import WireError
+from proconsul.util.steps import Steps, finished
 from proconsul.wire import dns
 
 QUERY, NOTIFY = 0, 4
@@ -145,7 +146,8 @@ class DnsServer:
         reply = Reply(ask.question, not self._settings.disable_compression)
         is_global = await self._resolver.answer(ask, reply)
         self._timed("consul.dns.domain_query", started)
-        answer = self._encoded(message, reply, is_global=is_global)
+        encoding = self._encoded(message, reply, is_global=is_global)
+        answer = await self._resolver.in_turn(encoding, len(reply.answer) + len(reply.additional))
         is_true = ask.lookups.is_own and moment == self._kept.moment()
         if is_true and reply.rcode != dns.SERVFAIL:
             self._kept.put(data, ask.tcp, reply, answer, message.edns)
@@ -157,7 +159,7 @@ class DnsServer:
         found = await self._resolver.pointer(ask, reply)
         self._timed("consul.dns.ptr_query", started)
         if found:
-            return self._encoded(message, reply, is_global=True)
+            return finished(self._encoded(message, reply, is_global=True))
         if self._recursion.is_available and ask.lookups.now:
             raise MustWait
         return await self._recursed(data, message, ask.question, ask.tcp)
@@ -172,7 +174,7 @@ class DnsServer:
         flags = _reply_flags(message.flags, dns.SERVFAIL) | dns.RA
         return dns.encode(message.id, flags, question, ((), (), additional))
 
-    def _encoded(self, message: dns.Message, reply: Reply, *, is_global: bool) -> bytes:
+    def _encoded(self, message: dns.Message, reply: Reply, *, is_global: bool) -> Steps[bytes]:
         edns = message.edns
         if edns is not None:
             everyone = is_global or reply.rcode in _SCOPELESS or edns.subnet is None
@@ -185,7 +187,11 @@ class DnsServer:
             flags |= dns.TC
         sections = (reply.answer, reply.authority, reply.additional)
         try:
-            return dns.encode(message.id, flags, reply.question, sections, compress=reply.compress)
+            return (
+                yield from dns.encode_steps(
+                    message.id, flags, reply.question, sections, compress=reply.compress
+                )
+            )
         except WireError as error:
             self._log.warning("failed to respond: error=%s", error)
             return dns.encode(message.id, _reply_flags(message.flags, dns.SERVFAIL), reply.question)

@@ -10,6 +10,7 @@ import dnslib
 import pytest
 from dns_fakes import Asked, FakeAgent, fleet, instance
 from msgspec.structs import replace
+from turn_calls import Calls
 
 from proconsul.domain.catalog import CheckServiceNode, IndexedNodes
 from proconsul.domain.errors import NoLeaderError, NoPathToDatacenterError
@@ -599,3 +600,21 @@ def test_far_away_instances_are_shown_by_their_wan_address() -> None:
     assert addresses(ask("web.service.consul")) == ["10.9.9.9"]
     assert ask("web.service.dc2.consul", "SRV").rr[0].rdata.port == 81
     assert addresses(ask("a.node.dc2.consul")) == ["192.0.2.1"]
+
+
+@pytest.mark.parametrize("kind", ["A", "SRV"])
+def test_the_largest_answers_are_made_in_short_turns(kind: str) -> None:
+    agent, calls = FakeAgent(web=fleet(4000)), Calls()
+    question = bytes(dnslib.DNSRecord.question("web.service.consul", kind).pack())
+    server, answers = Asked(agent).server, list[Any]()
+
+    async def ask() -> None:
+        outcome = server.handle(question, "192.0.2.99", True)
+        answers.append(outcome if outcome is None or isinstance(outcome, bytes) else await outcome)
+
+    async def test() -> int:
+        agent.shared_turns = Turns(clock=lambda: calls.count * 0.5e-6)  # 4,000 calls in a slice
+        return await calls.most_in_a_turn(lambda: asyncio.gather(ask(), ask(), ask()))
+
+    assert asyncio.run(test()) < 20_000
+    assert [len(answer) > 40_000 for answer in answers] == [True] * 3
