@@ -127,6 +127,10 @@ class TurnTime:
         asyncio.get_running_loop().call_soon(self._next_turn)
         return True
 
+    def spend(self, seconds: float) -> None:
+        """Counts work that a callback has left for the next turn, such as the first step of a task."""
+        self._until -= seconds
+
     def _next_turn(self) -> None:
         self._begun = 0
 

@@ -139,7 +139,7 @@ class Incoming:
 
     def close(self) -> None:
         """Breaks the reference cycles with the parser and the connection. `feed` must not follow."""
-        self.refuse(plain_error(400))
+        self.drop()
         self._parser, self._kept = None, lambda _: None
 
     # -- called by the parser

@@ -336,6 +336,7 @@ class HttpConnection(asyncio.Protocol):
         grace_s = self._server.limits.half_close_grace_s
         self.deadline = self._server.now() + grace_s if self._eof else math.inf
         self._task = self._server.scope.spawn("request", self._finish(answer, request))
+        self._server.task_made()
         if request.spool is not None:
             self._task.add_done_callback(lambda _: forget(request))
         self._task.add_done_callback(self._task_done)

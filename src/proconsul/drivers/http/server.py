@@ -25,11 +25,14 @@ from proconsul.util.metrics import Metrics
 log = logging.getLogger("proconsul.http")
 
 SWEEP_INTERVAL_S = 1.0
-TURN_S = 0.002
+TURN_S = 0.0015
 """How much of one turn of the event loop may be spent on requests that had to wait."""
-AT_ONCE_S = 0.003
+AT_ONCE_S = 0.002
 """How much of a turn may be spent on requests that have just arrived. The others wait, and clients take
 turns."""
+TASK_S = 0.0001
+"""The estimated cost of a request's task. All tasks of one turn begin in the next, where nothing limits
+them."""
 _TOO_MANY = b"Your IP is issuing too many concurrent connections, please rate limit your calls\n"
 
 
@@ -77,7 +80,10 @@ class HttpServer:
         """Connections that may continue in this turn, by client. The client that has waited longest is
         first."""
         self._turn_comes = False
-        self.has_time = TurnTime(AT_ONCE_S).is_left
+        self._until = 0.0
+        """The end of the time for waiting connections in this turn."""
+        self._at_once = TurnTime(AT_ONCE_S)
+        self.has_time = self._at_once.is_left
         """Returns True if another request may be answered in this turn of the event loop."""
         self._idle = asyncio.Event()
         self._idle.set()
@@ -215,6 +221,11 @@ class HttpServer:
         self._later[connection] = None
         self._call_soon()
 
+    def task_made(self) -> None:
+        """Counts a request's new task towards the time of this turn."""
+        self._until -= TASK_S
+        self._at_once.spend(TASK_S)
+
     def _call_soon(self) -> None:
         if not self._turn_comes:
             self._turn_comes = True
@@ -226,8 +237,8 @@ class HttpServer:
         later, self._later = self._later, {}
         for connection in later:
             self._waiting.setdefault(connection.client, OrderedDict())[connection] = None
-        until = time.perf_counter() + TURN_S
-        while self._waiting and time.perf_counter() < until:
+        self._until = time.perf_counter() + TURN_S
+        while self._waiting and time.perf_counter() < self._until:
             client, connections = self._waiting.popitem(last=False)
             connection, _ = connections.popitem(last=False)
             if connections:

@@ -14,7 +14,7 @@ from http_world import World, response, serve
 
 from proconsul.drivers.http import HttpServer, Request, Response
 from proconsul.drivers.http.protocol import HttpConnection
-from proconsul.drivers.http.server import AT_ONCE_S
+from proconsul.drivers.http.server import AT_ONCE_S, TASK_S, TURN_S
 from proconsul.drivers.turns import UNTIMED
 from proconsul.testing.waiting import until
 
@@ -114,6 +114,36 @@ def test_requests_that_come_at_once_do_not_keep_the_loop_for_all_of_them() -> No
         await server.aclose(0)
         assert max(turns.count(one) for one in turns) <= most + 1
 
+    uvloop.run(run())
+
+
+def test_the_tasks_of_requests_that_come_at_once_begin_in_several_turns() -> None:
+    async def run() -> None:
+        loop, turn = asyncio.get_running_loop(), 0
+        turns: list[int] = []
+
+        def next_turn() -> None:
+            nonlocal turn
+            turn += 1
+            loop.call_soon(next_turn)
+
+        async def later(_request: Request) -> Response:
+            turns.append(turn)
+            return Response(200)
+
+        server = HttpServer(later)
+        next_turn()
+        for _ in range(200):
+            connection = HttpConnection(server)
+            connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
+            connections.append(connection)
+        for connection in connections:
+            connection.data_received(GET % 1)
+        await until(lambda: len(turns) == 200)
+        await server.aclose(0)
+        assert max(map(turns.count, turns)) <= UNTIMED + (AT_ONCE_S + TURN_S) / TASK_S
+
+    connections: list[HttpConnection] = []
     uvloop.run(run())
 
 
