@@ -28,6 +28,7 @@ _LOOK_S = 0.005
 """The pause between two tests whether the ports are free."""
 _UNTIL_STREAMS_END_S = 1e8
 """A grace period that never ends in practice. Without one, gRPC would abort the streams."""
+_TRIAL_BIND = "localhost:0"
 
 
 class Ports:
@@ -94,13 +95,28 @@ async def _require_usable(certificate: Certificate) -> None:
     """Tries the certificate on a port of its own. gRPC accepts fewer types of keys than `ssl` does."""
     trial = grpc.aio.server()
     try:
-        _bind(trial, "localhost:0", certificate)
-    except ProconsulError:
+        if _can_bind(trial, certificate):
+            return
+        # gRPC reports both causes with the same error, so a port without TLS tells them apart.
+        if _can_bind(trial, None):
+            raise ProconsulError(
+                "gRPC cannot use the certificate of cert_file and key_file; use an ECDSA key or an"
+                " ordinary RSA key"
+            )
         raise ProconsulError(
-            "gRPC cannot use the certificate of cert_file and key_file; use an ECDSA key or an"
-            " ordinary RSA key"
-        ) from None
-    await _discard(trial)
+            f"cannot listen on {_TRIAL_BIND} to try the certificate for gRPC; bring up the loopback"
+            " interface, and make sure that the name localhost resolves to it"
+        )
+    finally:
+        await _discard(trial)  # noqa: ASYNC102 - if this is cancelled, the agent is stopping
+
+
+def _can_bind(trial: grpc.aio.Server, certificate: Certificate | None) -> bool:
+    try:
+        _bind(trial, _TRIAL_BIND, certificate)
+    except ProconsulError:
+        return False
+    return True
 
 
 async def _discard(server: grpc.aio.Server) -> None:

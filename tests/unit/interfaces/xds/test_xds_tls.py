@@ -16,6 +16,7 @@ from test_xds_server import Source, request, status_of
 
 from proconsul.drivers.scope import TaskScope
 from proconsul.envoy.resources import LISTENER
+from proconsul.interfaces.xds import ports
 from proconsul.interfaces.xds.server import SERVICE, XdsConfig, XdsServer
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.util.errors import ProconsulError
@@ -98,6 +99,19 @@ def test_a_certificate_that_grpc_cannot_use_leaves_the_previous_one_in_use(tmp_p
             assert await _names(server.ports[0], authority.ca_file) == ["old.example"]
         finally:
             await server.stop()
+
+    asyncio.run(main())
+
+
+def test_a_missing_loopback_interface_is_not_blamed_on_the_certificate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ports, "_TRIAL_BIND", "192.0.2.1:0")  # an address that no machine has
+    certificate = _pems(TestAuthority(tmp_path).issue("good", ["good.example"]))
+
+    async def main() -> None:
+        with pytest.raises(ProconsulError, match="bring up the loopback interface"):
+            await ports.Ports(["127.0.0.1:0"], None, ()).open(certificate)
 
     asyncio.run(main())
 
