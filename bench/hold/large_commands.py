@@ -62,6 +62,16 @@ def _fill_node(target: Target) -> None:
     _put(target, "/v1/catalog/register", {**_NODE, "Check": {"CheckID": "disk"}})
 
 
+def _repeated_in_snapshot(target: Target) -> str:
+    """Consul's snapshot repeats the tags and the node's metadata in each check."""
+    node = {**_NODE, "NodeMeta": {f"key-{number}": "x" * 500 for number in range(60)}}
+    service = {"Service": "tagged", "Tags": ["x" * 60_000]}
+    checks = [{"CheckID": f"check-{number}", "ServiceID": "tagged"} for number in range(1024)]
+    made = _put(target, "/v1/catalog/register", {**node, "Service": service, "Checks": checks})
+    saved = in_turn(target, [("GET", "/v1/snapshot", b"")], 1, MANAGER)
+    return f"{made}, then {saved}, then {_deregister(target, 'large')}"
+
+
 def _sessions(target: Target) -> str:
     _put(target, "/v1/catalog/register", _NODE)
     made = _put(target, "/v1/session/create", {"Node": "large", "NodeChecks": []}, _SESSIONS)
@@ -109,6 +119,7 @@ def _intentions(target: Target) -> str:
 LARGE_COMMANDS = (
     Scenario("a node with 10,000 instances, then deregistered", MANAGER, _large_node),
     Scenario("a node with 10,000 instances, then renamed", MANAGER, _renamed_node),
+    Scenario("1,024 checks with 60 KB of tags, then a snapshot", MANAGER, _repeated_in_snapshot),
     Scenario("a node with 2,000 sessions, then deregistered", MANAGER, _sessions),
     Scenario("a session with 10,000 locks, then destroyed", MANAGER, _locks, short=True),
     Scenario("a gateway for every service, then read", MANAGER, _gateway_for_all),

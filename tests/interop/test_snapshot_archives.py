@@ -75,6 +75,28 @@ def test_every_archive_on_every_server(
     assert both_inspect[0][0] == 0
 
 
+def test_consul_restores_large_tags_and_metadata_that_our_snapshot_has_only_once(
+    both: dict[str, AgentProcess], tmp_path: Path
+) -> None:
+    ours, theirs = both["ours"], both["theirs"]
+    node = {
+        "Node": "large",
+        "Address": "10.0.0.1",
+        "TaggedAddresses": {"wan": "10.0.0.2"},
+        "NodeMeta": {f"key{number}": "m" * 500 for number in range(10)},
+        "Service": {"Service": "large", "Tags": ["t" * 5000]},
+        "Checks": [{"CheckID": "own", "ServiceID": "large"}, {"CheckID": "disk"}],
+    }
+    ours.put("/v1/catalog/register", node)
+    path = saved(ours, tmp_path / "archive")
+    assert gzip.decompress(path.read_bytes()).count(b"t" * 5000) == 1
+    assert theirs.cli(THEIRS, "snapshot", "restore", str(path))[0] == 0
+    (expected,), (found,) = (agent.get("/v1/health/service/large") for agent in (ours, theirs))
+    assert found["Node"] == expected["Node"]
+    assert found["Service"]["Tags"] == ["t" * 5000]
+    assert [check["ServiceTags"] for check in found["Checks"]] == [[], ["t" * 5000]]
+
+
 def test_a_restored_state_survives_a_restart(both: dict[str, AgentProcess], tmp_path: Path) -> None:
     ours, theirs = both["ours"], both["theirs"]
     theirs.put("/v1/kv/restart", "yes")

@@ -9,15 +9,17 @@ copied at once.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from operator import itemgetter
 
 from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct, encode
-from proconsul.domain.catalog import RegisterRequest
+from proconsul.domain.catalog import HealthCheck, Node, RegisterRequest
 from proconsul.domain.federation import FEDERATION_UPSERT, FederationStateRequest
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
+from proconsul.domain.row_bytes import tags_bytes
 from proconsul.state import config_entries, table
 from proconsul.state.chunking import Chunker
 from proconsul.state.frozen import Moment
@@ -25,6 +27,9 @@ from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import NodeRows, Tables
 
 _CHUNK_BYTES = 64 << 10
+_REPEATED_BYTES_MAX = 1024
+"""Consul repeats a node in each record of its services and checks, and a service's tags in each check. Larger
+ones are written only once, since a restore takes them from the node and the service anyway."""
 
 
 class IndexEntry(GoStruct, frozen=True, gc=False):
@@ -100,24 +105,34 @@ def _registrations(
     keys: Iterable[str], moment: Moment[NodeRows]
 ) -> Iterator[tuple[MessageType, bytes]]:
     for node, services, checks, _ in filter(None, map(moment.get, keys)):
-        for service, check in (
-            (None, None),
-            *((row, None) for _, row in sorted(services.items(), key=itemgetter(0))),
-            *((None, row) for _, row in sorted(checks.items(), key=itemgetter(0))),
-        ):
-            request = RegisterRequest(
-                datacenter=node.datacenter,
-                id=node.id,
-                node=node.node,
-                address=node.address,
-                tagged_addresses=node.tagged_addresses,
-                node_meta=node.meta,
-                service=service,
-                check=check,
-                create_index=node.create_index,
-                modify_index=node.modify_index,
-            )
-            if check is not None and check.node != node.node:
-                # The names differ in case, and Consul refuses a check unless they are equal.
-                request = replace(request, node=check.node, skip_node_update=True)
-            yield MessageType.REGISTER, encode(request)
+        request = _node_request(node)
+        yield MessageType.REGISTER, encode(request)
+        texts = chain(*(node.meta or {}).items(), *(node.tagged_addresses or {}).items())
+        if sum(map(len, texts)) > _REPEATED_BYTES_MAX:
+            request = replace(request, node_meta=None, tagged_addresses=None, skip_node_update=True)
+        for _, service in sorted(services.items(), key=itemgetter(0)):
+            yield MessageType.REGISTER, encode(replace(request, service=service))
+        for _, check in sorted(checks.items(), key=itemgetter(0)):
+            yield MessageType.REGISTER, encode(_check_request(request, check))
+
+
+def _node_request(node: Node) -> RegisterRequest:
+    return RegisterRequest(
+        datacenter=node.datacenter,
+        id=node.id,
+        node=node.node,
+        address=node.address,
+        tagged_addresses=node.tagged_addresses,
+        node_meta=node.meta,
+        create_index=node.create_index,
+        modify_index=node.modify_index,
+    )
+
+
+def _check_request(of_node: RegisterRequest, check: HealthCheck) -> RegisterRequest:
+    if check.service_id and tags_bytes(check.service_tags) > _REPEATED_BYTES_MAX:
+        check = replace(check, service_tags=None)
+    if check.node != of_node.node:
+        # The names differ in case, and Consul refuses a check unless they are equal.
+        return replace(of_node, check=check, node=check.node, skip_node_update=True)
+    return replace(of_node, check=check)

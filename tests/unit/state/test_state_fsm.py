@@ -9,6 +9,7 @@ from proconsul.domain.base import bytes_of
 from proconsul.domain.catalog import (
     CheckServiceNode,
     ConnectProxyConfig,
+    HealthCheck,
     Node,
     NodeService,
     RegisterRequest,
@@ -216,3 +217,24 @@ def test_config_entries_keep_kind_and_name() -> None:
     copy.restore(fsm.snapshot())
     row = copy.store.tables.config_entries["service-defaults", "web"]
     assert row.modify_index == 5
+
+
+def test_a_snapshot_has_large_tags_and_the_metadata_of_a_node_only_once() -> None:
+    request = RegisterRequest(
+        node="n",
+        address="1.1.1.1",
+        node_meta={"a": "m" * 30_000},
+        tagged_addresses={"wan": "2.2.2.2"},
+        service=NodeService(id="w", service="web", tags=["t" * 60_000]),
+        checks=[HealthCheck(node="n", check_id=f"c{n}", service_id="w") for n in range(100)],
+    )
+    fsm, restored = Fsm(), Fsm()
+    fsm.apply(5, encode_command(MessageType.REGISTER, request))
+    snapshot = b"".join(fsm.snapshot())
+    assert len(snapshot) < 200_000
+    restored.restore([snapshot])
+    (before,) = finished(fsm.store.catalog.check_service_nodes("web")).value
+    (after,) = finished(restored.store.catalog.check_service_nodes("web")).value
+    assert after == before
+    assert after.service is not None
+    assert {id(check.service_tags) for check in after.checks or ()} == {id(after.service.tags)}
