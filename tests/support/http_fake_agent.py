@@ -110,6 +110,9 @@ class FakeAgent:
     async def services(self, token: str) -> Any:
         return self.local.services()
 
+    async def reads_node(self, token: str) -> bool:
+        return token != "narrow"
+
     async def visible_service(self, token: str, service_id: str) -> Any:
         return self.local.service(service_id)
 

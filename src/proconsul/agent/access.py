@@ -129,6 +129,10 @@ class Access:
         found = sorted(self._local.services().items())
         return [service for _, service in found if service.service == name]
 
+    async def reads_node(self, token: str) -> bool:
+        """Returns True if the caller may read this node and its own checks."""
+        return (await self.authorizer(token)).node_read(self._node)
+
     async def checks(self, token: str) -> dict[str, HealthCheck]:
         """The checks of this agent that the caller may read, by ID."""
         authorizer = await self.authorizer(token)

@@ -39,6 +39,8 @@ HOPS_MAX = 8
 keep each other critical, and quote each other's output without end."""
 _QUOTING = "Aliased check "
 """Each alias puts this before the output that it quotes, so its occurrences count the hops."""
+_HIDDEN_NAME = "(node check)"
+_HIDDEN_OUTPUT = "the token of the alias check needs node:read to show the output"
 
 
 class AliasChecks:
@@ -72,15 +74,15 @@ class AliasChecks:
             while True:
                 await self._crowd.turn()
                 changed.clear()
+                reads_node = await self._may_quote_node(spec)
                 followed = self._state.service(spec.how.alias_service)
                 name = followed.service if followed else readable_name
                 if name != readable_name and await self._may_read(spec, name):
                     readable_name = name
                     continue  # the ID may belong to another service by now
                 is_visible = followed is not None and name == readable_name
-                self._update(
-                    spec.check_id, *(self._local_result(spec) if is_visible else _missing(spec))
-                )
+                result = self._local_result(spec, reads_node) if is_visible else _missing(spec)
+                self._update(spec.check_id, *result)
                 await asyncio.sleep(PAUSE_S)
                 await changed.wait(REFRESH_S if name == readable_name else DENIED_S)
         finally:
@@ -105,9 +107,24 @@ class AliasChecks:
         authorizer = await self._rights(spec.token or self._tokens.default)
         return authorizer is not None and authorizer.service_read(name)
 
-    def _local_result(self, spec: CheckSpec) -> tuple[str, str]:
+    async def _may_quote_node(self, spec: CheckSpec) -> bool:
+        """Returns True if the check may show the name and the output of a failing check of this node.
+
+        The token is resolved only while such a check fails, because that may need the servers.
+        """
+        own = self._state.check(spec.check_id)
+        if spec.is_configured or (own is not None and not own.service_id):
+            return True  # only callers who may read the node can read its own aliases
+        failing = next((each for each in self._state.checks_of("") if each.status != PASSING), None)
+        if failing is None:
+            return False
+        authorizer = await self._rights(spec.token or self._tokens.default)
+        return authorizer is not None and authorizer.node_read(failing.node)
+
+    def _local_result(self, spec: CheckSpec, reads_node: bool) -> tuple[str, str]:
         counting = self._state.checks_for(spec.how.alias_service)
-        return judged(spec, (check for check in counting if check.check_id != spec.check_id))[:2]
+        others = (check for check in counting if check.check_id != spec.check_id)
+        return judged(spec, others, reads_node=reads_node)[:2]
 
     async def _follow_catalog(self, spec: CheckSpec) -> None:
         request = NodeSpecificRequest(
@@ -175,10 +192,13 @@ class _Signal:
             timer.cancel()
 
 
-def judged(spec: CheckSpec, checks: Iterable[HealthCheck]) -> tuple[str, str, bool]:
+def judged(
+    spec: CheckSpec, checks: Iterable[HealthCheck], *, reads_node: bool = True
+) -> tuple[str, str, bool]:
     """Returns the status, the output, and whether the aliased service has a check of its own.
 
-    Of the worst checks, it quotes the one whose failure has passed through the fewest aliases.
+    Of the worst checks, it quotes the one whose failure has passed through the fewest aliases. Without
+    `reads_node`, the node's checks count, but their names and outputs are hidden.
     """
     output, found = "No checks found.", False
     failing: tuple[tuple[bool, int], HealthCheck] | None = None
@@ -196,7 +216,10 @@ def judged(spec: CheckSpec, checks: Iterable[HealthCheck]) -> tuple[str, str, bo
                 failing = rank, check
     if failing is None:
         return PASSING, output, found
-    check = failing[1]
+    (_, hops), check = failing
+    if not check.service_id and not reads_node:
+        quoting = f"{_QUOTING}{go_quote(_HIDDEN_NAME)} failing: "
+        return check.status, quoting * (hops + 1) + _HIDDEN_OUTPUT, found  # it keeps the hops
     return check.status, f"{_QUOTING}{go_quote(check.name)} failing: {check.output}", found
 
 

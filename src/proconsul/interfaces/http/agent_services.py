@@ -8,6 +8,8 @@ import time
 from operator import attrgetter
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import (
     CRITICAL,
@@ -40,7 +42,7 @@ from proconsul.interfaces.http.catalog_rows import instance_bytes
 from proconsul.interfaces.http.errors import HttpError, bad_request, undecodable
 from proconsul.interfaces.http.long_json import Rows, each, each_by_name, trees
 from proconsul.interfaces.http.query import Ask
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, mapped
 
 log = logging.getLogger("proconsul.http")
 T = TypeVar("T", bound=GoStruct)
@@ -225,7 +227,7 @@ async def health_by_id(api: HttpApi, ask: Ask) -> Response:
             return Response(404, b"", _reason_head(reason) + JSON_HEAD)
         missing = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
         return api.json(ask, missing, _reason_head(reason), 404)
-    instance = _instance(api, found)
+    instance = _instance(api, found, await _node_checks(api, ask))
     code, status = _health(instance)
     if _wants_text(ask):
         return _status_text(code, status)
@@ -237,12 +239,13 @@ async def health_by_name(api: HttpApi, ask: Ask) -> Response:
     if not ask.rest:
         raise HttpError(500, "Bad request: Missing service Name")
     named = await api.agent.access.services_named(api.token(ask), ask.rest)
+    node_checks = await _node_checks(api, ask)
     instances: list[CheckServiceNode] = []
 
     def worst() -> Steps[tuple[int, str]]:
         code, status = 404, f"ServiceName {ask.rest} Not Found"
         for found in named:
-            instances.append(_instance(api, found))
+            instances.append(_instance(api, found, node_checks))
             instance_code, instance_status = _health(instances[-1])
             if code == 404 or instance_code > code:
                 code, status = instance_code, instance_status
@@ -256,8 +259,18 @@ async def health_by_name(api: HttpApi, ask: Ask) -> Response:
     return await api.long_json(ask, rows, _reason_head(status), code)
 
 
-def _instance(api: HttpApi, found: NodeService) -> CheckServiceNode:
-    checks = sorted(api.agent.local.checks_for(found.id), key=attrgetter("check_id"))
+async def _node_checks(api: HttpApi, ask: Ask) -> list[HealthCheck]:
+    """Returns the node's checks, which count for every service. Their notes and outputs need `node:read`."""
+    checks = api.agent.local.checks_of("")
+    if not checks or await api.agent.access.reads_node(api.token(ask)):
+        return checks
+    return await api.agent.turns.run(
+        mapped(checks, lambda check: replace(check, notes="", output=""))
+    )
+
+
+def _instance(api: HttpApi, found: NodeService, node_checks: list[HealthCheck]) -> CheckServiceNode:
+    checks = sorted(node_checks + api.agent.local.checks_of(found.id), key=attrgetter("check_id"))
     return CheckServiceNode(service=found, checks=checks)
 
 

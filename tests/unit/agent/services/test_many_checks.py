@@ -122,6 +122,37 @@ def test_an_alias_shows_a_later_service_only_with_the_right_to_read_it(
     _run(test)
 
 
+@pytest.mark.parametrize(
+    ("token", "local", "shown"),
+    [("narrow", False, False), ("wide", False, True), ("narrow", True, True)],
+)
+def test_an_alias_fails_with_its_node_but_quotes_it_only_with_the_right_to_read_it(
+    token: str, local: bool, shown: bool
+) -> None:
+    async def test(registrations: Registrations, state: LocalState) -> None:
+        web = _service("web", CheckType(alias_service="web"), token=token)
+        finished(registrations.add_service(web, local=local))
+        await registrations.register_check(CheckDefinition(name="disk", ttl_ns=TTL.ttl_ns))
+        registrations.heartbeat("disk", c.WARNING, "secret")
+        await asyncio.sleep(1)
+        status, output = _result(state, "service:web")
+        assert status == c.WARNING
+        assert ("secret" in output, "disk" in output) == (shown, shown)
+
+    _run(test)
+
+
+def test_aliases_that_follow_each_other_through_a_hidden_node_check_recover() -> None:
+    async def test(registrations: Registrations, state: LocalState) -> None:
+        await registrations.register_check(CheckDefinition(name="own", alias_service="web"))
+        web = _service("web", CheckType(alias_service="web"), token="narrow")
+        await registrations.register_services([web])
+        await asyncio.sleep(5)
+        assert {check.status for check in state.checks().values()} == {c.PASSING}
+
+    _run(test)
+
+
 def test_a_change_concerns_only_the_aliases_of_its_service() -> None:
     async def test(registrations: Registrations, _state: LocalState) -> None:
         for number in range(300):

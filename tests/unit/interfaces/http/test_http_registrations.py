@@ -188,6 +188,19 @@ def test_local_service_health() -> None:
     assert missing.body == b'{"AggregatedStatus":"critical","Service":null,"Checks":null}'
 
 
+@pytest.mark.parametrize("path", ["id/a", "name/web"])
+@pytest.mark.parametrize(("token", "shown"), [("narrow", 0), ("wide", 2)])
+def test_local_health_shows_the_texts_of_node_checks_only_with_the_right_to_read_the_node(
+    path: str, token: str, shown: int
+) -> None:
+    api, agent = make()
+    agent.local.add_service(c.NodeService(id="a", service="web"))
+    disk = c.HealthCheck(check_id="disk", status="warning", output="secret", notes="secret")
+    agent.local.add_check(disk, now=0)
+    answer = get(api, f"/v1/agent/health/service/{path}?token={token}")
+    assert (answer.status, answer.body.count(b"secret")) == (429, shown)
+
+
 def test_agent_service_blocks_by_hash() -> None:
     async def run() -> None:
         api, agent = make()
