@@ -57,16 +57,16 @@ class CentralConfig:
         self._registered: dict[str, _Registered] = {}
         self._defaults: dict[str, ServiceConfigResponse] = {}
 
-    async def fetch(self, service: NodeService, token: str) -> None:
-        """Learn what applies to a service that is about to be registered.
+    async def fetch(self, service: NodeService, token: str) -> ServiceConfigResponse | None:
+        """Returns what applies to a service. It keeps nothing, since the registration may yet be refused.
 
         Raises `ProconsulError`: it must not be registered without.
         """
         if not self._concerns(service):
-            return
+            return None
         service_id = service.id or service.service
         try:
-            answer = await self._caller.call(
+            answer: ServiceConfigResponse = await self._caller.call(
                 "ConfigEntry.ResolveServiceConfig", self._request(service, token, 0)
             )
         except (ProconsulError, TimeoutError) as error:
@@ -74,15 +74,21 @@ class CentralConfig:
                 "could not retrieve initial service_defaults config for service "
                 f'"{service_id}": {error}'
             ) from error
-        self._defaults[service_id] = answer
+        return answer
 
-    def registered(self, service: NodeService, token: str) -> NodeService:
+    def registered(
+        self, service: NodeService, token: str, fetched: ServiceConfigResponse | None = None
+    ) -> NodeService:
         """Returns the completed service, and follows the config entries that apply to it from now on."""
         if not self._concerns(service):
             self.removed(service.id)
             return service
         known = self._registered.get(service.id)
-        if known is None or (known.service, known.token) != (service, token):
+        is_new = known is None or (known.service, known.token) != (service, token)
+        present = None if is_new else self._defaults.get(service.id)
+        if fetched is not None and (present is None or present.index <= fetched.index):
+            self._defaults[service.id] = fetched
+        if is_new:
             self._stop(service.id)
             self._registered[service.id] = registered = _Registered(service, token)
             registered.watch = self._scope.supervise(

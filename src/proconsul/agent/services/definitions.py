@@ -3,19 +3,51 @@
 from __future__ import annotations
 
 import ipaddress
+from typing import NamedTuple
 
 import msgspec
 
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.config import AgentSettings
+from proconsul.agent.services.room import Claim, check_claim, service_claim
 from proconsul.domain.bounds import ITEMS_MAX, holds_more, long_check_id
 from proconsul.domain.catalog import CRITICAL, HealthCheck, NodeService, ServiceAddress, Weights
 from proconsul.domain.definitions import CheckType, DefinitionError, ServiceDefinition
 from proconsul.domain.row_bytes import repeated_bytes
+from proconsul.util.steps import Steps
 
 CHECKS_BYTES_MAX = 4 << 20
 """The limit for all checks of one service, each of which repeats the service's ID, name and tags."""
 _SECOND_NS = 1_000_000_000
+
+
+class Defined(NamedTuple):
+    """The service and the checks that one definition describes."""
+
+    service: NodeService
+    checks: dict[str, tuple[HealthCheck, CheckType]]
+    """Its checks by ID, each with the way it is run."""
+    token: str
+    claims: list[Claim]
+    """The room that the service and its checks need."""
+
+
+def defined_by(
+    definition: ServiceDefinition, settings: AgentSettings, *, local: bool
+) -> Steps[Defined]:
+    """Returns the service and its checks. Raises `DefinitionError` if one of the checks may not run.
+
+    `local`: the definition comes from the configuration and not over HTTP.
+    """
+    service, token = completed(definition.service), definition.token
+    checks, claims = {}, [service_claim(service, token)]
+    for check_id, how in zip(check_ids(definition), definition.checks, strict=True):
+        require_runnable(how, settings, local=local)
+        check = service_check(settings.identity.node_name, service, check_id, how)
+        checks[check_id] = check, how
+        claims.append(check_claim(check, how, token, service))
+        yield
+    return Defined(service, checks, token, claims)
 
 
 def service_id_of(definition: ServiceDefinition) -> str:

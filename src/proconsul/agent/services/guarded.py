@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from proconsul.agent.access import Access
-from proconsul.agent.services.definitions import check_ids
+from proconsul.agent.services.definitions import check_ids, service_id_of
 from proconsul.agent.services.local import LocalState
 from proconsul.agent.services.registrations import Registrations
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
@@ -51,8 +51,10 @@ class GuardedRegistrations:
         for each in definitions:
             await access.vet_service(each.token, each.service, check_ids(each))
             await access.vet_aliases(each.token, each.checks)
-        for each in definitions:
-            await registrations.central.fetch(each.service, each.token)
+        defaults = {
+            service_id_of(each): await registrations.central.fetch(each.service, each.token)
+            for each in definitions
+        }
         authorizers = [await access.authorizer(each.token) for each in definitions]
 
         async def change() -> None:
@@ -60,7 +62,7 @@ class GuardedRegistrations:
             for each, authorizer in zip(present, authorizers, strict=True):
                 access.judge_service(authorizer, each.service, check_ids(each))
             await registrations.register_services(
-                present, replace_existing_checks=replace_existing_checks
+                present, replace_existing_checks=replace_existing_checks, defaults=defaults
             )
             if replace_existing_checks:
                 await registrations.flushed()

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from proconsul.agent.services.local import LocalState
 from proconsul.agent.services.persisted import Persisted
+from proconsul.agent.services.room import Claim, check_claim
 from proconsul.agent.services.stored import LOCAL
 from proconsul.domain.catalog import (
     CRITICAL,
@@ -20,6 +21,8 @@ _DEFAULT_REASON = (
     "Maintenance mode is enabled for this {}, but no reason was provided. "
     "This is a default message."
 )
+_SHORT_REASON_CHARS_MAX = 1024
+"""Maintenance with such a reason begins even if the agent has no room for further checks."""
 
 
 class Maintenance:
@@ -36,11 +39,21 @@ class Maintenance:
         self._remove_check = remove_check
 
     async def begin(self, service_id: str | None, reason: str) -> None:
-        """Does nothing if maintenance has begun already. Raises `UnknownIdError`, `NotKeptError`."""
+        """Does nothing if maintenance has begun already. Raises `ProconsulError`."""
         check, token = self._check(service_id, reason)
         if self._state.check(check.check_id) is None:
+            if len(reason) > _SHORT_REASON_CHARS_MAX:
+                self._state.room.require([self._claim(check, token)])
             await self._files.keep(lambda files: files.check(check, None, token, LOCAL))
-            self._state.add_check(check, token, now=self._clock.monotonic())
+            self.add(check, token)
+
+    def add(self, check: HealthCheck, token: str) -> None:
+        """Registers the check of a maintenance, without a file. Raises `LocalStateError`."""
+        self._state.add_check(check, token, now=self._clock.monotonic())
+        self._state.room.take(self._claim(check, token))
+
+    def _claim(self, check: HealthCheck, token: str) -> Claim:
+        return check_claim(check, None, token, self._state.owner(check))
 
     def end(self, service_id: str | None) -> None:
         """Does nothing if there is no maintenance. Raises `UnknownIdError`."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import NamedTuple
 
 import msgspec
 
@@ -20,22 +19,23 @@ from proconsul.agent.checks.runner import CheckRunner
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.services.central_config import CentralConfig
 from proconsul.agent.services.definitions import (
-    check_ids,
+    Defined,
     check_spec,
-    completed,
+    defined_by,
     require_room,
     require_runnable,
     require_short_id,
-    service_check,
 )
 from proconsul.agent.services.in_order import InOrder
 from proconsul.agent.services.local import LocalState, LocalStateError
 from proconsul.agent.services.maintenance import Maintenance
 from proconsul.agent.services.persisted import Persisted, Registration
+from proconsul.agent.services.room import check_claim
 from proconsul.agent.services.sidecars import expanded, sidecar_id
 from proconsul.agent.services.stored import LOCAL, StoredCheck, StoredReport, StoredService
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.catalog import CRITICAL, PASSING, HealthCheck, NodeService
+from proconsul.domain.config_entries.messages import ServiceConfigResponse
 from proconsul.domain.definitions import (
     CheckDefinition,
     CheckType,
@@ -50,15 +50,6 @@ from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, finished
 
 log = logging.getLogger("proconsul.agent")
-
-
-class _Defined(NamedTuple):
-    """The service and the checks that one definition describes."""
-
-    service: NodeService
-    checks: dict[str, tuple[HealthCheck, CheckType]]
-    """Its checks by ID, each with the way it is run."""
-    token: str
 
 
 class Registrations:
@@ -108,18 +99,28 @@ class Registrations:
     # -- services --------------------------------------------------------------------------
 
     async def register_services(
-        self, definitions: Sequence[ServiceDefinition], *, replace_existing_checks: bool = False
+        self,
+        definitions: Sequence[ServiceDefinition],
+        *,
+        replace_existing_checks: bool = False,
+        defaults: Mapping[str, ServiceConfigResponse | None] | None = None,
     ) -> None:
-        """Register or replace services that came over HTTP, and keep them. Raises `ProconsulError`."""
-        made = [await in_slices(self._defined(each, local=False)) for each in definitions]
+        """Register or replace services that came over HTTP, and keep them. Raises `ProconsulError`.
+
+        `defaults` has the results of `central.fetch`, by service ID.
+        """
+        made = [
+            await in_slices(defined_by(each, self._settings, local=False)) for each in definitions
+        ]
         for each in made:
             require_short_id(max(each.checks, key=len, default=""))
             before = () if replace_existing_checks else self._state.checks_of(each.service.id)
             count = len(each.checks.keys() | {check.check_id for check in before})
             require_room(each.service, count, each.token)
+        self._state.room.require(claim for each in made for claim in each.claims)
         await self._files.keep(lambda files: _keep(files, made))
         for each in made:
-            await in_slices(self._add(each, local=False))
+            await in_slices(self._add(each, (defaults or {}).get(each.service.id), local=False))
             if replace_existing_checks:
                 await in_slices(self._remove_other_checks(each))
 
@@ -128,29 +129,29 @@ class Registrations:
 
         `local`: it comes from the configuration, whose scripts may be trusted more.
         """
-        yield from self._add((yield from self._defined(definition, local=local)), local=local)
+        defined = yield from defined_by(definition, self._settings, local=local)
+        yield from self._add(defined, None, local=local)
 
-    def _defined(self, definition: ServiceDefinition, *, local: bool) -> Steps[_Defined]:
-        service, node = completed(definition.service), self._settings.identity.node_name
-        checks = {}
-        for check_id, how in zip(check_ids(definition), definition.checks, strict=True):
-            require_runnable(how, self._settings, local=local)
-            checks[check_id] = self._reported(service_check(node, service, check_id, how), how), how
-            yield
-        return _Defined(service, checks, definition.token)
-
-    def _add(self, defined: _Defined, *, local: bool) -> Steps[None]:
+    def _add(
+        self, defined: Defined, defaults: ServiceConfigResponse | None, *, local: bool
+    ) -> Steps[None]:
         """Add the service and its checks in one step. Without them, it would seem healthy for a moment."""
-        service, checks, token = defined
+        service, checks, token, claims = defined
+        reported = []
+        for check, how in checks.values():
+            reported.append(self._reported(check, how))
+            yield
         before = {check.check_id: check for check in self._state.checks_of(service.id)}
-        self._state.add_service(self.central.registered(service, token), token)
-        continued = [_continued(check, before.get(check.check_id)) for check, _ in checks.values()]
+        self._state.add_service(self.central.registered(service, token, defaults), token)
+        continued = [_continued(check, before.get(check.check_id)) for check in reported]
         self._state.add_checks(continued, token, now=self._clock.monotonic())
+        for claim in claims:
+            self._state.room.take(claim)
         for check_id, (_, how) in checks.items():
             self.runner.start(check_spec(check_id, how, token, self._settings, local=local))
             yield
 
-    def _remove_other_checks(self, defined: _Defined) -> Steps[None]:
+    def _remove_other_checks(self, defined: Defined) -> Steps[None]:
         for check in self._state.checks_of(defined.service.id):
             if check.check_id not in defined.checks:
                 self.remove_check(check.check_id)
@@ -208,6 +209,7 @@ class Registrations:
         if (service := self._state.owner(check)) is not None:
             others = {other.check_id for other in self._state.checks_of(service.id)}
             require_room(service, len(others | {check.check_id}), definition.token)
+        self._state.room.require([check_claim(check, definition, definition.token, service)])
         await self._files.keep(lambda files: files.check(check, definition.how(), definition.token))
         self._run(check, definition, definition.token, local=False)
 
@@ -220,6 +222,7 @@ class Registrations:
     def _run(self, check: HealthCheck, how: CheckType, token: str, *, local: bool) -> None:
         check = _continued(self._reported(check, how), self._state.check(check.check_id))
         self._state.add_check(check, token, now=self._clock.monotonic())
+        self._state.room.take(check_claim(check, how, token, self._state.owner(check)))
         self.runner.start(check_spec(check.check_id, how, token, self._settings, local=local))
 
     def remove_check(self, check_id: str) -> None:
@@ -298,7 +301,7 @@ class Registrations:
         )
         try:
             if how is None:  # maintenance
-                self._state.add_check(check, stored.token, now=self._clock.monotonic())
+                self.maintenance.add(check, stored.token)
                 return
             require_runnable(how, self._settings, local=stored.source == LOCAL)
             self._run(check, how, stored.token, local=stored.source == LOCAL)
@@ -314,9 +317,9 @@ def _continued(check: HealthCheck, old: HealthCheck | None) -> HealthCheck:
     return msgspec.structs.replace(check, status=old.status, output=old.output)
 
 
-def _keep(files: Registration, services: Iterable[_Defined]) -> None:
+def _keep(files: Registration, services: Iterable[Defined]) -> None:
     """Write services and their checks."""
-    for service, checks, token in services:
+    for service, checks, token, _ in services:
         files.service(service, token)
         for check, how in checks.values():
             files.check(check, how, token)

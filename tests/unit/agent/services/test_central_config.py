@@ -107,8 +107,8 @@ def central(
 
 def test_a_proxy_is_registered_complete_and_follows_changes() -> None:
     async def test(servers: Servers, config: CentralConfig, seen: list[NodeService]) -> None:
-        await config.fetch(PROXY, "token")
-        assert config.registered(PROXY, "token") == merged(PROXY, DEFAULTS)
+        fetched = await config.fetch(PROXY, "token")
+        assert config.registered(PROXY, "token", fetched) == merged(PROXY, DEFAULTS)
         request = servers.asked[0]
         assert (request.name, request.token, request.min_query_index) == ("web", "token", 0)
         assert [one.id for one in request.upstream_ids or ()] == ["db", "other"]
@@ -125,6 +125,14 @@ def test_a_proxy_is_registered_complete_and_follows_changes() -> None:
         for _ in range(20):
             await asyncio.sleep(0)
         assert len(servers.asked) == count
+
+    central(test)
+
+
+def test_nothing_is_kept_about_a_proxy_whose_registration_is_refused() -> None:
+    async def test(_servers: Servers, config: CentralConfig, _: list[NodeService]) -> None:
+        assert await config.fetch(PROXY, "") == DEFAULTS
+        assert not config._defaults
 
     central(test)
 

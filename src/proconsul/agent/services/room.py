@@ -1,0 +1,104 @@
+"""Limits the memory and disk space that the services and checks of one agent take together.
+
+Consul has no such limit. Everything that is registered counts, but only requests over HTTP are refused, so
+an agent always starts with what its configuration and its data directory contain.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from typing import Literal, NamedTuple
+
+from proconsul.domain.bounds import size_of
+from proconsul.domain.catalog import HealthCheck, NodeService
+from proconsul.domain.definitions import CheckType, DefinitionError
+from proconsul.domain.row_bytes import repeated_bytes
+from proconsul.util.goquote import go_quote
+
+BYTES_MAX = 256 << 20
+NAME_BYTES_MAX = 128 << 20
+"""The limit for the services of one name with their checks, so that one token leaves room for the others."""
+ROW_BYTES = 8 * 1024
+"""What each service and check counts in addition to its texts: its objects, its file and its output."""
+_VALUE_BYTES = 64
+"""What each item of a list or map counts in addition to its text."""
+_VALUES_MAX = 1 << 16
+"""More values than the body of a request can have."""
+
+Kind = Literal["service", "check"]
+
+
+class Claim(NamedTuple):
+    """The estimated size in bytes of one service or check."""
+
+    key: tuple[Kind, str]
+    """The kind and the ID."""
+    name: str
+    """The name of the service; empty for checks of the node."""
+    size: int
+
+
+def service_claim(service: NodeService, token: str) -> Claim:
+    """Returns the room that a service needs, without its checks."""
+    return Claim(("service", service.id), service.service, _bytes_of((service, token)))
+
+
+def check_claim(
+    check: HealthCheck, how: CheckType | None, token: str, service: NodeService | None
+) -> Claim:
+    """Returns the room that a check needs. `service` is None for the node, and `how` for maintenance."""
+    size = _bytes_of((check.check_id, check.name, check.notes, how, token))
+    if service is None:
+        return Claim(("check", check.check_id), "", size)
+    return Claim(("check", check.check_id), service.service, size + repeated_bytes(service))
+
+
+def _bytes_of(parts: tuple[object, ...]) -> int:
+    size = size_of(parts, _VALUES_MAX)
+    return ROW_BYTES + size.chars + size.values * _VALUE_BYTES
+
+
+class Room:
+    """The claims of all services and checks of an agent."""
+
+    def __init__(self) -> None:
+        self._claims: dict[tuple[Kind, str], Claim] = {}
+        self._of_names = Counter[str]()
+        self._total = 0
+
+    def require(self, claims: Iterable[Claim]) -> None:
+        """Raises `DefinitionError` unless the claims fit. They always do if they replace larger ones."""
+        growth = Counter[str]()
+        for claim in {claim.key: claim for claim in claims}.values():
+            growth[claim.name] += claim.size
+            if (old := self._claims.get(claim.key)) is not None:
+                growth[old.name] -= old.size
+        for name, size in growth.items():
+            if size > 0 and self._of_names[name] + size > NAME_BYTES_MAX:
+                what = f"instances and checks of {go_quote(name)}" if name else "checks of the node"
+                raise _full(what, NAME_BYTES_MAX)
+        if growth.total() > 0 and self._total + growth.total() > BYTES_MAX:
+            raise _full("services and checks", BYTES_MAX)
+
+    def take(self, claim: Claim) -> None:
+        """Counts the claim instead of an earlier one with its key, even if it does not fit."""
+        self.free(*claim.key)
+        self._claims[claim.key] = claim
+        self._of_names[claim.name] += claim.size
+        self._total += claim.size
+
+    def free(self, kind: Kind, row_id: str) -> None:
+        """Stops counting a service or check. Unknown IDs are ignored."""
+        if (claim := self._claims.pop((kind, row_id), None)) is not None:
+            self._total -= claim.size
+            self._of_names[claim.name] -= claim.size
+            if not self._of_names[claim.name]:
+                del self._of_names[claim.name]
+
+
+def _full(what: str, bytes_max: int) -> DefinitionError:
+    return DefinitionError(
+        f"the {what} would take more than {bytes_max} bytes on this agent, where each counts"
+        f" {ROW_BYTES} bytes and its texts; deregister some, or register with another agent"
+    )

@@ -1,0 +1,104 @@
+"""The services and checks of an agent are limited together, but only requests over HTTP are refused."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from services_support import NODE, FakeCatalog, tokens
+from test_many_checks import TTL, _run, _service
+
+from proconsul.agent.services import room
+from proconsul.agent.services.local import LocalState
+from proconsul.agent.services.registrations import Registrations
+from proconsul.agent.sync.catalog_writer import CatalogWriter
+from proconsul.agent.sync.changes import send_changes
+from proconsul.domain.catalog import ConnectProxyConfig, NodeService
+from proconsul.domain.definitions import CheckDefinition, DefinitionError, ServiceDefinition
+from proconsul.util.steps import finished
+
+
+@pytest.fixture
+def four_rows_of_a_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    """There is room for four small rows of one name, and for six in all."""
+    monkeypatch.setattr(room, "NAME_BYTES_MAX", int(4.5 * room.ROW_BYTES))
+    monkeypatch.setattr(room, "BYTES_MAX", int(6.5 * room.ROW_BYTES))
+
+
+def _web(number: int) -> ServiceDefinition:
+    """An instance with one check."""
+    return ServiceDefinition(NodeService(id=f"web{number}", service="web"), (TTL,))
+
+
+@pytest.mark.usefixtures("four_rows_of_a_name")
+def test_one_name_leaves_room_for_others_until_the_agent_is_full(tmp_path: Path) -> None:
+    async def test(registrations: Registrations, state: LocalState) -> None:
+        await registrations.register_services([_web(1), _web(2)])
+        with pytest.raises(DefinitionError, match=r'checks of "web" would take .* deregister some'):
+            await registrations.register_services([_web(3)])
+        with pytest.raises(DefinitionError, match='checks of "web" would take'):
+            await registrations.register_check(
+                CheckDefinition(name="c", service_id="web1", ttl_ns=1)
+            )
+        await registrations.register_services([_service("db", TTL)])
+        with pytest.raises(DefinitionError, match="the services and checks would take"):
+            await registrations.register_check(CheckDefinition(name="disk", ttl_ns=1))
+        assert len(state.services()) == len(list((tmp_path / "services").iterdir())) == 3
+
+    _run(test, tmp_path)
+
+
+@pytest.mark.usefixtures("four_rows_of_a_name")
+def test_large_texts_count_with_their_size() -> None:
+    async def test(registrations: Registrations, _state: LocalState) -> None:
+        text, refused = "x" * 40_000, pytest.raises(DefinitionError, match="would take more")
+        with refused:
+            proxy = ConnectProxyConfig(config={"a": text})
+            await registrations.register_services([_service("a", proxy=proxy)])
+        with refused:
+            check = CheckDefinition(name="c", http="http://a", interval_ns=1, body=text)
+            await registrations.register_check(check)
+        with refused:
+            await registrations.maintenance.begin(None, text)
+
+    _run(test)
+
+
+@pytest.mark.usefixtures("four_rows_of_a_name")
+def test_room_is_free_again_when_the_catalog_has_dropped_a_service() -> None:
+    async def test(registrations: Registrations, state: LocalState) -> None:
+        await registrations.register_services([_web(1), _web(2)])
+        finished(registrations.remove_service("web1"))
+        with pytest.raises(DefinitionError, match="would take more"):
+            await registrations.register_services([_web(3)])
+        await send_changes(state, CatalogWriter(NODE, state, FakeCatalog(), tokens()))
+        await registrations.register_services([_web(3)])
+
+    _run(test)
+
+
+def test_a_full_agent_restores_its_files_and_accepts_its_configuration_and_replacements(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def before(registrations: Registrations, _state: LocalState) -> None:
+        await registrations.register_services([_web(1), _web(2)])
+
+    async def after(registrations: Registrations, state: LocalState) -> None:
+        registrations.restore()
+        with pytest.raises(DefinitionError, match="would take more"):
+            await registrations.register_services([_web(3)])
+        finished(registrations.add_service(_web(4), local=True))
+        await registrations.register_services([_web(1)])
+        await registrations.maintenance.begin("web1", "an upgrade")
+        assert (len(state.services()), len(state.checks())) == (3, 4)
+
+    _run(before, tmp_path)
+    monkeypatch.setattr(room, "BYTES_MAX", 3 * room.ROW_BYTES)
+    _run(after, tmp_path)
+
+
+def test_ten_thousand_ordinary_services_with_a_check_each_fit() -> None:
+    service = NodeService(id="x" * 80, service="web", tags=["x" * 60] * 10, meta={"a": "b"})
+    check = CheckDefinition(name="alive", http="http://a", interval_ns=1)
+    of_check = room.check_claim(check.health_check("n"), check, "", service)
+    assert 10_000 * (room.service_claim(service, "").size + of_check.size) < room.BYTES_MAX
