@@ -67,6 +67,17 @@ def _with_parameters(path: str, parameter: str, count: int, who: str) -> Send:
     return ask("GET", f"{path}?{query}", count=4, who=who)
 
 
+def _different(path: str, count: int) -> Send:
+    """The same long read on `count` connections, with a parameter that keeps them from sharing it."""
+
+    def send(target: Target) -> str:
+        token = target.token(READER)
+        reads = [http("GET", f"{path}&own={n}", token=token, close=True) for n in range(count)]
+        return exchange({target.leader: reads})
+
+    return send
+
+
 def _cached_then_changed(target: Target) -> str:
     """Cached reads with tags of their own. What is measured are the later changes of the service."""
     paths = [f"/v1/health/service/web?cached&tag=tag-{n}" for n in range(_CACHED_READS)]
@@ -108,6 +119,8 @@ HTTP_READS = (
     Scenario("all keys, 4 connections", READER, ask("GET", EVERY_KEY, count=4, who=READER)),
     Scenario("all keys indented, 4 connections", READER,
              ask("GET", f"{EVERY_KEY}&pretty", count=4, who=READER)),
+    Scenario("12 different answers with all instances", READER,
+             _different("/v1/health/service/web?pretty", 12)),
     Scenario("every list, 10 connections each", NOBODY, _mixed(_LISTS, 10, NOBODY)),
     Scenario("every list", READER, _mixed(_LISTS, 1, READER), short=True),
     Scenario("every other read, 8 connections each", NOBODY, _mixed(_AGENT, 8, NOBODY)),

@@ -18,7 +18,7 @@ from msgspec import UNSET
 from proconsul.domain.base import encode, non_optional
 from proconsul.domain.catalog import HealthCheck, Node, NodeService, ServiceNode
 from proconsul.domain.kv import DirEntry
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, Tally
 
 FEW_ROWS = 16
 """The most rows in a short list or map."""
@@ -72,12 +72,14 @@ def members(struct: msgspec.Struct) -> Iterator[tuple[bytes, Any]]:
         head = b""
 
 
-def encode_steps(value: Any) -> Steps[list[bytes]]:
+def encode_steps(value: Any, tally: Tally | None = None) -> Steps[list[bytes]]:
     """Returns the encoded value in parts. Maps that are not short keep the order of their keys."""
     parts: list[bytes] = []
     portion = bytearray()
     for _ in _write(value, portion):
         parts.append(bytes(portion))
+        if tally is not None:
+            tally.size += len(portion)
         portion.clear()
         yield
     return [*parts, bytes(portion)] if portion else parts

@@ -22,7 +22,7 @@ from msgspec import UNSET, Raw, UnsetType
 
 from proconsul.util.errors import WireError
 from proconsul.util.naming import go_name
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, Tally, finished
 from proconsul.wire.msgpack import unpack, unpack_text
 
 T = TypeVar("T")
@@ -71,10 +71,12 @@ class SelfMarshalled(GoStruct, frozen=True, gc=False):
         yield
         return cls.from_wire(data)
 
-    def wire_parts(self) -> Steps[list[bytes]]:
-        """Does the same as `to_wire`, in steps and in parts."""
+    def wire_parts(self, tally: Tally) -> Steps[list[bytes]]:
+        """Does the same as `to_wire`, in steps and in parts. It adds their size to `tally`."""
         yield from ()
-        return [self.to_wire()]
+        whole = self.to_wire()
+        tally.size += len(whole)
+        return [whole]
 
 
 @cache

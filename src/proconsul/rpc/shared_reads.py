@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator, Hashable
-from functools import cache
+from functools import cache, partial
 from operator import attrgetter
 from typing import Any, Generic, TypeVar, cast
 
@@ -21,10 +21,11 @@ from proconsul.domain.answer_steps import PORTION_BYTES, encode_steps, is_short,
 from proconsul.domain.base import SelfMarshalled, encode
 from proconsul.domain.options import QueryOptions
 from proconsul.drivers.joint import Joint
+from proconsul.drivers.long_answers import Encoding, LongAnswers
 from proconsul.drivers.turns import Turns
 from proconsul.state.store import Store
 from proconsul.state.watch import Answer
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, Tally
 
 T = TypeVar("T")
 
@@ -116,12 +117,14 @@ def _question_of(request: type[QueryOptions]) -> Callable[[QueryOptions], tuple[
 
 
 def _rows_of(value: Any) -> int:
-    """Returns the number of rows in the fields of an answer, and in a struct such as `NodeServices`."""
-    count = 0
-    for field in value.values() if isinstance(value, dict) else (value,):
-        parts = msgspec.structs.astuple(field) if isinstance(field, msgspec.Struct) else (field,)
-        count += sum(len(part) for part in parts if isinstance(part, (list, dict, tuple)))
-    return count
+    """Returns the number of rows in the fields of an answer."""
+    return sum(map(_rows_in, value.values())) if isinstance(value, dict) else _rows_in(value)
+
+
+def _rows_in(field: object) -> int:
+    """Returns the number of rows in a list, a map, or a struct such as `NodeServices`."""
+    parts = msgspec.structs.astuple(field) if isinstance(field, msgspec.Struct) else (field,)
+    return sum(len(part) for part in parts if isinstance(part, (list, dict, tuple)))
 
 
 def _hashable(value: Any) -> Hashable:
@@ -142,8 +145,8 @@ class Encodings:
     """The encoded forms of recent long answers."""
 
     def __init__(self, turns: Turns) -> None:
-        self._turns = turns
-        self._rows: dict[int, tuple[object, Joint[list[bytes]]]] = {}
+        self._long = LongAnswers(turns)
+        self._rows: dict[int, tuple[object, Encoding[list[bytes]]]] = {}
         """The encodings by the identity of the rows. It is unique because the rows are kept alive."""
 
     async def encoded(self, answer: object) -> list[bytes]:
@@ -151,22 +154,29 @@ class Encodings:
         if is_short(answer):
             return [encode(answer)]
         if isinstance(answer, SelfMarshalled):
-            return await self._turns.run(answer.wire_parts())
+            return await self._encoding(answer.wire_parts, answer).result()
         if not isinstance(answer, msgspec.Struct):
-            return await self._turns.run(encode_steps(answer))
+            return await self._encoding(partial(encode_steps, answer), answer).result()
         parts = [b""]
         for before, member in members(answer):
-            first, *rest = [encode(member)] if is_short(member) else await self._shared(member)
+            first, *rest = (
+                [encode(member)] if is_short(member) else await self._shared(member).result()
+            )
             if len(parts[-1]) >= PORTION_BYTES:
                 parts.append(b"")
             parts[-1] += before + first  # each part costs a write
             parts += rest
         return parts
 
-    def _shared(self, rows: object) -> Joint[list[bytes]]:
+    def _encoding(
+        self, steps: Callable[[Tally], Steps[list[bytes]]], value: object
+    ) -> Encoding[list[bytes]]:
+        return self._long.encoding(steps, _rows_in(value))
+
+    def _shared(self, rows: object) -> Encoding[list[bytes]]:
         key = id(rows)
         kept = self._rows.get(key)
         if kept is None:
-            kept = self._rows[key] = (rows, Joint(self._turns, lambda: encode_steps(rows)))
+            kept = self._rows[key] = (rows, self._encoding(partial(encode_steps, rows), rows))
             asyncio.get_running_loop().call_later(KEPT_S, self._rows.pop, key)
         return kept[1]

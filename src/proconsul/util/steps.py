@@ -57,6 +57,15 @@ class Effort:
         return True
 
 
+class Tally:
+    """Counts the bytes that an encoding has made so far, so that they can be limited between its steps."""
+
+    __slots__ = ("size",)
+
+    def __init__(self) -> None:
+        self.size = 0
+
+
 def finished(steps: Steps[T]) -> T:
     """Runs all steps now and returns the result."""
     while True:

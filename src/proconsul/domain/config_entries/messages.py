@@ -31,7 +31,7 @@ from proconsul.domain.decode_steps import Reader, decode_answer, decode_steps
 from proconsul.domain.mesh_requests import ServiceId
 from proconsul.domain.options import QueryMeta
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, Tally, finished
 from proconsul.wire import msgpack
 
 _MAPS = frozenset(bytes((first,)) for first in (*range(0x80, 0x90), 0xDE, 0xDF))
@@ -189,16 +189,17 @@ class IndexedConfigEntries(_Answer, frozen=True, gc=False):
 
     @override
     def to_wire(self) -> bytes:
-        return b"".join(finished(self.wire_parts()))
+        return b"".join(finished(self.wire_parts(Tally())))
 
     @override
-    def wire_parts(self) -> Steps[list[bytes]]:
+    def wire_parts(self, tally: Tally) -> Steps[list[bytes]]:
         entries = []
         for entry in self.entries:
             entries.append(pack(entry))
+            tally.size += len(entries[-1])
             yield
         body = _ListBody(kind=self.kind, entries=entries, **_fields_of(self))
-        first, *rest = yield from encode_steps(body)
+        first, *rest = yield from encode_steps(body, tally)
         return _as_byte_field([encode(len(entries)) + encode(self.kind) + first, *rest])
 
     @classmethod
@@ -229,15 +230,17 @@ class IndexedGenericConfigEntries(_Answer, frozen=True, gc=False):
 
     @override
     def to_wire(self) -> bytes:
-        return b"".join(finished(self.wire_parts()))
+        return b"".join(finished(self.wire_parts(Tally())))
 
     @override
-    def wire_parts(self) -> Steps[list[bytes]]:
+    def wire_parts(self, tally: Tally) -> Steps[list[bytes]]:
         parts = [encode(len(self.entries))]
         for entry in self.entries:
             if len(parts[-1]) >= PORTION_BYTES:
                 parts.append(b"")
-            parts[-1] += encode(c.kind_of(entry)) + encode(pack(entry))
+            packed = encode(c.kind_of(entry)) + encode(pack(entry))
+            parts[-1] += packed
+            tally.size += len(packed)
             yield
         parts[-1] += encode(self._meta())
         return _as_byte_field(parts)

@@ -9,6 +9,7 @@ import platform
 import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any
 
 from proconsul import CONSUL_VERSION
@@ -26,7 +27,7 @@ from proconsul.interfaces.http.long_json import Portions, Rows, each
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, Ask, parse_bool
 from proconsul.util.goquote import go_quote
 from proconsul.util.metrics import PROMETHEUS_CONTENT_TYPE, Metrics
-from proconsul.util.steps import Steps, mapped
+from proconsul.util.steps import Steps, Tally, mapped
 
 ALL_SEGMENTS = "_all"
 MEMBER_BYTES = 1024
@@ -101,15 +102,16 @@ async def metrics(api: HttpApi, ask: Ask) -> Response:
         return text_answer(415, reason)
     head = f"Content-Type: {PROMETHEUS_CONTENT_TYPE}\r\n".encode()
     return Response(
-        200, head=head, portions=await api.encodings.long(_exposition(api.agent.metrics))
+        200, head=head, portions=await api.encodings.long(partial(_exposition, api.agent.metrics))
     )
 
 
-def _exposition(found: Metrics) -> Steps[Portions]:
+def _exposition(found: Metrics, tally: Tally) -> Steps[Portions]:
     series = yield from found.prometheus_steps()
     portions = []
     for at in range(0, len(series), SERIES_PER_PORTION):
         portions.append("".join(series[at : at + SERIES_PER_PORTION]).encode("utf-8", "replace"))
+        tally.size += len(portions[-1])
         yield
     return tuple(portions)
 

@@ -9,6 +9,7 @@ import ipaddress
 import logging
 import time
 from collections.abc import Callable, Coroutine, Mapping
+from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
 from msgspec import Struct
@@ -34,7 +35,7 @@ from proconsul.interfaces.http.answers import (
 )
 from proconsul.interfaces.http.encodings import SharedEncodings
 from proconsul.interfaces.http.errors import HttpError, method_not_allowed, translate
-from proconsul.interfaces.http.long_json import Rows, is_few, long_json, short_json
+from proconsul.interfaces.http.long_json import Rows, is_few, long_json, row_count, short_json
 from proconsul.interfaces.http.options import (
     WITHOUT_NAMESPACES,
     consistency_of,
@@ -212,7 +213,8 @@ class HttpApi:
         """Returns a JSON answer that may be long, from a tree that may contain `Rows`."""
         if is_few(tree) and (short := short_json(tree)) is not None:
             return self.encoded(ask, short, head, status)
-        body = await self.encodings.long(long_json(tree, pretty=self._pretty(ask)))
+        encode = partial(long_json, tree, pretty=self._pretty(ask))
+        body = await self.encodings.long(encode, row_count(tree))
         return Response(status, head=head + JSON_HEAD, portions=body)
 
     def encoded(self, ask: Ask, body: bytes, head: bytes = b"", status: int = 200) -> Response:
@@ -255,8 +257,9 @@ class HttpApi:
         self, ask: Ask, meta: Any, value: Any, tree: Any, head: bytes
     ) -> Response:
         pretty = self._pretty(ask)
+        encode = partial(long_json, tree, pretty=pretty)
         body = await self.encodings.portions(
-            (question(ask), pretty), meta.index, value, lambda: long_json(tree, pretty=pretty)
+            (question(ask), pretty), meta.index, value, encode, row_count(tree)
         )
         return Response(200, head=head + JSON_HEAD, portions=body)
 

@@ -6,26 +6,26 @@ import asyncio
 import gzip
 import zlib
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Hashable
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
-from typing import Any
+from typing import Any, TypeAlias
 
 from msgspec import Struct
 
 from proconsul.drivers.http import Response
-from proconsul.drivers.joint import Joint
-from proconsul.drivers.turns import Turns, client
+from proconsul.drivers.long_answers import Encoding, LongAnswers
+from proconsul.drivers.turns import Turns
 from proconsul.interfaces.http.long_json import Portions, same
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, Tally
+
+Encode: TypeAlias = Callable[[Tally], Steps[Portions]]
+"""Encodes an answer from its beginning, and adds the bytes to the tally."""
 
 ENTRIES_MAX = 1024
 BYTES_MAX = 64 << 20
 GZIP_LEVEL = 1
 GZIP_AT_ONCE_BYTES = 32 * 1024
 """Longer bodies are compressed on a thread, as they would keep the event loop busy for too long."""
-LARGE_AT_ONCE = 2
-"""How many large answers are made for one client at a time. Each is in memory until it is sent."""
 TO_ZIP_BYTES_MAX = 64 << 20
 """How many bytes may wait for compression. Further answers are sent uncompressed."""
 _GZIP_FORM = 16 + zlib.MAX_WBITS
@@ -36,7 +36,7 @@ class _Entry(Struct, eq=False):
 
     index: int
     value: object
-    body: bytes | Joint[Portions]
+    body: bytes | Encoding[Portions]
     size: int = 0
 
 
@@ -56,7 +56,7 @@ class SharedEncodings:
         self._entries: OrderedDict[object, _Entry] = OrderedDict()
         self._entries_max, self._bytes_max = entries_max, bytes_max
         self._bytes = 0
-        self._large = Places(LARGE_AT_ONCE)
+        self._long = LongAnswers(turns)
         self._last_zipped = (b"", b"")
         self._zipping: tuple[bytes | Portions, asyncio.Future[Portions] | None] = (b"", None)
         self._to_zip = 0
@@ -91,46 +91,39 @@ class SharedEncodings:
         return body
 
     async def portions(
-        self, key: object, index: int, value: object, encode: Callable[[], Steps[Portions]]
+        self, key: object, index: int, value: object, encode: Encode, rows: int
     ) -> Portions:
         """Does the same for long values. Requests that come during an encoding wait for its result."""
         entry = self._entries.get(key)
         if (
             entry is not None
-            and isinstance(entry.body, Joint)
+            and isinstance(entry.body, Encoding)
             and entry.index == index
             and (entry.value is value or await self._turns.run(same(entry.value, value)))
         ):
             self.hits += 1
             return await self._made(key, entry, entry.body)
-        body = Joint(self._turns, encode)
+        body = self._long.encoding(encode, rows)
         entry = _Entry(index, value, body)
         self._keep(key, entry)
         try:
-            async with self._large.one(client.get()):
-                return await self._made(key, entry, body)
+            return await self._made(key, entry, body)
         finally:
             # An unfinished entry has no size, so nothing else would limit the rows that it holds.
             if not entry.size and self._entries.get(key) is entry:
                 del self._entries[key]
 
-    async def _made(self, key: object, entry: _Entry, body: Joint[Portions]) -> Portions:
-        # The work belongs to no client. Otherwise all would wait until this one gets its turn.
-        asking = client.set(("encoding", key))
-        try:
-            made = await body
-        finally:
-            client.reset(asking)
+    async def _made(self, key: object, entry: _Entry, body: Encoding[Portions]) -> Portions:
+        made = await body.result()
         if not entry.size and self._entries.get(key) is entry:
             entry.size = sum(map(len, made))
             self._bytes += entry.size
             self._keep(key, entry)
         return made
 
-    async def long(self, steps: Steps[Portions]) -> Portions:
-        """Makes a large answer that is not shared, at most `LARGE_AT_ONCE` for a client at a time."""
-        async with self._large.one(client.get()):
-            return await self._turns.run(steps)
+    async def long(self, encode: Encode, rows: int = 0) -> Portions:
+        """Makes a long answer that is not shared. It waits if too many others are being made."""
+        return await self._long.encoding(encode, rows).result()
 
     def _keep(self, key: object, entry: _Entry) -> None:
         if (old := self._entries.pop(key, None)) is not None:
@@ -191,29 +184,3 @@ def _zipped(portions: Portions) -> Portions:
     packer = zlib.compressobj(GZIP_LEVEL, zlib.DEFLATED, _GZIP_FORM)
     made = [packer.compress(portion) for portion in portions]
     return (*(piece for piece in made if piece), packer.flush())
-
-
-class _Places(Struct):
-    free: asyncio.Semaphore
-    wanted: int = 0
-
-
-class Places:
-    """Limits how many things are done at a time for each client. Further ones wait."""
-
-    def __init__(self, each: int) -> None:
-        self._each = each
-        self._clients: dict[Hashable, _Places] = {}
-
-    @asynccontextmanager
-    async def one(self, owner: Hashable) -> AsyncIterator[None]:
-        """Holds one place of `owner`."""
-        places = self._clients.setdefault(owner, _Places(asyncio.Semaphore(self._each)))
-        places.wanted += 1
-        try:
-            async with places.free:
-                yield
-        finally:
-            places.wanted -= 1
-            if not places.wanted:
-                del self._clients[owner]

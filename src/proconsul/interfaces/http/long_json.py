@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeAlias, TypeVar
 import msgspec
 
 from proconsul.domain.golang.json import encoded, escaped
-from proconsul.util.steps import Steps, mapped, ordered
+from proconsul.util.steps import Steps, Tally, mapped, ordered
 
 T = TypeVar("T")
 
@@ -86,13 +86,14 @@ def each_by_name(show: Callable[[T], Any]) -> Callable[[Mapping[str, T]], dict[s
 
 def is_few(tree: Any) -> bool:
     """Returns True if all lists and maps in the tree together have few enough rows to be encoded at once."""
-    return _row_count(tree) <= FEW_ROWS
+    return row_count(tree) <= FEW_ROWS
 
 
-def _row_count(tree: Any) -> int:
+def row_count(tree: Any) -> int:
+    """Returns the number of rows in all lists and maps of the tree."""
     if isinstance(tree, Rows):
         return len(tree.content)
-    return sum(map(_row_count, tree.values())) if isinstance(tree, dict) else 0
+    return sum(map(row_count, tree.values())) if isinstance(tree, dict) else 0
 
 
 def short_json(tree: Any) -> bytes | None:
@@ -120,9 +121,9 @@ def plain(tree: Any) -> Any:
     return tree
 
 
-def long_json(tree: Any, *, pretty: bool = False) -> Steps[Portions]:
+def long_json(tree: Any, tally: Tally | None = None, *, pretty: bool = False) -> Steps[Portions]:
     """Encodes `plain(tree)` like `to_json`, in portions. `pretty` formats it like `indented`."""
-    body = _Body()
+    body = _Body(tally or Tally())
     yield from _write(body, tree, b"\n" if pretty else b"")
     if pretty:
         yield from body.add(b"\n")
@@ -132,7 +133,8 @@ def long_json(tree: Any, *, pretty: bool = False) -> Steps[Portions]:
 class _Body:
     """Collects the pieces of a body and joins them to portions."""
 
-    def __init__(self) -> None:
+    def __init__(self, tally: Tally) -> None:
+        self._tally = tally
         self._portions: list[bytes] = []
         self._pieces: list[bytes] = []
         self._size = 0
@@ -152,6 +154,7 @@ class _Body:
 
     def _cut(self) -> None:
         self._portions.append(escaped(b"".join(self._pieces)))
+        self._tally.size += len(self._portions[-1])
         self._pieces, self._size = [], 0
 
     def finished(self) -> Portions:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gzip
 import json
+from functools import partial
 from typing import Any
 
 import pytest
@@ -305,7 +306,9 @@ def test_what_is_kept_is_bounded_in_bytes() -> None:
 
         async def ask_for(key: int, rows: int) -> None:
             many = ["x" * 98] * rows
-            await encodings.portions(key, 1, many, lambda: long_json.long_json(Rows(many, list)))
+            await encodings.portions(
+                key, 1, many, partial(long_json.long_json, Rows(many, list)), rows
+            )
 
         for key in range(20):
             await ask_for(key, 200)
@@ -394,7 +397,7 @@ def test_the_rows_of_an_abandoned_answer_are_not_kept() -> None:
     async def run() -> None:
         encodings, many = SharedEncodings(Turns(slice_s=0)), ["x"] * 1000
         asking = asyncio.ensure_future(
-            encodings.portions("key", 1, many, lambda: long_json.long_json(Rows(many, list)))
+            encodings.portions("key", 1, many, partial(long_json.long_json, Rows(many, list)), 1000)
         )
         await asyncio.sleep(0)
         asking.cancel()
