@@ -43,13 +43,13 @@ NODES_MAX = 100_000
 _HEADER_BYTES = 5
 _PORTION_BYTES, _PACKED_PORTION_BYTES = 8192, 512
 """How much is passed to the decoder at once, and to LZW, which may expand it thousands of times."""
-_STEP_BYTES, _PACKED_FACTOR = 64 << 10, 8
+_STEP_BYTES, _PACKED_FACTOR = 32 << 10, 8
 """How much is read in one step, and how many times a compressed byte counts."""
 _SEALED_PIECE_BYTES = 256 << 10
 """How much is decrypted in one step. The last piece may be almost twice as large."""
 _VALUE_BYTES_MAX = 64 << 10
 """The limit for a header or a row."""
-_ROWS_PER_STEP = 512
+_ROWS_PER_STEP = 256
 _ROW_BYTES = 512
 _SMALL_BYTES, _RATIO_MAX = 1 << 20, 32
 """Compression reduces the tables of clusters to a fifth. Data that expand much more are an attack."""

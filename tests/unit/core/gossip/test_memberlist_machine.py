@@ -503,7 +503,7 @@ def test_a_large_view_is_read_between_other_work_though_its_sender_has_closed() 
         known.append(len(machine.nodes))
         assert len(known) < 200
     assert known.count(1) > 10, "it is read in portions"
-    assert sorted({*known}) == [1, 101, 201, 301, 401, 501], "and so are its nodes taken over"
+    assert sorted({*known}) == list(range(1, 502, 50)), "and so are its nodes taken over"
 
 
 def test_hostile_streams_share_the_time_that_reading_may_take() -> None:

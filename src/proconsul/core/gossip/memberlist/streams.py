@@ -39,8 +39,8 @@ ACCEPTED_MAX = 128
 """How many streams peers may have open at a time, as in memberlist's `maxPushPullRequests`."""
 _BUFFERED_BYTES_MAX = 64 << 20
 """The limit for all accepted streams together."""
-_PAUSE_S = 0.008
-"""The pause between two portions of reading, which take about 4 ms each."""
+_PAUSE_S = 0.004
+"""The pause between two portions of reading, which take up to 2 ms each."""
 _WRITING_PAUSE_S = 0.001
 """The pause between two steps of encoding our table. Many members may wait for it when they join."""
 _NAMES_REQUIRED = "memberlist: node names are required by configuration but one was not provided"

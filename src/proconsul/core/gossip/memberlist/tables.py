@@ -14,7 +14,7 @@ from proconsul.util.steps import Steps
 from proconsul.wire.memberlist import NodeRow, NodeState, encode_row
 from proconsul.wire.memberlist_stream import PushPull, join_push_pull
 
-_ENCODED_AT_ONCE, _COMPARED_AT_ONCE, _JUDGED_AT_ONCE, _MERGED_AT_ONCE = 250, 5000, 250, 100
+_ENCODED_AT_ONCE, _COMPARED_AT_ONCE, _JUDGED_AT_ONCE, _MERGED_AT_ONCE = 250, 5000, 250, 50
 """How many rows are handled in one step. Merging a new node takes 0.1 ms."""
 _VERSIONS_MAX = 1000
 """How many different versions the nodes of a table may have. Real clusters have two or three."""

@@ -24,6 +24,9 @@ from proconsul.wire import serf as wire
 
 Output = MemberlistOutput | SerfOutput
 
+_REAPING_PAUSE_S = 0.002
+"""The pause between two steps of reaping, if very many members are gone."""
+
 
 class Serf:
     """One node in one pool."""
@@ -37,6 +40,7 @@ class Serf:
         self._joins: set[int] = set()
         self._timers: dict[str, float] = {}
         self._leave_sent = False
+        self._reaping: Steps[None] | None = None
 
     # --- inputs from the network ----------------------------------------------------------------
 
@@ -225,8 +229,7 @@ class Serf:
         config = self.config
         match name:
             case "reap":
-                self.roster.reap(self.node.now)
-                self._timers["reap"] = self.node.now + config.reap_interval_s
+                self._reap()
             case "reconnect":
                 if self.node.state is SerfState.ALIVE:
                     self.rejoiner.reconnect()
@@ -242,6 +245,17 @@ class Serf:
             case _:
                 self.node.state = SerfState.LEFT
                 self.node.emit(LeaveDone())
+
+    def _reap(self) -> None:
+        """Runs the next step of reaping, and sets the timer for the step or the round after it."""
+        now = self.node.now
+        self._reaping = self._reaping or self.roster.reap(now)
+        self._timers["reap"] = now + _REAPING_PAUSE_S
+        try:
+            next(self._reaping)
+        except StopIteration:
+            self._reaping = None
+            self._timers["reap"] = now + self.config.reap_interval_s
 
     def take_outputs(self) -> list[Output]:
         """Returns the outputs in the order to execute them, and clears the list."""

@@ -19,6 +19,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from enum import Enum, auto
+from itertools import islice
 from typing import Protocol
 
 import msgspec
@@ -28,9 +29,14 @@ from proconsul.core.gossip.serf.config import SerfConfig
 from proconsul.core.gossip.serf.events import MemberEvent, MemberEventKind
 from proconsul.core.gossip.serf.member import Member, MemberStatus
 from proconsul.util.address import host_port
+from proconsul.util.steps import Steps
 
 INTENTS_MAX = 4096
 """Intents that are kept for unknown names. Invented names must not fill the memory."""
+ERASED_PER_STEP = 16
+"""Forgetting a member causes a line in the log and an event."""
+_LOOKS_PER_ERASURE = 32
+"""Forgetting a member takes about as long as looking at this many."""
 
 
 class IntentKind(Enum):
@@ -242,22 +248,30 @@ class Roster:
         return next(iter(self._prunes.values()), None)
 
     def handle_prunes(self, now: float) -> None:
-        """Forgets pruned members after their leave has had time to spread."""
-        for name in [name for name, at in self._prunes.items() if at <= now]:
+        """Forgets pruned members after their leave has had time to spread, a few in each call."""
+        first = islice(self._prunes.items(), ERASED_PER_STEP)
+        for name in [name for name, at in first if at <= now]:
             del self._prunes[name]
             state = self._states.get(name)
             if state and state.member.status in {MemberStatus.LEAVING, MemberStatus.LEFT}:
                 self._erase(name, state, "forced")
 
-    def reap(self, now: float) -> None:
+    def reap(self, now: float) -> Steps[None]:
         """Forgets members that have been gone for too long, and old intents."""
-        config = self._config
-        for name, state in list(self._failed.items()):
-            if now - state.gone_at > config.reconnect_timeout_s:
-                self._erase(name, state)
-        for name, state in list(self._left.items()):
-            if now - state.gone_at > config.tombstone_timeout_s:
-                self._erase(name, state)
+        config, looks = self._config, 0
+        for table, timeout_s in (
+            (self._failed, config.reconnect_timeout_s),
+            (self._left, config.tombstone_timeout_s),
+        ):
+            for name in list(table):
+                looks += 1
+                state = table.get(name)  # it may have returned between two steps
+                if state is not None and now - state.gone_at > timeout_s:
+                    self._erase(name, state)
+                    looks += _LOOKS_PER_ERASURE
+                if looks >= ERASED_PER_STEP * _LOOKS_PER_ERASURE:
+                    looks = 0
+                    yield
         horizon = now - config.recent_intent_timeout_s
         for name in [name for name, i in self._intents.items() if i.heard_at < horizon]:
             del self._intents[name]

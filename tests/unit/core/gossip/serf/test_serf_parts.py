@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 import math
 import random
+from functools import partial
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -25,9 +27,10 @@ from proconsul.core.gossip.serf import (
 )
 from proconsul.core.gossip.serf.coordinate import CoordinateClient, CoordinateError
 from proconsul.core.gossip.serf.lamport import LamportClock, RecentRing
-from proconsul.core.gossip.serf.roster import INTENTS_MAX, Roster, Verdict
+from proconsul.core.gossip.serf.roster import ERASED_PER_STEP, INTENTS_MAX, Roster, Verdict
 from proconsul.core.gossip.serf.snapshot import parse_address, replay
 from proconsul.util.errors import ConfigError, WireError
+from proconsul.util.steps import finished
 
 ALIVE, LEAVING, LEFT, FAILED = (
     MemberStatus.ALIVE,
@@ -103,7 +106,7 @@ def test_intents_wait_for_the_member_and_expire():
     assert book.roster.status_ltimes() == {"a": 6}, "peers get the time before the leave"
     assert book.roster.join_intent("a", 7, 0.0) is Verdict.OLD
     book.roster.join_intent("b", 3, 0.0)
-    book.roster.reap(301.0)
+    finished(book.roster.reap(301.0))
     book.join("b")
     assert book.roster.status_ltimes()["b"] == 0
 
@@ -143,9 +146,9 @@ def test_reaping_by_reconnect_and_tombstone_timeouts():
     book.roster.leave_intent("left", 2, 0.0)
     for name in ("failed", "left"):
         book.roster.left(name, 0.0)
-    book.roster.reap(50.5)
+    finished(book.roster.reap(50.5))
     assert (book.status("failed"), book.status("left")) == (FAILED, None)
-    book.roster.reap(100.5)
+    finished(book.roster.reap(100.5))
     assert len(book.roster) == 0
     assert book.events[-1].kind is MemberEventKind.REAP
 
@@ -265,3 +268,39 @@ def test_names_of_events_may_be_any_bytes():
     serf.start(0.0)
     serf.user_event("\udcff", b"", 0.0)
     assert [one.name for one in serf.take_outputs() if isinstance(one, UserEvent)] == ["\udcff"]
+
+
+def test_very_many_members_are_reaped_a_few_at_a_time_and_one_that_returns_meanwhile_stays():
+    book = Book(reconnect_timeout_s=10.0)
+    for number in range(1000):
+        book.join(f"m{number}")
+        book.roster.left(f"m{number}", 0.0)
+    sizes = [len(book.roster)]
+    for _ in book.roster.reap(11.0):
+        book.join("m999", 11.0)
+        sizes.append(len(book.roster))
+    assert max(before - after for before, after in pairwise(sizes)) <= ERASED_PER_STEP
+    assert [member.name for member in book.roster.members()] == ["m999"]
+
+
+def test_very_many_pruned_members_are_forgotten_a_few_at_a_time():
+    book = Book()
+    for number in range(100):
+        book.join(f"m{number}")
+        book.roster.leave_intent(f"m{number}", 5, 0.0, prune=True)
+    book.roster.handle_prunes(100.0)
+    assert len(book.roster) == 100 - ERASED_PER_STEP
+    while book.roster.next_prune() is not None:
+        book.roster.handle_prunes(100.0)
+    assert len(book.roster) == 0
+
+
+def test_the_machine_continues_reaping_without_waiting_for_the_next_round():
+    serf = Serf(make_config(reconnect_timeout_s=1.0), random.Random(1))
+    serf.start(0.0)
+    for number in range(200):
+        serf.roster.joined(f"m{number}", partial(Member, f"m{number}", ("10.0.0.2", 1), {}), 0.0)
+        serf.roster.left(f"m{number}", 0.0)
+    while (now := serf.get_timer() or 0.0) < serf.config.reap_interval_s + 1:
+        serf.handle_timer(now)
+    assert len(serf.roster) == 1
