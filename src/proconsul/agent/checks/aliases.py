@@ -17,6 +17,7 @@ from proconsul.agent.services.local import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.catalog import CONNECT_PROXY, CRITICAL, PASSING, WARNING, HealthCheck
 from proconsul.domain.options import NodeSpecificRequest
+from proconsul.drivers.slices import SLICE_S
 from proconsul.drivers.turns import Crowd
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError
@@ -55,7 +56,7 @@ class AliasChecks:
     ) -> None:
         self._datacenter, self._state, self._caller = datacenter, state, caller
         self._tokens, self._update, self._rights = tokens, update, rights
-        self._crowd = Crowd()
+        self._crowd = Crowd(slice_s=SLICE_S)
 
     async def follow(self, spec: CheckSpec) -> None:
         """Report to the check until cancelled."""

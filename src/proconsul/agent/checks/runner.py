@@ -18,6 +18,7 @@ from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.services.local import LocalStateError
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
 from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.slices import SLICE_S
 from proconsul.drivers.turns import Crowd
 from proconsul.util.clock import Rng
 
@@ -45,8 +46,9 @@ class CheckRunner:
         """`follow_alias` runs a check that shows the health of something else, until it is cancelled."""
         self._update, self._scope, self._rng = update, scope, rng
         self._probes, self._follow_alias = probes or Probes(), follow_alias
-        self._crowd = Crowd()
-        """Checks that were registered together are due at the same time, so they start a few at a time."""
+        self._crowd = Crowd(slice_s=SLICE_S)
+        """Checks that were registered together are due at the same time, so they start a few at a time. Their
+        slice is short, because most of the work of a probe follows in later turns of the loop."""
         self._specs: dict[str, CheckSpec] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._ttl: dict[str, asyncio.TimerHandle] = {}
