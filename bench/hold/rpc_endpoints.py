@@ -96,6 +96,21 @@ def _long_key() -> dict[str, object]:
     return {"Node": "n", "Address": "10.0.0.1", "Service": {"Service": "web", "Proxy": proxy}}
 
 
+def _empty_gateways() -> dict[str, object]:
+    """It names no datacenter, so a server adds the primary's name and encodes the request again."""
+    state = {"Datacenter": "far", "MeshGateways": [{}] * 8000}
+    return {"Datacenter": "", "Op": "upsert", "State": state}
+
+
+def _many_checks(target: Target) -> str:
+    node = {"Token": target.token(WRITER), "Node": "node-0", "SkipNodeUpdate": True}
+    checks = [{"CheckID": f"many-{number}", "ServiceID": "many"} for number in range(1024)]
+    body = {**node, "Service": {"ID": "many", "Service": "web"}, "Checks": checks}
+    made = _send(target, "Catalog.Register", _packed(body), 4)
+    _send(target, "Catalog.Deregister", _packed({**node, "ServiceID": "many"}))
+    return made
+
+
 RPC_ENDPOINTS = (
     Scenario("RPC: a query that excludes 8,000 tags", READER,
              _call("PreparedQuery.ExecuteRemote", _excluded_tags, READER), short=True),
@@ -111,5 +126,8 @@ RPC_ENDPOINTS = (
     Scenario("RPC: a million lists as the kind of an entry", NOBODY, _kind_of_lists),
     Scenario("RPC: 100 values of 500 KB in one answer", READER, _large_values),
     Scenario("RPC: a node with 10,000 checks, read", READER, _large_node),
+    Scenario("RPC: a federation state of 8,000 empty gateways", NOBODY,
+             _call("FederationState.Apply", _empty_gateways)),
+    Scenario("RPC: 1,024 checks in one registration", WRITER, _many_checks),
     Scenario("1,024 routes to 4,000 failover datacenters", WRITER, _multiplying_chain),
 )  # fmt: skip

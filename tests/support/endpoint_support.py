@@ -100,7 +100,7 @@ class ServerInMemory:
             connections=None,
             router=Router("dc1", self.rng),
         )
-        views = RaftViews(self.raft, list)
+        views = RaftViews(self.raft, lambda _peers: [])
         self.subjects = {
             "catalog": catalog(context, None, list),
             "kv": key_value_store(context),
@@ -131,12 +131,14 @@ class ServerInMemory:
     async def settled(self, _type: MessageType, _request: Any) -> None:
         """Nothing is ever under way."""
 
-    async def apply(self, type_: MessageType, request: Any, *, may_ignore: bool = False) -> Any:
+    async def apply(
+        self, type_: MessageType, request: Any, *, may_ignore: bool = False, encoded: bytes = b""
+    ) -> Any:
         if self.refuses:
             self.refuses -= 1
             raise ProconsulError("not now")
         self.index += 1
-        data = encode_command(type_, request)
+        data = bytes((type_,)) + encoded if encoded else encode_command(type_, request)
         if may_ignore:
             data = bytes((data[0] | IGNORE_UNKNOWN_TYPE_FLAG,)) + data[1:]
         result = self.fsm.apply(self.index, data)

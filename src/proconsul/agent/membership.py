@@ -48,8 +48,8 @@ class Membership:
         await self._access.require_operator_write(token)
         lan, wan = self._core.lan, self._wan() if wan_only else self._core.wan
         wan_name = node if "." in node else f"{node}.{self._datacenter}"
-        in_lan = not wan_only and any(member.name == node for member in lan.members())
-        in_wan = wan is not None and any(member.name == wan_name for member in wan.members())
+        in_lan = not wan_only and lan.member(node) is not None
+        in_wan = wan is not None and wan.member(wan_name) is not None
         if not in_lan and not in_wan:
             raise DefinitionError(f"agent: No node found with name '{node}'")
         if in_lan:

@@ -11,16 +11,18 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import islice
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.sync.delivery import WAIT_S_MAX
-from proconsul.cluster.server_meta import ServerMeta
+from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.core.gossip.serf import MemberStatus
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog import PASSING, SERF_CHECK_ID
 from proconsul.domain.options import DCSpecificRequest, NodeSpecificRequest
 from proconsul.server.catalog.reconcile import servers_of
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import finished
 
 log = logging.getLogger("proconsul.agent")
 
@@ -70,9 +72,10 @@ async def wait_for_cluster(agent: Agent, is_joining: Callable[[], bool]) -> None
 
 def _other_servers(agent: Agent) -> list[ServerMeta]:
     lan = agent.core.lan
+    claiming = (member for member in lan.members() if member.tags.get("role") == "consul")
     return [
         server
-        for member, server in servers_of(lan.members())
+        for member, server in finished(servers_of(islice(claiming, SERVERS_MAX)))
         if member.status is MemberStatus.ALIVE and member.name != lan.local().name
     ]
 

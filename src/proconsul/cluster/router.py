@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from itertools import islice
 
-from proconsul.cluster.server_meta import ServerMeta
+from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.util.clock import Rng
 
 log = logging.getLogger("proconsul.router")
@@ -73,8 +74,8 @@ class ServerList:
         return next(iter(self._servers.values()), None)
 
     def all(self) -> list[ServerMeta]:
-        """Returns every server, the one in use first."""
-        return list(self._servers.values())
+        """Returns the next `SERVERS_MAX` servers, the one in use first. Others move up when these fail."""
+        return list(islice(self._servers.values(), SERVERS_MAX))
 
     async def rebalance(self, ping: Ping) -> None:
         """Shuffles the order, and puts a server first that answers."""
@@ -109,6 +110,11 @@ def rebalance_interval_s(servers: int, nodes: int, rng: Rng) -> float:
     """
     longest = nodes / max(1, servers * NEW_CONNECTIONS_PER_S_PER_SERVER)
     return max(longest, REUSE_S_MIN + rng.uniform(0, REUSE_S_MIN / REUSE_JITTER_FRACTION))
+
+
+def _median(values: list[float]) -> float:
+    ranked, middle = sorted(values), len(values) // 2
+    return (ranked[middle] + ranked[~middle]) / 2
 
 
 class Router:
@@ -159,7 +165,7 @@ class Router:
         return None
 
     def servers(self, datacenter: str) -> list[ServerMeta]:
-        """Returns all servers of a datacenter without duplicates, in the order to try them."""
+        """Returns the servers of a datacenter in the order to try them, up to `SERVERS_MAX` per area."""
         found: dict[str, ServerMeta] = {}
         for servers in self._lists(datacenter):
             for server in servers.all():
@@ -181,29 +187,23 @@ class Router:
         """Returns the names of all datacenters with a known server, sorted."""
         return sorted({name for lists in self._areas.values() for name in lists})
 
-    def datacenters_by_distance(
-        self, round_trip_s: Callable[[ServerMeta], float | None]
-    ) -> list[str]:
-        """Returns the datacenters, sorted by the median of their servers' round-trip times.
+    def datacenters_by_distance(self, round_trips_s: Mapping[str, list[float]]) -> list[str]:
+        """Returns the datacenters, sorted by the median of the round-trip times that are known for each.
 
         Our own is first. Those with an unknown distance are last, sorted by name.
         """
-
-        def distance(datacenter: str) -> tuple[float, str]:
-            if datacenter == self._local_datacenter:
-                return (-1.0, datacenter)
-            times = map(round_trip_s, self.servers(datacenter))
-            known = sorted(time for time in times if time is not None) or [float("inf")]
-            middle = len(known) // 2
-            return ((known[middle] + known[~middle]) / 2, datacenter)
-
-        return sorted(self.datacenters(), key=distance)
+        distances = {name: _median(times) for name, times in round_trips_s.items()}
+        distances[self._local_datacenter] = -1.0
+        measured = sorted(distances, key=lambda name: (distances[name], name))
+        others = [name for name in self.datacenters() if name not in distances]
+        return [name for name in measured if self.has_datacenter(name)] + others
 
     async def rebalance(self, ping: Ping) -> None:
         """Shuffles every list."""
         for lists in list(self._areas.values()):
             for servers in list(lists.values()):
                 await servers.rebalance(ping)
+                await asyncio.sleep(0)  # pings may fail without suspending
 
     async def rebalance_forever(self, ping: Ping, nodes: Callable[[], int]) -> None:
         """Shuffles at intervals that suit a cluster of `nodes()` nodes, until it is cancelled."""

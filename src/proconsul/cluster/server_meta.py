@@ -10,6 +10,9 @@ from msgspec import Struct
 from proconsul.rpc.dialer import Destination
 from proconsul.util.address import parse_host_port
 
+SERVERS_MAX = 128
+"""How many servers of one datacenter are used. Without gossip encryption, anybody can invent more."""
+
 _VERSION = re.compile(r"\d+\.\d+\.\d+")
 _NUMBERS = frozenset({"expect", "wan_join_port", "raft_vsn"})
 """Tags that are optional, but must be numbers."""

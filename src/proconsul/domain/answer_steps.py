@@ -1,4 +1,4 @@
-"""Encodes long answers in steps.
+"""Encodes long answers, requests and commands in steps.
 
 A value is *short* if its lists and maps have only a few rows, at all levels. It is encoded in one call. Other
 values are encoded a few rows at a time, so a step is limited in bytes, however the sizes of the rows differ.
@@ -15,7 +15,7 @@ from typing import Any, get_origin
 import msgspec
 from msgspec import UNSET
 
-from proconsul.domain.base import encode, non_optional
+from proconsul.domain.base import SelfMarshalled, encode, non_optional
 from proconsul.domain.catalog import HealthCheck, Node, NodeService, ServiceNode
 from proconsul.domain.kv import DirEntry
 from proconsul.util.steps import Steps
@@ -81,6 +81,13 @@ def encode_steps(value: Any) -> Steps[list[bytes]]:
         portion.clear()
         yield
     return [*parts, bytes(portion)] if portion else parts
+
+
+def encode_joined(value: Any) -> Steps[bytes]:
+    """Returns the encoded value in one piece, for requests and commands. A short one needs no steps."""
+    if isinstance(value, SelfMarshalled) or is_short(value):
+        return encode(value)
+    return b"".join((yield from encode_steps(value)))
 
 
 def _write(value: Any, portion: bytearray) -> Steps[None]:

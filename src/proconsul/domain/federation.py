@@ -7,6 +7,7 @@ from msgspec import Raw
 from proconsul.domain.base import GoStruct, Uint64, bytes_of, raw_bytes
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
+from proconsul.util.steps import Steps, all_alike
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
 
 FEDERATION_UPSERT = "upsert"
@@ -35,14 +36,12 @@ class FederationState(GoStruct, frozen=True, gc=False):
         """Unix time in nanoseconds. Raises `WireError` if a peer sent something else."""
         return decode_time(bytes_of(self.raw_updated_at))
 
-    def is_same(self, other: FederationState) -> bool:
-        """Returns True if anti-entropy need not write. Ignores the time and the indexes."""
+    def compared_with(self, other: FederationState) -> Steps[bool]:
+        """Returns True if replication need not write. Ignores the time and the indexes."""
         mine, theirs = self.mesh_gateways or [], other.mesh_gateways or []
-        return (
-            self.datacenter == other.datacenter
-            and len(mine) == len(theirs)
-            and all(a.is_same(b) for a, b in zip(mine, theirs, strict=True))
-        )
+        if self.datacenter != other.datacenter:
+            return False
+        return (yield from all_alike(mine, theirs, CheckServiceNode.is_same))
 
 
 class FederationStateRequest(WriteRequest, frozen=True, gc=False):

@@ -20,9 +20,12 @@ from proconsul.domain.federation import (
     FederationStateRequest,
     raw_time,
 )
+from proconsul.drivers.slices import in_slices
 from proconsul.federation.ports import FederationServer
 from proconsul.federation.replicator import token_hint
+from proconsul.util import steps
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.federation_state_anti_entropy")
 
@@ -32,29 +35,33 @@ RESEND_S = 60.0
 WAIT_S = 300.0
 
 
-def ordered(nodes: Sequence[CheckServiceNode]) -> list[CheckServiceNode]:
+def ordered(nodes: Sequence[CheckServiceNode]) -> Steps[list[CheckServiceNode]]:
     """Returns the nodes sorted and without duplicates, so that a different order is not a change."""
-    unique = {(n.node.node, n.service.id): n for n in nodes}
-    return [unique[key] for key in sorted(unique)]
+    unique: dict[tuple[str, str], CheckServiceNode] = {}
+    for node in nodes:
+        unique[node.node.node, node.service.id] = node
+        yield
+    keys = yield from steps.ordered(list(unique))
+    return (yield from steps.mapped(keys, unique.__getitem__))
 
 
-def comparable(nodes: Sequence[CheckServiceNode] | None) -> list[object]:
-    """Returns what other datacenters use of the gateways: no Raft indexes, and no output of checks."""
-    out: list[object] = []
-    for item in ordered(nodes or ()):
-        node, service = item.node, item.service
-        checks = sorted((c.check_id, c.status) for c in item.checks or ())
-        out.append(
-            (
-                (node.node, node.id, node.address, node.datacenter),
-                sorted((node.tagged_addresses or {}).items()),
-                (service.id, service.service, service.address, service.port),
-                sorted((k, v.address, v.port) for k, v in (service.tagged_addresses or {}).items()),
-                sorted((service.meta or {}).items()),
-                checks,
-            )
-        )
-    return out
+def are_same(
+    gateways: Sequence[CheckServiceNode], others: Sequence[CheckServiceNode]
+) -> Steps[bool]:
+    """Returns True if other datacenters would use both lists in the same way."""
+    gateways, others = (yield from ordered(gateways)), (yield from ordered(others))
+    return (yield from steps.all_alike(gateways, others, lambda a, b: _used(a) == _used(b)))
+
+
+def _used(gateway: CheckServiceNode) -> object:
+    """Returns what other datacenters use of a gateway: no Raft indexes, and no output of checks."""
+    node, service = gateway.node, gateway.service
+    return (
+        (node.node, node.id, node.address, node.datacenter, node.tagged_addresses or {}),
+        (service.id, service.service, service.address, service.port),
+        (service.tagged_addresses or {}, service.meta or {}),
+        sorted((check.check_id, check.status) for check in gateway.checks or ()),
+    )
 
 
 class FederationStateAntiEntropy:
@@ -66,18 +73,21 @@ class FederationStateAntiEntropy:
     async def run(self) -> None:
         """Publishes changes until it is cancelled."""
         backoff = Backoff(self._server.primary_appeared)
-        sent: object = None
+        sent: list[CheckServiceNode] | None = None
         sent_at = 0.0
         complained = ""
         clock = asyncio.get_running_loop().time
         while True:
-            gateways = ordered(self._server.local_gateways())
-            wanted = comparable(gateways)
-            published = self._published()
-            settled = published is not None and comparable(published.mesh_gateways) == wanted
-            if settled or (sent == wanted and clock() - sent_at < RESEND_S):
+            seen, published = self._view(), self._published()
+            gateways = await in_slices(ordered(self._server.local_gateways()))
+            settled = published is not None and await in_slices(
+                are_same(gateways, published.mesh_gateways or ())
+            )
+            is_recent = sent is not None and clock() - sent_at < RESEND_S
+            if settled or (is_recent and await in_slices(are_same(gateways, sent or ()))):
                 backoff.reset()
-                await self._server.wait_for_change(self._view, WAIT_S if settled else RESEND_S)
+                if self._view() == seen:  # it may have changed during the comparison
+                    await self._server.wait_for_change(self._view, WAIT_S if settled else RESEND_S)
                 continue
             try:
                 await self._publish(gateways)
@@ -92,18 +102,16 @@ class FederationStateAntiEntropy:
                 await backoff.wait()
             else:
                 log.info("federation state anti-entropy synced: %d gateways", len(gateways))
-                sent, sent_at, complained = wanted, clock(), ""
+                sent, sent_at, complained = gateways, clock(), ""
 
     def _published(self) -> FederationState | None:
         own = self._server.datacenter
         return next((s for s in self._server.states() if s.datacenter == own), None)
 
     def _view(self) -> object:
+        """Returns a value that changes with the gateways. Comparing it is cheap, since rows are shared."""
         published = self._published()
-        return (
-            comparable(self._server.local_gateways()),
-            None if published is None else comparable(published.mesh_gateways),
-        )
+        return list(self._server.local_gateways()), published and published.modify_index
 
     async def _publish(self, gateways: list[CheckServiceNode]) -> None:
         server = self._server

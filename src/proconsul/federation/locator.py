@@ -30,6 +30,7 @@ from proconsul.domain.catalog import META_WAN_FEDERATION, CheckServiceNode
 from proconsul.domain.federation import FederationState
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
+from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.gateway_locator")
 
@@ -39,6 +40,9 @@ REPLICATION_FAILURES_BEFORE_BYPASS = 3
 FAILURE_MEMORY_S = 60.0
 """For this long, a gateway that failed towards a datacenter is tried after the others, unless it works
 again earlier."""
+
+ADDRESSES_MAX = 512
+"""How many gateways of one datacenter are used. Every dial ranks them, and Consul may list any number."""
 
 
 class Source(Enum):
@@ -78,6 +82,20 @@ def addresses(nodes: Iterable[CheckServiceNode], *, wan: bool) -> tuple[Address,
     return tuple(sorted({node.best_address(wan=wan) for node in nodes}))
 
 
+def _addresses(
+    nodes: Sequence[CheckServiceNode],
+    choose: Callable[[Iterable[CheckServiceNode]], list[CheckServiceNode]],
+    *,
+    wan: bool,
+) -> Steps[tuple[Address, ...]]:
+    """Returns the addresses of the first `ADDRESSES_MAX` nodes that `choose` keeps."""
+    kept: list[CheckServiceNode] = []
+    for node in nodes:
+        kept += choose((node,))
+        yield
+    return addresses(kept[:ADDRESSES_MAX], wan=wan)
+
+
 class GatewayLocator:
     """Returns the gateways to a datacenter in the order to try them, for one server. It has no I/O.
 
@@ -114,16 +132,19 @@ class GatewayLocator:
 
     def update(
         self, states: Sequence[FederationState], catalog: Sequence[CheckServiceNode] | None = None
-    ) -> None:
+    ) -> Steps[None]:
         """Sets the federation states, and the gateways in our own catalog, which may be newer."""
         by_datacenter = {state.datacenter: state.mesh_gateways or () for state in states}
-        self._with_gateways = frozenset(name for name, nodes in by_datacenter.items() if nodes)
         local = catalog if catalog is not None else by_datacenter.get(self.datacenter, ())
-        new_local = addresses(usable(local), wan=False)
-        new_replicated = addresses(usable(by_datacenter.get(self.primary, ())), wan=True)
-        self._registered = addresses(exposed(local), wan=False)
-        seen = {name: addresses(exposed(nodes), wan=True) for name, nodes in by_datacenter.items()}
-        seen[self.datacenter] = self._registered
+        new_local = yield from _addresses(local, usable, wan=False)
+        new_replicated = yield from _addresses(
+            by_datacenter.get(self.primary, ()), usable, wan=True
+        )
+        seen = {}
+        for name, nodes in by_datacenter.items():
+            seen[name] = yield from _addresses(nodes, exposed, wan=True)
+        self._registered = seen[self.datacenter] = yield from _addresses(local, exposed, wan=False)
+        self._with_gateways = frozenset(name for name, nodes in by_datacenter.items() if nodes)
         self._last_registered |= {name: found for name, found in seen.items() if found}
         if (new_local, new_replicated) == (self._local, self._replicated):
             self._explain()

@@ -19,8 +19,10 @@ from proconsul.domain.federation import (
     FederationState,
     FederationStateRequest,
 )
+from proconsul.drivers.slices import in_slices
 from proconsul.federation.replicator import Pace, Progress, Replicator
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import Steps
 
 if TYPE_CHECKING:
     from proconsul.federation.locator import GatewayLocator
@@ -37,21 +39,19 @@ class Diff(Struct, frozen=True):
 
 def diff(
     local: Sequence[FederationState], remote: Sequence[FederationState], last_index: int
-) -> Diff:
+) -> Steps[Diff]:
     """Compares our copy with the primary's. `last_index` is the primary's index that we have seen."""
     ours = {state.datacenter: state for state in local}
     theirs = {state.datacenter: state for state in remote}
-    return Diff(
-        deletions=[ours[dc] for dc in sorted(ours.keys() - theirs.keys())],
-        updates=[
-            theirs[dc]
-            for dc in sorted(theirs)
-            if dc not in ours or _differs(ours[dc], theirs[dc], last_index)
-        ],
-    )
+    updates = []
+    for name in sorted(theirs):
+        is_due = name not in ours or (yield from _differs(ours[name], theirs[name], last_index))
+        if is_due:
+            updates.append(theirs[name])
+    return Diff([ours[name] for name in sorted(ours.keys() - theirs.keys())], updates)
 
 
-def _differs(ours: FederationState, theirs: FederationState, last_index: int) -> bool:
+def _differs(ours: FederationState, theirs: FederationState, last_index: int) -> Steps[bool]:
     """Returns True if the primary's state must be committed.
 
     A new leader starts at index 0 and must not write equal states again, because each write wakes all
@@ -59,7 +59,7 @@ def _differs(ours: FederationState, theirs: FederationState, last_index: int) ->
     """
     if ours.primary_modify_index != theirs.modify_index:
         return True
-    return theirs.modify_index > last_index and not ours.is_same(theirs)
+    return theirs.modify_index > last_index and not (yield from ours.compared_with(theirs))
 
 
 class FederationStates:
@@ -84,7 +84,7 @@ class FederationStates:
         self, rows: Sequence[FederationState], last_index: int, progress: Progress
     ) -> None:
         """Commits deletions first, then new and changed states."""
-        todo = diff(self._server.states(), rows, last_index)
+        todo = await in_slices(diff(self._server.states(), rows, last_index))
         progress.begin(len(todo.deletions) + len(todo.updates))
         for state in todo.deletions:
             await progress.apply(partial(self._apply, FEDERATION_DELETE, state))

@@ -7,7 +7,7 @@ its servers has contacted us directly, at the normal port of WAN gossip.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 
 from proconsul.federation.locator import GatewayLocator
 
@@ -18,11 +18,9 @@ HOSTS_MAX = 1024
 class RoutedDatacenters:
     """Decides for one server which datacenters are reached without gateways. It has no I/O."""
 
-    def __init__(
-        self, locator: GatewayLocator, members: Callable[[], Iterable[tuple[str, str]]]
-    ) -> None:
-        """`members()` returns the (datacenter, IP address) of all servers in the WAN pool."""
-        self._locator, self._members = locator, members
+    def __init__(self, locator: GatewayLocator, has_host: Callable[[str, str], bool]) -> None:
+        """`has_host(datacenter, host)` returns True if the WAN pool has such a server."""
+        self._locator, self._has_host = locator, has_host
         self._heard: dict[str, None] = {}
 
     def heard(self, host: str) -> None:
@@ -36,4 +34,4 @@ class RoutedDatacenters:
         """Returns True if the datacenter's servers are dialled directly."""
         if self._locator.has_gateways(datacenter):
             return False
-        return any(dc == datacenter and host in self._heard for dc, host in self._members())
+        return any(self._has_host(datacenter, host) for host in list(self._heard))

@@ -39,6 +39,7 @@ from msgspec import Struct
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.federation import FederationState
 from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.slices import in_slices
 from proconsul.federation.locator import (
     Gateway,
     GatewayLocator,
@@ -58,12 +59,15 @@ from proconsul.federation.status_judge import Judge
 from proconsul.federation.status_probe import Outcome, Prober, TlsConnect
 from proconsul.federation.status_rows import replication_json, state_json, unusable_json
 from proconsul.rpc.dialer import Destination, Dialer
+from proconsul.util.steps import Steps, chosen, ordered
 
 STATUS_S = 8.0
 """Time limit of a whole report."""
 SERVERS_MAX = 16
 GATEWAYS_MAX = 16
 """Limits for one datacenter in a report."""
+STRANGERS_MAX = 64
+"""How many datacenters without a federation state are probed. Gossip may name thousands of invented ones."""
 
 
 class WanServer(Struct, frozen=True):
@@ -113,7 +117,7 @@ class StatusServer(Protocol):
         """None in the primary datacenter."""
         ...
 
-    def wan_servers(self) -> Sequence[WanServer]: ...
+    def wan_servers(self) -> Steps[Sequence[WanServer]]: ...
 
     def is_silent(self, datacenter: str) -> bool:
         """Returns True if calls to the datacenter are not sent, because it did not answer earlier ones."""
@@ -152,10 +156,12 @@ async def gather(
     prober = Prober(
         server.domain, dialer or server.dialer, server.connect, deadline, server.is_silent
     )
-    names = {m.datacenter for m in server.wan_servers() if m.status != "left"}
-    names |= {state.datacenter for state in server.states()}
+    names = {state.datacenter for state in server.states()}
     names |= {server.datacenter, server.primary_datacenter}
-    rows = await concurrently([_Datacenter(server, prober, name).report for name in sorted(names)])
+    members = await in_slices(_by_datacenter(server.wan_servers(), names))
+    rows = await concurrently(
+        [_Datacenter(server, prober, name, members[name]).report for name in sorted(members)]
+    )
     locator = server.locator
     return {
         "Datacenter": server.datacenter,
@@ -169,6 +175,21 @@ async def gather(
     }
 
 
+def _by_datacenter(
+    servers: Steps[Sequence[WanServer]], names: set[str]
+) -> Steps[dict[str, list[WanServer]]]:
+    """Returns the servers to probe in these datacenters and in `STRANGERS_MAX` others, alive ones first."""
+    found: dict[str, list[WanServer]] = {name: [] for name in names}
+    staying = yield from chosen((yield from servers), lambda member: member.status != "left")
+    for member in (yield from ordered(staying, lambda each: (each.status != "alive", each.node))):
+        if member.datacenter in found or len(found) < len(names) + STRANGERS_MAX:
+            listed = found.setdefault(member.datacenter, [])
+            if len(listed) < SERVERS_MAX:
+                listed.append(member)
+        yield
+    return found
+
+
 async def concurrently(calls: Sequence[Callable[[], Any]]) -> list[Any]:
     """Runs all calls at the same time. Returns their results in the order of the calls."""
     async with TaskScope("federation-status") as scope:
@@ -179,14 +200,12 @@ async def concurrently(calls: Sequence[Callable[[], Any]]) -> list[Any]:
 class _Datacenter:
     """One datacenter in the report."""
 
-    def __init__(self, server: StatusServer, prober: Prober, name: str) -> None:
+    def __init__(
+        self, server: StatusServer, prober: Prober, name: str, members: list[WanServer]
+    ) -> None:
         self._server, self._prober, self.name = server, prober, name
         self._is_own = name == server.datacenter
-        members = sorted(
-            (m for m in server.wan_servers() if m.datacenter == name and m.status != "left"),
-            key=lambda m: (m.status != "alive", m.node),
-        )
-        self._members = members[:SERVERS_MAX]
+        self._members = members
         self._state = next((s for s in server.states() if s.datacenter == name), None)
         locator = server.locator
         self._gateways: list[Gateway] = []

@@ -22,6 +22,7 @@ from msgspec import Struct
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
+from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode
 from proconsul.domain.decode_steps import decode_answer, decode_steps
 from proconsul.drivers.turns import Turns, budget_s, caller, client
@@ -188,7 +189,8 @@ class Forwarder:
         if acls and token and self._rights(request) is None:
             token = ""  # otherwise every invented token would get a share of its own
         client.set(caller(host, token, acls=acls))
-        request, body = self._prepared(endpoint, request, body)
+        if (prepared := self._prepared(endpoint, request)) is not request:
+            request, body = prepared, await self._server.turns.run(encode_joined(prepared))
         answer, value = await self._answer(endpoint, request, lambda: body, peer.address)
         return await self._encodings.encoded(value) if answer is None else [answer]
 
@@ -196,8 +198,10 @@ class Forwarder:
         """Handles a call from this process. Returns the decoded answer. Raises `ProconsulError`."""
         endpoint = self._table[name]
         method = endpoint.method
-        request, _ = self._prepared(endpoint, request, b"")
-        answer, value = await self._answer(endpoint, request, lambda: encode(request), None)
+        request, body = self._prepared(endpoint, request), b""
+        if method.route is Route.PRIMARY and request.datacenter != self._config.datacenter:
+            body = await self._server.turns.run(encode_joined(request))  # it may list all gateways
+        answer, value = await self._answer(endpoint, request, lambda: body or encode(request), None)
         return value if answer is None else await self._decoded(answer, method)
 
     def try_call(self, name: str, request: Any) -> Any | None:
@@ -261,17 +265,14 @@ class Forwarder:
     async def _decoded(self, answer: bytes, method: Method) -> Any:
         return await self._server.turns.run(decode_answer(answer, method.response))
 
-    def _prepared(self, endpoint: Endpoint, request: Any, body: bytes) -> tuple[Any, bytes]:
-        """Returns the request with the endpoint's changes, and its encoding if there was one."""
+    def _prepared(self, endpoint: Endpoint, request: Any) -> Any:
+        """Returns the request with the endpoint's changes; the same object if there are none."""
         if endpoint.prepare is not None:
-            prepared = endpoint.prepare(request)
-            if prepared is not request:
-                request, body = prepared, encode(prepared) if body else b""
-        method = endpoint.method
-        if method.route is Route.PRIMARY and request.datacenter != self._config.primary_datacenter:
-            request = msgspec.structs.replace(request, datacenter=self._config.primary_datacenter)
-            return request, encode(request) if body else b""
-        return request, body
+            request = endpoint.prepare(request)
+        primary = self._config.primary_datacenter
+        if endpoint.method.route is Route.PRIMARY and request.datacenter != primary:
+            return msgspec.structs.replace(request, datacenter=primary)
+        return request
 
     async def _here(self, endpoint: Endpoint, request: Any, source: tuple[str, int] | None) -> Any:
         if not endpoint.needs_token or (

@@ -28,6 +28,8 @@ PAUSE_S = 1.0
 """The time between two probes."""
 SERVERS_MAX = 3
 """How many servers of a datacenter are probed at once."""
+PROBED_MAX = 256
+"""How many datacenters are probed at once. Gossip may report thousands of invented ones as failed."""
 
 Ping = Callable[[Destination, float], Awaitable[bool]]
 """Returns True if the server answers before the deadline (event loop's clock)."""
@@ -59,7 +61,8 @@ class Outages:
 
     def suspect(self, datacenter: str, error: Exception) -> None:
         """Probes a datacenter that did not answer. It counts as silent if the probe also fails."""
-        if datacenter not in self._probed and not self._scope.closed:
+        has_room = len(self._probed) < PROBED_MAX
+        if has_room and datacenter not in self._probed and not self._scope.closed:
             self._probed.add(datacenter)
             _ = self._scope.spawn(f"probe {datacenter}", self._probe(datacenter, error))
 

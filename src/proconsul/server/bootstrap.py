@@ -7,11 +7,12 @@ import logging
 from collections.abc import Callable, Sequence
 
 from proconsul.cluster.identity import Identity
-from proconsul.cluster.server_meta import ServerMeta
+from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.core.raft.types import ConfigurationError
 from proconsul.domain.base import decode, encode
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.drivers.raft.node import RaftNode
+from proconsul.drivers.scope import TaskScope
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
@@ -64,7 +65,7 @@ def first_configuration(servers: Sequence[ServerMeta], datacenter: str) -> list[
 class Bootstrapper:
     """Checks whenever a server joins whether the cluster can begin, and begins it once.
 
-    `servers()` are the servers in the LAN pool, this one included.
+    `servers()` are the servers in the LAN pool, this one included; None if there are too many.
     """
 
     def __init__(
@@ -73,12 +74,22 @@ class Bootstrapper:
         expect: int,
         raft: RaftNode,
         pool: ConnectionPool,
-        servers: Callable[[], list[ServerMeta]],
+        servers: Callable[[], list[ServerMeta] | None],
+        scope: TaskScope,
     ) -> None:
         self._identity, self._expect = identity, expect
         self._raft, self._pool, self._servers = raft, pool, servers
+        self._scope = scope
+        self._looking: asyncio.Task[None] | None = None
         self.waiting = expect > 0
         """True as long as this server may have to begin a cluster."""
+
+    def server_joined(self) -> None:
+        """Looks at the servers again. An earlier look is given up, since its list is out of date."""
+        if self.waiting:
+            if self._looking is not None:
+                self._looking.cancel()
+            self._looking = self._scope.spawn("bootstrap", self.look())
 
     async def look(self) -> None:
         """Begins a cluster if all expected servers are present and none of them belongs to one already."""
@@ -86,6 +97,13 @@ class Bootstrapper:
             self.waiting = False
             return
         datacenter, servers = self._identity.datacenter, self._servers()
+        if servers is None:
+            log.error(
+                "More than %d servers have joined, not beginning a cluster. Encrypt gossip to keep "
+                "strangers out",
+                SERVERS_MAX,
+            )
+            return
         if not may_bootstrap(servers, self._expect, datacenter):
             return
         for server in servers:

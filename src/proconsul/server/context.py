@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from proconsul.server.readiness import Readiness
     from proconsul.state.store import Store
     from proconsul.util.metrics import Metrics
+    from proconsul.wire.raft import Server as RaftServer
 
 APPLY_S = 30.0
 _UNCOUNTED = nullcontext()
@@ -55,7 +56,7 @@ class ServerContext:
         scope: TaskScope,
         call: Call,
         call_datacenter: CallDatacenter,
-        lan_servers: Callable[[], list[ServerMeta]],
+        servers_for: Callable[[Iterable[RaftServer]], list[ServerMeta]],
     ) -> None:
         self.config, self.metrics = config, metrics
         self.datacenter = config.identity.datacenter
@@ -74,7 +75,7 @@ class ServerContext:
         self.spawn = scope.spawn
         """`spawn(name, coroutine)` starts a task that is cancelled when the server stops."""
         self._raft, self._readiness = raft, readiness
-        self._lan_servers = lan_servers
+        self._servers_for = servers_for
         self._under_way = WritesUnderWay(self._barrier)
 
     @property
@@ -87,8 +88,9 @@ class ServerContext:
 
         A server that gossip does not know counts as Consul, unless it already has `service-intentions`.
         """
-        is_ours = {server.id: server.is_proconsul for server in self._lan_servers()}
-        found = {is_ours.get(server.id) for server in self._raft.configuration()[0].servers}
+        peers = self._raft.configuration()[0].servers
+        is_ours = {server.id: server.is_proconsul for server in self._servers_for(peers)}
+        found = {is_ours.get(peer.id) for peer in peers}
         return False in found or (None in found and not self.store.intentions.has_entries())
 
     @staticmethod
@@ -120,12 +122,15 @@ class ServerContext:
     async def _barrier(self) -> None:
         await self._raft.barrier(asyncio.get_running_loop().time() + APPLY_S)
 
-    async def apply(self, type_: MessageType, request: Any, *, may_ignore: bool = False) -> Any:
+    async def apply(
+        self, type_: MessageType, request: Any, *, may_ignore: bool = False, encoded: bytes = b""
+    ) -> Any:
         """Commits a command. Returns the result of the state machine, or raises it if it is an error.
 
-        With `may_ignore`, servers that do not know this type of command skip it.
+        With `may_ignore`, servers that do not know this type of command skip it. A request that may be long
+        must come `encoded` already, since nothing may suspend between `settled` and the proposal.
         """
-        data = encode_command(type_, request)
+        data = bytes((type_,)) + encoded if encoded else encode_command(type_, request)
         if may_ignore:
             data = bytes((type_ | IGNORE_UNKNOWN_TYPE_FLAG,)) + data[1:]
         if len(data) > COMMAND_BYTES_MAX:

@@ -4,23 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from proconsul.cluster.pools import FLOOD_S, LanServer, flood_join, make_pool, missing
 from proconsul.cluster.router import AREA_LAN, AREA_WAN, Router
+from proconsul.cluster.server_index import ServerIndex
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import lan_merge, wan_merge
 from proconsul.core.gossip.serf import Member, MemberEvent, MemberEventKind, MemberStatus
 from proconsul.drivers.gossip.pool import GossipPool, PoolEvent
 from proconsul.drivers.gossip.transport import GossipTransport, SocketTransport
 from proconsul.drivers.loops import EventLoop
+from proconsul.drivers.slices import in_slices
 from proconsul.server.catalog.reconcile import server_of, servers_of
 from proconsul.server.tags import server_tags
+from proconsul.util.steps import Steps, finished
 
 if TYPE_CHECKING:
     from proconsul.rpc.pool import ConnectionPool
     from proconsul.server.context import ServerContext
+    from proconsul.wire.raft import Server as RaftServer
 
 log = logging.getLogger("proconsul.server")
 
@@ -49,6 +53,7 @@ class ServerGossip:
         config, metrics = context.config, context.metrics
         self._datacenter = context.datacenter
         self._router, self._connections, self._on_event = router, connections, on_event
+        self._lan_index, self.wan_index = ServerIndex(), ServerIndex()
         self.lan = make_pool(
             config.lan,
             SocketTransport(*config.lan.bind),
@@ -102,36 +107,37 @@ class ServerGossip:
 
     # -- servers ---------------------------------------------------------------------------
 
-    def lan_servers(self) -> list[ServerMeta]:
-        """Returns the servers of this datacenter, alive or not."""
-        return [server for _, server in servers_of(self.lan.members())]
+    def lan_servers(self) -> list[ServerMeta] | None:
+        """Returns the servers of this datacenter, alive or not; None if there are more than `SERVERS_MAX`."""
+        names = self._lan_index.names()
+        return self._servers_named(names) if names is not None else None
 
-    def wan_members(self, datacenter: str) -> list[Member]:
-        """Returns the servers of a datacenter in the WAN pool, alive or not."""
-        members = self.wan.members() if self.wan is not None else ()
-        return [member for member in members if member.tags.get("dc") == datacenter]
+    def servers_for(self, peers: Iterable[RaftServer]) -> list[ServerMeta]:
+        """Returns the servers of this datacenter, alive or not, that have the ID or address of a peer."""
+        return self._servers_named(self._lan_index.names_for((p.id, p.address) for p in peers))
 
-    def has_alive(self, datacenter: str) -> bool:
-        """Returns True if a server of the datacenter is alive, according to the WAN pool."""
-        return any(m.status is MemberStatus.ALIVE for m in self.wan_members(datacenter))
+    def _servers_named(self, names: list[str]) -> list[ServerMeta]:
+        members = filter(None, map(self.lan.member, names))
+        return [server for _, server in finished(servers_of(members))]
 
     # -- events ----------------------------------------------------------------------------
 
     def _lan_event(self, event: PoolEvent) -> None:
         if isinstance(event, MemberEvent):
-            self._route(AREA_LAN, event)
-            if servers_of(event.members):  # clients may join in thousands
+            self._route(AREA_LAN, self._lan_index, event)
+            if any(map(server_of, event.members)):  # clients may join in thousands
                 self.look_for_missing()
         self._on_event(False, event)
 
     def _wan_event(self, event: PoolEvent) -> None:
         if isinstance(event, MemberEvent):
-            self._route(AREA_WAN, event)
+            self._route(AREA_WAN, self.wan_index, event)
         self._on_event(True, event)
 
-    def _route(self, area: str, event: MemberEvent) -> None:
+    def _route(self, area: str, index: ServerIndex, event: MemberEvent) -> None:
         for member in event.members:
             server = server_of(member)
+            index.changed(event.kind, member.name, server)
             if server is None:
                 continue
             match event.kind:
@@ -163,15 +169,25 @@ class ServerGossip:
             return
         while True:
             self._lan_changed.clear()
-            alive = {m.name for m in wan.members() if m.status is MemberStatus.ALIVE}
-            servers = [s for m in self.lan.members() if (s := _lan_server(m)) is not None]
-            lacking = missing(servers, alive, self._datacenter)
-            await flood_join(lacking, wan.join)
+            await flood_join(await in_slices(self._missing_in(wan)), wan.join)
             try:
                 async with asyncio.timeout(FLOOD_S):
                     await self._lan_changed.wait()
             except TimeoutError:
                 continue
+
+    def _missing_in(self, wan: GossipPool) -> Steps[list[str]]:
+        """Returns the join addresses of the servers of this datacenter that are not alive in the WAN pool."""
+        alive, lacking = set[str](), list[str]()
+        for member in wan.members():
+            if member.status is MemberStatus.ALIVE:
+                alive.add(member.name)
+            yield
+        for member in self.lan.members():
+            if (server := _lan_server(member)) is not None:
+                lacking += missing([server], alive, self._datacenter)
+            yield
+        return lacking
 
 
 def _lan_server(member: Member) -> LanServer | None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from proconsul.core.gossip.serf import MemberStatus
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.drivers.raft.node import RaftNode
 from proconsul.drivers.scope import TaskScope
@@ -76,9 +75,8 @@ class ServerRoutes:
                 self._router.failed(server)
 
     def knows_datacenter(self, datacenter: str) -> bool:
-        return self._router.has_datacenter(datacenter) or any(
-            member.status is not MemberStatus.LEFT
-            for member in self._gossip.wan_members(datacenter)
+        return self._router.has_datacenter(datacenter) or self._gossip.wan_index.has_staying(
+            datacenter
         )
 
     def _answers_again(self, datacenter: str) -> None:

@@ -31,6 +31,7 @@ from proconsul.rpc.table import EndpointTable
 from proconsul.server import departure
 from proconsul.server.acl.source import resolver
 from proconsul.server.bootstrap import Bootstrapper
+from proconsul.server.catalog.reconcile import server_of
 from proconsul.server.config import ServerConfig
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
@@ -80,7 +81,7 @@ class Server:
         """The event loop of Raft, gossip and the RPC port, in a thread of its own. No request delays them."""
         self.tls = _tls_contexts(config)
         self._direct = DirectDialer(self.tls, identity.domain, config.rpc_bind[0])
-        self.router = Router(identity.datacenter, random.SystemRandom())
+        self.router = Router(identity.datacenter, random.Random())
 
         self.turns, fsm = Turns(), RaftFsm(metrics)
         self.store = fsm.store
@@ -98,7 +99,7 @@ class Server:
             self._scope,
             self.call,
             self.call_datacenter,
-            lambda: self.network.gossip.lan_servers(),  # noqa: PLW0108 - the network is made below
+            lambda peers: self.network.gossip.servers_for(peers),  # noqa: PLW0108 - it is made below
         )
         network = self.network = ServerNetwork(
             self.context, self._protocols, self.router, self.tls, self._direct, self._member_event
@@ -111,13 +112,14 @@ class Server:
             self.raft,
             network.connections,
             network.gossip.lan_servers,
+            self._scope,
         )
 
         self.acl = resolver(self.context)
         self.routes = ServerRoutes(
             self.context, self.raft, self.readiness, network, self.acl, self._scope
         )
-        self.views = RaftViews(self.raft, network.gossip.lan_servers)
+        self.views = RaftViews(self.raft, network.gossip.servers_for)
         self.federation_port = FederationPort(self.context, network, self.routes, self.tls)
         self.subjects = subjects(self)
         self.leadership = Leadership(self._scope, self.readiness, self._leader_duties)
@@ -254,8 +256,8 @@ class Server:
                 self._wan_members_changed(event)
             else:
                 self.leadership.members_changed(event)
-                if self._bootstrapper.waiting and event.kind is MemberEventKind.JOIN:
-                    _ = self._scope.spawn("bootstrap", self._bootstrapper.look())
+                if event.kind is MemberEventKind.JOIN and any(map(server_of, event.members)):
+                    self._bootstrapper.server_joined()
         if self._on_member_event is not None:
             self._on_member_event(is_wan, event)
 
@@ -264,9 +266,8 @@ class Server:
         for datacenter in {member.tags.get("dc", "") for member in event.members}:
             if event.kind is MemberEventKind.JOIN and datacenter == identity.primary_datacenter:
                 self.context.primary_appeared.fire()
-            is_lost = event.kind is MemberEventKind.FAILED and not self.network.gossip.has_alive(
-                datacenter
-            )
+            has_alive = self.network.gossip.wan_index.has_alive(datacenter)
+            is_lost = event.kind is MemberEventKind.FAILED and not has_alive
             if is_lost and datacenter != identity.datacenter:
                 # Saves the next call the time to find out.
                 error = ProconsulError("gossip reaches none of its servers")

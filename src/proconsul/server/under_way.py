@@ -9,7 +9,7 @@ needs no field in the commands, which stay as Consul's servers know them.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Iterator
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -86,7 +86,8 @@ class WritesUnderWay:
 
         Other writes do not count. Otherwise their callers could block this one for ever.
         """
-        return max(self._of_any_row, *(self._of_row.get(row, 0) for row in rows), 0)
+        doubted = rows.intersection(self._of_row) if self._of_row else ()
+        return max(self._of_any_row, *(self._of_row[row] for row in doubted), 0)
 
 
 def rows_of(
@@ -110,7 +111,7 @@ def rows_of(
             elif op.service is not None:
                 rows.add(_service(op.service.node, op.service.service))
             elif op.check is not None:
-                rows.update(_check(op.check.check.node.lower(), op.check.check, judged=judged))
+                rows.update(_checks(op.check.check.node.lower(), (op.check.check,), judged=judged))
         return frozenset(rows)
     if type_ is MessageType.PREPARED_QUERY and request.query is not None:
         return frozenset((("query", request.query.id.lower()),))
@@ -127,8 +128,9 @@ def _registered(request: RegisterRequest, store: Store, *, judged: bool) -> Iter
         yield from _node(request.node, request.id, store)
     if request.service is not None:
         yield _service(node, request.service)
-    for check in (*(request.checks or ()), *((request.check,) if request.check else ())):
-        yield from _check(node, check, judged=judged)
+    checks = (*(request.checks or ()), *((request.check,) if request.check else ()))
+    if checks:
+        yield from _checks(node, checks, judged=judged)
 
 
 def _deregistered(request: DeregisterRequest, *, judged: bool) -> Iterator[Hashable]:
@@ -146,10 +148,14 @@ def _service(node: str, service: NodeService) -> Hashable:
     return "service", node.lower(), (service.id or service.service).lower()
 
 
-def _check(node: str, check: HealthCheck, *, judged: bool) -> Iterator[Hashable]:
-    yield "check", node, (check.check_id or check.name).lower()
-    if judged and check.service_id:
-        yield "service", node, check.service_id.lower()
+def _checks(node: str, checks: Sequence[HealthCheck], *, judged: bool) -> list[Hashable]:
+    rows: list[Hashable] = [
+        ("check", node, (each.check_id or each.name).lower()) for each in checks
+    ]
+    if judged:
+        service_ids = {check.service_id for check in checks}
+        rows += [("service", node, each.lower()) for each in service_ids if each]
+    return rows
 
 
 def _node(name: str, node_id: str, store: Store) -> Iterator[Hashable]:

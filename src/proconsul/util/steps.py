@@ -9,7 +9,7 @@ it on the event loop.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Sequence
 from itertools import islice
 from typing import Any, TypeAlias, TypeVar
 
@@ -101,6 +101,17 @@ def mapped(rows: Iterable[T], make: Callable[[T], R]) -> Steps[list[R]]:
         made += [make(row) for row in batch]
         yield
     return made
+
+
+def all_alike(left: Sequence[T], right: Sequence[T], alike: Callable[[T, T], bool]) -> Steps[bool]:
+    """Returns True if both have as many rows, and these are `alike` in pairs. Each pair is one step."""
+    if len(left) != len(right):
+        return False
+    for mine, theirs in zip(left, right, strict=True):
+        if not alike(mine, theirs):
+            return False
+        yield
+    return True
 
 
 def emptied(rows: list[Any]) -> Steps[None]:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.cluster.router import AREA_LAN, AREA_WAN, Router, rebalance_interval_s
-from proconsul.cluster.server_meta import ServerMeta, parse_server
+from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta, parse_server
 
 TAGS = {
     "role": "consul", "dc": "dc2", "port": "8300", "vsn": "2", "build": "1.8.7:bd88e8f5",
@@ -148,8 +148,8 @@ def test_distance() -> None:
     router = Router("dc1", Random(1))
     for node, datacenter in (("a", "dc1"), ("a", "dc2"), ("b", "dc2"), ("a", "dc3"), ("a", "dc4")):
         router.add_server(AREA_WAN, server(node, datacenter))
-    times = {"dc2": 0.2, "dc3": 0.1}
-    order = router.datacenters_by_distance(lambda found: times.get(found.datacenter))
+    times = {"dc2": [0.05, 0.35], "dc3": [0.1], "gone": [0.01]}
+    order = router.datacenters_by_distance(times)
     assert order == ["dc1", "dc3", "dc2", "dc4"]
 
 
@@ -175,3 +175,20 @@ def test_adding_and_removing_a_server_does_not_look_at_the_others() -> None:
     router.add_server(AREA_WAN, server("s1"))
     router.remove_server(AREA_WAN, server("s1"))
     assert looks == []
+
+
+def test_of_thousands_of_servers_only_the_next_ones_are_listed_and_pinged() -> None:
+    router = Router("dc1", Random(1))
+    router.add_area(
+        AREA_WAN, [ServerMeta(f"w{n}", f"w{n}", "dc2", ("::1", n)) for n in range(1000)]
+    )
+    pinged: list[ServerMeta] = []
+
+    async def ping(candidate: ServerMeta) -> bool:
+        pinged.append(candidate)
+        return False
+
+    asyncio.run(router.rebalance(ping))
+    assert len(pinged) == len(router.servers("dc2")) == SERVERS_MAX
+    router.failed(router.servers("dc2")[0])
+    assert router.servers("dc2")[-1].name == f"w{SERVERS_MAX}"

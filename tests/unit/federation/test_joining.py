@@ -25,6 +25,7 @@ from proconsul.federation.names import (
 )
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import finished
 
 Address = tuple[str, int]
 
@@ -291,7 +292,7 @@ def test_gateways_replaced_at_once_are_found_whenever_the_normal_state_is_left()
         assert addresses_of(locator) == []
         resolver.found = {"gw.example": [("192.0.2.1", 8443)]}
         await until(lambda: addresses_of(locator))
-        locator.update([], [gateway_node(("10.2.0.1", 1))])
+        finished(locator.update([], [gateway_node(("10.2.0.1", 1))]))
         calls = resolver.calls
         await asyncio.sleep(0.02)
         assert resolver.calls <= calls + 1, "in the normal state nobody is bothered"

@@ -8,6 +8,7 @@ from proconsul.domain.catalog import CheckServiceNode, Node, NodeService
 from proconsul.domain.federation import FederationState
 from proconsul.federation.locator import GatewayLocator
 from proconsul.federation.routed import HOSTS_MAX, RoutedDatacenters
+from proconsul.util.steps import finished
 
 MEMBERS = (("dc1", "192.0.2.1"), ("dc2", "192.0.2.2"), ("dc3", "192.0.2.3"))
 
@@ -19,8 +20,8 @@ def routed(*with_gateways: str) -> RoutedDatacenters:
         FederationState(name, mesh_gateways=[gateway] if name in with_gateways else [])
         for name, _ in MEMBERS
     ]
-    locator.update(states)
-    return RoutedDatacenters(locator, lambda: MEMBERS)
+    finished(locator.update(states))
+    return RoutedDatacenters(locator, lambda *member: member in MEMBERS)
 
 
 def test_only_who_spoke_directly_is_answered_so() -> None:

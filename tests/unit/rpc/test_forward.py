@@ -619,6 +619,24 @@ def test_federation_states_are_written_in_the_primary() -> None:
     assert virtual_time.run(secondary.call_datacenter("KVS.Apply", "dc1", WRITE)) is True
 
 
+def test_a_long_request_for_the_primary_is_encoded_in_steps(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    state = federation.FederationState("dc2", [c.CheckServiceNode()] * 200)
+    request = federation.FederationStateRequest(datacenter="dc2", state=state)
+    server = _Server(is_leader=True, known={"dc1": [_to("p")]}, outcomes=[encode(True)])
+    secondary = _forwarder(server, datacenter="dc2")
+    monkeypatch.setattr(forward, "encode", lambda _: pytest.fail("it is encoded in one call"))
+
+    async def main() -> None:
+        await secondary.call("FederationState.Apply", request)
+        await secondary.dispatch("FederationState.Apply", encode(request), PEER)
+
+    virtual_time.run(main())
+    wanted = federation.FederationStateRequest(datacenter="dc1", state=state)
+    assert [body for _, _, body in server.sent] == [encode(wanted)] * 2
+
+
 def test_an_endpoint_is_defined_once() -> None:
     async def handler(_request: Any, _call: Call) -> Any:
         return c.IndexedNodes()

@@ -8,7 +8,6 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from proconsul.cluster.router import Router
-from proconsul.cluster.server_meta import ServerMeta
 from proconsul.core.gossip.serf import Coordinate, Member, MemberStatus
 from proconsul.domain import coordinate as co
 from proconsul.domain import options as o
@@ -155,17 +154,17 @@ def wan_maps(wan: GossipPool) -> list[co.DatacenterMap]:
     positions = wan.coordinates()
     if (here := wan.coordinate()) is not None:
         positions[wan.local().name] = here
-    return datacenter_maps(wan.members(), positions)
+    return datacenter_maps(filter(None, map(wan.member, positions)), positions)
 
 
 def nearest_datacenters(router: Router, wan: GossipPool | None) -> list[str]:
     """Returns all known datacenters, the nearest first."""
-
-    def round_trip_s(server: ServerMeta) -> float | None:
-        here = wan.coordinate() if wan is not None else None
-        if wan is None or here is None:
-            return None
-        there = wan.coordinates().get(f"{server.node}.{server.datacenter}")
-        return None if there is None else here.distance_to(there)
-
-    return router.datacenters_by_distance(round_trip_s)
+    round_trips_s: dict[str, list[float]] = {}
+    if wan is not None and (here := wan.coordinate()) is not None:
+        # Only members that have answered a probe have a coordinate, so invented ones cost nothing here.
+        for name, there in wan.coordinates().items():
+            member = wan.member(name)
+            if member is not None and member.status is not MemberStatus.LEFT:
+                datacenter = member.tags.get("dc", "")
+                round_trips_s.setdefault(datacenter, []).append(here.distance_to(there))
+    return router.datacenters_by_distance(round_trips_s)

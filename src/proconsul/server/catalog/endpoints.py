@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.bounds import excess, excess_in_checks, excess_in_node, excess_in_service
+from proconsul.domain.bounds import excess, excess_in_node, excess_in_service
 from proconsul.domain.definitions import multierror
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.messages import MessageType
@@ -26,6 +26,7 @@ from proconsul.server.acl.vetting import (
     readable_services,
     visible_name,
 )
+from proconsul.server.catalog.checks import completed, with_checks, with_many_checks
 from proconsul.server.catalog.coordinates import Coordinates
 from proconsul.server.catalog.gateways import Gateways
 from proconsul.server.catalog.health import Health, wanted_tags
@@ -64,25 +65,17 @@ class Catalog:
         checks = list(request.checks or ())
         if request.check is not None:
             checks.append(request.check)
-        checks = [
-            replace(
-                check,
-                node=check.node or request.node,
-                check_id=check.check_id or check.name,
-                type=check.type or check.definition.kind,
-                # The state copies them from the service, so the log need not repeat them.
-                service_tags=None if check.service_id else check.service_tags,
-            )
-            for check in checks
-        ]
-        refuse(excess_in_checks(checks))
-        request = replace(request, service=service, check=None, checks=checks or None)
+        request, encoded = replace(request, service=service, check=None), b""
+        if len(checks) > ROWS_PER_STEP:
+            request, encoded = await self._context.turns.run(with_many_checks(request, checks))
+        else:
+            request = with_checks(request, [completed(check, request.node) for check in checks])
         if not call.authorizer.is_unrestricted():
             await self._context.settled(MessageType.REGISTER, request)
         vet_register(request, call.authorizer, self._context.store.catalog)
         if service is not None:
             refuse_surplus_gateway(request.node, service, self._context.store.catalog)
-        await self._context.apply(MessageType.REGISTER, request)
+        await self._context.apply(MessageType.REGISTER, request, encoded=encoded)
         return Empty()
 
     async def deregister(self, request: c.DeregisterRequest, call: Call) -> Empty:

@@ -58,7 +58,7 @@ class MemberReconciler:
         members = self._lan.members()
         succeeded = await in_slices(reconcile.succeeded_names(members, context.store))
         for number, member in enumerate(members, 1):
-            if number % ROWS_PER_STEP == 0:
+            if number % ROWS_PER_STEP == 0 or member.tags.get("role") == "consul":
                 await asyncio.sleep(0)  # most are in the catalog already, and then nothing waits
             if not context.is_leader:
                 return  # this task will be cancelled soon, and all other writes would fail
@@ -129,11 +129,12 @@ class MemberReconciler:
             return other.address == gone.address or other.tags.get("id", "").lower() == node_id
 
         members = await in_slices(chosen(self._lan.members(), is_related))
-        owner = reconcile.live_owner(node_id, members)
+        owner = await in_slices(reconcile.live_owner(node_id, members))
         for member in members:
             has_address = member.address == gone.address and member.status is MemberStatus.ALIVE
             if member.name != gone.name and (member is owner or has_address):
                 await self._alive(member)
+            await asyncio.sleep(0)  # thousands may claim the same ID or address
 
     def _warn_of_copy(self, member: Member) -> bool:
         """Returns True, and logs a warning, if the member's ID belongs to another machine that is alive."""

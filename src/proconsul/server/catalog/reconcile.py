@@ -36,34 +36,36 @@ def server_of(member: Member) -> ServerMeta | None:
     return parse_server(member.name, member.address[0], member.tags)
 
 
-def servers_of(members: Iterable[Member]) -> list[tuple[Member, ServerMeta]]:
+def servers_of(members: Iterable[Member]) -> Steps[list[tuple[Member, ServerMeta]]]:
     """Returns the servers among the members, each ID once. Servers that are alive come last.
 
     A renamed server has a second member with its old name. The member that is alive counts. If two machines
     with the same ID are alive, the first one that joined counts.
     """
     found: dict[str, tuple[Member, ServerMeta]] = {}
-    servers = [member for member in members if member.tags.get("role") == "consul"]
-    for member in sorted(servers, key=lambda member: member.status is MemberStatus.ALIVE):
+    servers = yield from chosen(members, lambda member: member.tags.get("role") == "consul")
+    gone = yield from chosen(servers, lambda member: member.status is not MemberStatus.ALIVE)
+    living = yield from chosen(servers, lambda member: member.status is MemberStatus.ALIVE)
+    for member in gone + living:
         if (server := server_of(member)) is not None:
             key = server.id.lower() or server.name
             before = found.pop(key, (member, server))
             is_copy = before[0].status is MemberStatus.ALIVE and before[0].address != member.address
             found[key] = before if is_copy else (member, server)
+        yield
     return list(found.values())
 
 
-def live_owner(node_id: str, members: Iterable[Member]) -> Member | None:
+def live_owner(node_id: str, members: Iterable[Member]) -> Steps[Member | None]:
     """Returns the member that is alive and has this ID."""
     wanted = node_id.lower()
-    return next(
-        (
-            member
-            for member in members
-            if member.status is MemberStatus.ALIVE and member.tags.get("id", "").lower() == wanted
+    owners = yield from chosen(
+        members,
+        lambda member: (
+            member.tags.get("id", "").lower() == wanted and member.status is MemberStatus.ALIVE
         ),
-        None,
     )
+    return owners[0] if owners else None
 
 
 def is_renamed(name: str, members: Iterable[Member]) -> Steps[bool]:

@@ -18,18 +18,29 @@ from proconsul.state.catalog_queries import CatalogQueries
 class CatalogWriter:
     """The rights of one caller who wants to change the catalog.
 
-    Methods named `vet_` raise `PermissionDeniedError`.
+    Methods named `vet_` raise `PermissionDeniedError`. Answers are remembered, because the checks of a
+    registration repeat the same questions. Do not keep an instance while the state may change.
     """
 
     def __init__(self, authorizer: Authorizer, catalog: CatalogQueries) -> None:
         self._authorizer, self._catalog = authorizer, catalog
+        self._nodes: dict[str, bool] = {}
+        self._services: set[str] = set()
 
     def may_write_node(self, name: str) -> bool:
         """Returns True if the caller may write the node. The catalog may have its name in other case."""
-        stored = self._catalog.node(name).value
-        return self._authorizer.node_write(name) and (
-            stored is None or stored.node == name or self._authorizer.node_write(stored.node)
-        )
+        if name not in self._nodes:
+            stored = self._catalog.node(name).value
+            self._nodes[name] = self._authorizer.node_write(name) and (
+                stored is None or stored.node == name or self._authorizer.node_write(stored.node)
+            )
+        return self._nodes[name]
+
+    def vet_service_name(self, name: str) -> None:
+        """Requires the right to write the service with exactly this name."""
+        if name not in self._services:
+            require(self._authorizer.service_write(name))
+            self._services.add(name)
 
     def vet_node(self, name: str, node_id: str) -> None:
         """Requires the right to write the node, and the node that has this ID now."""
@@ -63,7 +74,7 @@ class CatalogWriter:
         if stored is None:
             return
         if stored.service_id:
-            require(self._authorizer.service_write(stored.service_name))
+            self.vet_service_name(stored.service_name)
         else:
             require(self.may_write_node(stored.node))
 
@@ -80,6 +91,7 @@ def vet_register(
         writer.vet_node(request.node, request.id)
     if request.service is not None:
         writer.vet_service(request.node, request.service)
+    vetted = {request.service.id.lower()} if request.service is not None else set()
     for check in request.checks or ():
         if check.node != request.node:
             raise RequestError(
@@ -89,12 +101,13 @@ def vet_register(
         writer.vet_check_id(check.node, check.check_id, check.service_id)
         if not check.service_id:
             require(writer.may_write_node(check.node))
-        elif request.service is None or request.service.id.lower() != check.service_id.lower():
+        elif (service_id := check.service_id.lower()) not in vetted:
             service = catalog.instance(check.node, check.service_id)
             if service is None:
                 unknown = f"Unknown service '{check.service_id}' for check '{check.check_id}'"
                 raise _missing(unknown, request.node, authorizer)
-            require(authorizer.service_write(service.service))
+            writer.vet_service_name(service.service)
+            vetted.add(service_id)
 
 
 def vet_deregister(

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from proconsul.domain import catalog as c
 from proconsul.domain import federation as f
 from proconsul.domain import options as o
+from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import is_nil
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
@@ -45,7 +46,8 @@ class FederationStates:
             _ = state.updated_at_ns  # raises if servers could not read it from the log
         elif request.op != f.FEDERATION_DELETE:
             raise RequestError(f"Invalid federation state operation: {request.op}")
-        result = await self._context.apply(MessageType.FEDERATION_STATE, request)
+        encoded = await self._context.turns.run(encode_joined(request))
+        result = await self._context.apply(MessageType.FEDERATION_STATE, request, encoded=encoded)
         return result if isinstance(result, bool) else False
 
     async def get(self, request: f.FederationStateQuery, call: Call) -> f.FederationStateResponse:

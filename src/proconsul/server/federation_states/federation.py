@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from proconsul.cluster.rate import Signal
@@ -54,9 +54,9 @@ class Federation:
         identity = context.config.identity
         self._context, self._gossip = context, gossip
         self.locator = GatewayLocator(
-            identity.datacenter, identity.primary_datacenter, random.SystemRandom()
+            identity.datacenter, identity.primary_datacenter, random.Random()
         )
-        self.routed = RoutedDatacenters(self.locator, self._members)
+        self.routed = RoutedDatacenters(self.locator, self._has_host)
         self.traffic = GatewayTraffic()
         self.dialer = FederationDialer(
             identity.datacenter,
@@ -121,7 +121,7 @@ class Federation:
 
     def _needs_help(self) -> bool:
         primary = self._context.config.identity.primary_datacenter
-        return not (self.locator.in_normal_state and self._gossip().has_alive(primary))
+        return not (self.locator.in_normal_state and self._gossip().wan_index.has_alive(primary))
 
     def reconnected(self, to: Destination) -> None:
         """Greets a server after its connection was lost and restored, since it may have restarted."""
@@ -134,10 +134,8 @@ class Federation:
         if member is not None and member.status is MemberStatus.ALIVE:
             self._greeter.missed(f"{member.name}/{host_port(member.address)}")
 
-    def _members(self) -> Iterator[tuple[str, str]]:
-        wan = self._gossip().wan
-        for member in wan.members() if wan is not None else ():
-            yield member.tags.get("dc", ""), member.address[0]
+    def _has_host(self, datacenter: str, host: str) -> bool:
+        return self._gossip().wan_index.has_host(datacenter, host)
 
     async def _join(self, addresses: Sequence[str]) -> int:
         wan = self._gossip().wan
@@ -165,7 +163,7 @@ class Federation:
             # The catalog is more recent than the federation state, which comes back from the primary. But
             # after a start, the catalog may still be empty.
             catalog = local.value if local.value else None
-            self.locator.update(states.value, catalog)
+            await in_slices(self.locator.update(states.value, catalog))
             limiter.gateways = frozenset(
                 gateway.best_address(wan=False)[0] for gateway in local.value
             )
@@ -190,7 +188,7 @@ class Federation:
         return [
             datacenter
             for datacenter in sorted(wanted - {identity.datacenter})
-            if self.locator.known(datacenter) and not gossip.has_alive(datacenter)
+            if self.locator.known(datacenter) and not gossip.wan_index.has_alive(datacenter)
         ]
 
     async def _measure(self) -> None:

@@ -10,6 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.cluster.rate import Signal
+from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.catalog import MESH_GATEWAY, CheckServiceNode
 from proconsul.domain.federation import (
     FederationState,
@@ -32,7 +33,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import finished
+from proconsul.util.steps import Steps, finished
 
 
 class FederationPort:
@@ -93,7 +94,8 @@ class FederationPort:
             await next_change(watches, left)
 
     async def apply_locally(self, request: FederationStateRequest) -> None:
-        await self._context.apply(MessageType.FEDERATION_STATE, request)
+        encoded = await in_slices(encode_joined(request))
+        await self._context.apply(MessageType.FEDERATION_STATE, request, encoded=encoded)
 
     async def fetch_from_primary(self, min_index: int) -> IndexedFederationStates:
         request = DCSpecificRequest(
@@ -131,7 +133,7 @@ class FederationPort:
     def has_replication_token(self) -> bool:
         return bool(self._context.config.replication_token())
 
-    def wan_servers(self) -> Sequence[WanServer]:
+    def wan_servers(self) -> Steps[Sequence[WanServer]]:
         """Returns the servers of all datacenters, those of this one with their addresses in the LAN."""
         wan = self._gossip.wan
         found = []
@@ -141,6 +143,7 @@ class FederationPort:
             if meta is not None and is_own == (meta.name == meta.node):
                 status = member.status.name.lower()
                 found.append(WanServer(meta.node, meta.datacenter, meta.address, status))
+            yield
         return found
 
     def is_silent(self, datacenter: str) -> bool:

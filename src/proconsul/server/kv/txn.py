@@ -8,11 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import accumulate
 
+from msgspec import Raw
 from msgspec.structs import replace
 
 from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.base import is_byte_field, is_nil
+from proconsul.domain.base import encode, is_byte_field, is_nil
 from proconsul.domain.bounds import excess_in_checks, excess_in_node
 from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import MessageType
@@ -54,7 +55,8 @@ class Txn:
         self._context, self._lock_delays = context, lock_delays
 
     async def apply(self, request: TxnRequest, call: Call) -> TxnResponse:
-        checked = await self._all_checked(_bounded(request.ops))
+        encoded: dict[int, Raw] = {}
+        checked = await self._all_checked(_bounded(request.ops), encoded)
         if not call.authorizer.is_unrestricted():
             await self._context.settled(MessageType.TXN, request)
         prepared, errors = self._prepared(checked, call.authorizer)
@@ -63,7 +65,12 @@ class Txn:
         self._check_trees(prepared.values())
         ops = list(prepared.values())
         if any(map(_changes, ops)):
-            answer = await self._context.apply(MessageType.TXN, replace(request, ops=ops))
+            parts = [encoded.get(at, op) for at, op in prepared.items()]
+            answer = await self._context.apply(
+                MessageType.TXN,
+                replace(request, ops=ops),
+                encoded=encode(replace(request, ops=parts)),
+            )
         else:  # anybody may send such a transaction, so it must not reach the log
             await self._context.consistent_read()
             answer = self._context.store.read_transaction(ops)
@@ -74,14 +81,22 @@ class Txn:
         allowed = _allowed(answer.results, call.authorizer, "is done, but ")
         return TxnResponse(await self._context.turns.run(allowed))
 
-    async def _all_checked(self, ops: list[TxnOp]) -> list[TxnOp | str]:
-        """Returns each operation with its defaults, or the error that it has."""
+    async def _all_checked(
+        self, ops: list[TxnOp], encoded: dict[int, Raw] | None = None
+    ) -> list[TxnOp | str]:
+        """Returns each operation with its defaults, or the error that it has.
+
+        `encoded` receives the operations on services by their place. Each may take a millisecond to encode,
+        and that cannot be interrupted once the rights have been checked.
+        """
 
         def steps() -> Steps[list[TxnOp | str]]:
             found: list[TxnOp | str] = []
-            for op in ops:
+            for at, op in enumerate(ops):
                 try:
-                    found.append(self._checked(op))
+                    found.append(checked := self._checked(op))
+                    if encoded is not None and op.service is not None:
+                        encoded[at] = Raw(encode(checked))
                 except DomainError as error:
                     found.append(str(error))
                 if op.kv is None:

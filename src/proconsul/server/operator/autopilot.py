@@ -19,11 +19,13 @@ from proconsul.domain import autopilot as ap
 from proconsul.domain.base import decode
 from proconsul.domain.operator import AutopilotConfig
 from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.slices import in_slices
 from proconsul.rpc.methods import RaftStats
 from proconsul.server.catalog import reconcile
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration_ns
+from proconsul.util.steps import Steps, chosen
 from proconsul.wire.raft import Server as RaftServer
 from proconsul.wire.raft import Suffrage
 
@@ -98,7 +100,7 @@ class Autopilot:
     async def look(self, config: AutopilotConfig) -> None:
         """Asks Raft's servers how long their logs are, and updates `health`."""
         raft, views, metrics = self._raft, self._views, self._context.metrics
-        members = self._members({peer.id for peer in raft.configuration()[0].servers})
+        members = await self._members({peer.id for peer in raft.configuration()[0].servers})
         # Read this first. Writes that come while the servers answer must not make them look late.
         last_index, last_term = raft.last_index, views.log_position().last_term
         stats = await self._ask([meta for member, meta in members.values() if _known(member)])
@@ -128,7 +130,10 @@ class Autopilot:
                 log.warning("error getting server health from %s: %s", meta.name, error)
 
         async with TaskScope("autopilot") as scope:
-            tasks = [scope.spawn(meta.name, ask(meta)) for meta in servers]
+            tasks = []
+            for meta in servers:
+                tasks.append(scope.spawn(meta.name, ask(meta)))
+                await asyncio.sleep(0)  # each may have to connect, and there may be a hundred
             if tasks:
                 await asyncio.wait(tasks)
         return found
@@ -141,7 +146,7 @@ class Autopilot:
         )
         return decode(answer, RaftStats)
 
-    def _members(self, ids: set[str] | None = None) -> dict[str, tuple[Member, ServerMeta]]:
+    async def _members(self, ids: set[str] | None = None) -> dict[str, tuple[Member, ServerMeta]]:
         """Returns the servers in the LAN pool that have not left, by ID; only those with `ids`, if given.
 
         Gossip may name thousands of servers that are not in Raft.
@@ -149,12 +154,14 @@ class Autopilot:
         members = self._gossip.lan.members()
         if ids is not None:
             wanted = {server_id.lower() for server_id in ids}
-            members = [member for member in members if member.tags.get("id", "").lower() in wanted]
-        return {
-            meta.id: (member, meta)
-            for member, meta in reconcile.servers_of(members)
-            if member.status is not MemberStatus.LEFT
-        }
+            members = await in_slices(
+                chosen(members, lambda member: member.tags.get("id", "").lower() in wanted)
+            )
+        servers = await in_slices(reconcile.servers_of(members))
+        staying = await in_slices(
+            chosen(servers, lambda row: row[0].status is not MemberStatus.LEFT)
+        )
+        return {row[1].id: row for row in staying}
 
     # -- votes
 
@@ -163,6 +170,7 @@ class Autopilot:
         promoted = False
         for peer in self._raft.configuration()[0].servers:
             promoted = await self._promote(peer.id, config) or promoted
+            await asyncio.sleep(0)  # most need no change, and then nothing suspends
         return promoted
 
     async def _promote(self, server_id: str, config: AutopilotConfig) -> bool:
@@ -171,12 +179,13 @@ class Autopilot:
         peer = next((peer for peer in configuration.servers if peer.id == server_id), None)
         if peer is None or peer.suffrage is Suffrage.VOTER:
             return False
-        health, known = self.health.of(server_id), self._members({server_id}).get(server_id)
-        if known is None or known[1].non_voter:
-            return False
+        health = self.health.of(server_id)
         voters = sum(peer.suffrage is Suffrage.VOTER for peer in configuration.servers)
         soon = voters < SERVERS_MIN and health is not None and health.healthy
         if not soon and not ap.is_stable(health, self._context.unix_ns(), config):
+            return False
+        known = (await self._members({server_id})).get(server_id)
+        if known is None or known[1].non_voter:
             return False
         log.info("Promoting server to voter: id=%s address=%s", peer.id, peer.address)
         await self._raft.add_voter(peer.id, peer.address, self._deadline(), index)
@@ -189,10 +198,10 @@ class Autopilot:
         if not config.cleanup_dead_servers:
             return
         peers = self._raft.configuration()[0].servers
-        failed, nonvoters = self._failed(peers)
+        failed, nonvoters = await self._failed(peers)
         for member in nonvoters:
             await self._force_leave(member)
-        stale = self._stale(peers)
+        stale = await self._stale(peers)
         dead = len(failed) + len(stale)
         voters = sum(peer.suffrage is Suffrage.VOTER for peer in peers)
         if not dead:
@@ -207,29 +216,23 @@ class Autopilot:
             log.info("Attempting removal of stale server: id=%s address=%s", peer.id, peer.address)
             await self._raft.remove_server(peer.id, self._deadline())
 
-    def _failed(self, peers: tuple[RaftServer, ...]) -> tuple[list[Member], list[Member]]:
+    async def _failed(self, peers: tuple[RaftServer, ...]) -> tuple[list[Member], list[Member]]:
         """Returns the failed members in two lists: voters, and servers without a vote."""
         nonvoters = {peer.id for peer in peers if peer.suffrage is not Suffrage.VOTER}
-        failed = [
-            (member, meta.id)
-            for member, meta in self._members().values()
-            if member.status is MemberStatus.FAILED
-        ]
+        servers = (await self._members()).values()
+        failed = await in_slices(chosen(servers, lambda row: row[0].status is MemberStatus.FAILED))
         return (
-            [member for member, node in failed if node not in nonvoters],
-            [member for member, node in failed if node in nonvoters],
+            [member for member, meta in failed if meta.id not in nonvoters],
+            [member for member, meta in failed if meta.id in nonvoters],
         )
 
-    def _stale(self, peers: tuple[RaftServer, ...]) -> list[RaftServer]:
+    async def _stale(self, peers: tuple[RaftServer, ...]) -> list[RaftServer]:
         """Returns the servers that gossip has not known for `ROUND_S` seconds.
 
         If all servers restart together, one of them may lead before it has found the others.
         """
-        metas = [reconcile.server_of(member) for member in self._gossip.lan.members()]
-        ids = {meta.id for meta in metas if meta is not None}
-        addresses = {host_port(meta.address) for meta in metas if meta is not None}
+        unknown = await in_slices(_unknown(peers, self._gossip.lan.members()))
         now = asyncio.get_running_loop().time()
-        unknown = [p for p in peers if p.id not in ids and p.address not in addresses]
         self._stale_since = {p.id: self._stale_since.get(p.id, now) for p in unknown}
         return [p for p in unknown if now - self._stale_since[p.id] >= ROUND_S]
 
@@ -243,6 +246,17 @@ class Autopilot:
     @staticmethod
     def _deadline() -> float:
         return asyncio.get_running_loop().time() + CHANGE_S
+
+
+def _unknown(peers: tuple[RaftServer, ...], members: list[Member]) -> Steps[list[RaftServer]]:
+    """Returns the peers for which no server in gossip has the same ID or address."""
+    ids, addresses = set[str](), set[str]()
+    for member in members:
+        if (meta := reconcile.server_of(member)) is not None:
+            ids.add(meta.id)
+            addresses.add(host_port(meta.address))
+        yield
+    return [peer for peer in peers if peer.id not in ids and peer.address not in addresses]
 
 
 def _known(member: Member) -> bool:

@@ -8,7 +8,7 @@ from contextlib import suppress
 import msgspec
 
 from proconsul.cluster.router import Router
-from proconsul.core.gossip.serf import MemberStatus, QueryParams
+from proconsul.core.gossip.serf import Member, MemberStatus, QueryParams
 from proconsul.domain import held_certificates as held
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
@@ -18,7 +18,7 @@ from proconsul.drivers.shared_result import SharedResult, Spawn
 from proconsul.drivers.turns import Turns
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint, UnknownMethod
-from proconsul.util.steps import Steps, mapped
+from proconsul.util.steps import Steps, mapped, ordered
 
 PAGES_MAX = 10
 PAGE_S = 2.0
@@ -43,13 +43,8 @@ class CertificateCensus:
         return await self._turns.run(_visible(await self._agents.get(), call.authorizer))
 
     async def _ask_all(self) -> list[held.AgentCertificates]:
-        members = [
-            member for member in self._lan.members() if member.status is not MemberStatus.LEFT
-        ]
+        members, pages, expected = await self._turns.run(_expected(self._lan.members()))
         self._agents.fresh_s = max(KEPT_S_MIN, len(members) / AGENTS_PER_S)
-        ours = [member for member in members if "proconsul" in member.tags]
-        pages: dict[str, list[held.Page]] = {member.name: [] for member in ours}
-        expected = sum(member.status is MemberStatus.ALIVE for member in ours)
         clock = asyncio.get_running_loop().time
         deadline = clock() + ALL_PAGES_S
         for number in range(PAGES_MAX):
@@ -60,8 +55,7 @@ class CertificateCensus:
             most = await self._turns.run(_add_pages(result.responses, pages))
             if number + 1 >= most or clock() > deadline:
                 break
-        names = sorted(member.name for member in members)
-        return await self._turns.run(mapped(names, lambda name: _joined(name, pages.get(name))))
+        return await self._turns.run(mapped(members, lambda name: _joined(name, pages.get(name))))
 
     def endpoints(self, router: Router) -> list[Endpoint]:
         """The part of `Internal` that is about certificates."""
@@ -81,6 +75,19 @@ class CertificateCensus:
                 refuse_for_consul,
             )
         ]
+
+
+def _expected(members: list[Member]) -> Steps[tuple[list[str], dict[str, list[held.Page]], int]]:
+    """Returns the sorted names of the agents, no pages for each of ours, and how many of ours are alive."""
+    names, pages, alive = [], dict[str, list[held.Page]](), 0
+    for member in members:
+        if member.status is not MemberStatus.LEFT:
+            names.append(member.name)
+            if "proconsul" in member.tags:
+                pages[member.name] = []
+                alive += member.status is MemberStatus.ALIVE
+        yield
+    return (yield from ordered(names)), pages, alive
 
 
 def _add_pages(responses: dict[str, bytes], pages: dict[str, list[held.Page]]) -> Steps[int]:

@@ -9,14 +9,17 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from proconsul.cluster.server_meta import ServerMeta
+from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
+from proconsul.core.gossip.serf import Member
 from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS
 from proconsul.drivers.gossip.pool import GossipPool
 from proconsul.drivers.raft.node import RaftNode
+from proconsul.drivers.slices import in_slices
 from proconsul.server.catalog import reconcile
 from proconsul.server.config import ServerConfig
 from proconsul.state.store import Store
 from proconsul.util.address import host_port
+from proconsul.util.steps import chosen
 
 log = logging.getLogger("proconsul.server")
 
@@ -58,17 +61,9 @@ class RaftMembers:
 
     async def joined(self, meta: ServerMeta) -> None:
         """Makes sure that Raft has a server that is alive, with this ID and address."""
-        servers = self._raft.configuration()[0].servers
-        if meta.bootstrap and any(
-            other is not None and other.bootstrap and other.id != meta.id
-            for other in map(reconcile.server_of, self._lan.members())
-        ):
-            log.error(
-                "Two nodes are in bootstrap mode. Only one node should be in bootstrap mode, "
-                "not adding Raft peer: node_to_add=%s",
-                meta.name,
-            )
+        if not await self._has_room(meta):
             return
+        servers = self._raft.configuration()[0].servers
         address = self._address(meta)
         is_known = any(known.id == meta.id for known in servers)
         displaced: list[ServerMeta] = []
@@ -76,7 +71,7 @@ class RaftMembers:
             if known.id == meta.id and known.address == address:
                 return
             if known.id != meta.id and known.address == address:
-                other = self._alive(known.id)
+                other = await self._alive(known.id)
                 current = self._address(other) if other is not None else None
                 if is_known and current == address:
                     return  # one of the two is gone, and gossip will notice soon
@@ -93,12 +88,39 @@ class RaftMembers:
         for other in displaced:
             await self.joined(other)  # its address may be free now
 
+    async def _has_room(self, meta: ServerMeta) -> bool:
+        """Returns False, and logs the reason, if the server must not be added."""
+        servers, address = self._raft.configuration()[0].servers, self._address(meta)
+        if len(servers) >= SERVERS_MAX and not any(
+            known.id == meta.id or known.address == address for known in servers
+        ):
+            log.error(
+                "Raft has %d servers already, not adding another: node_to_add=%s. Remove unused ones "
+                "with force-leave, and encrypt gossip if strangers have joined",
+                SERVERS_MAX, meta.name,
+            )  # fmt: skip
+            return False
+
+        def is_rival(member: Member) -> bool:
+            other = reconcile.server_of(member) if "bootstrap" in member.tags else None
+            return other is not None and other.id != meta.id
+
+        rivals = await in_slices(chosen(self._lan.members() if meta.bootstrap else (), is_rival))
+        if rivals:
+            log.error(
+                "Two nodes are in bootstrap mode. Only one node should be in bootstrap mode, "
+                "not adding Raft peer: node_to_add=%s",
+                meta.name,
+            )
+            return False
+        return True
+
     def _address(self, meta: ServerMeta) -> str:
         is_self = meta.id == self._config.identity.node_id
         return host_port(self._config.rpc_advertise if is_self else meta.address)
 
-    def _alive(self, server_id: str) -> ServerMeta | None:
-        owner = reconcile.live_owner(server_id, self._lan.members())
+    async def _alive(self, server_id: str) -> ServerMeta | None:
+        owner = await in_slices(reconcile.live_owner(server_id, self._lan.members()))
         return reconcile.server_of(owner) if owner is not None else None
 
     async def _move(self, server_id: str, address: str | None, taken: set[str]) -> bool:
@@ -126,10 +148,10 @@ class RaftMembers:
         """
         if server_id == self._config.identity.node_id:
             return
-        if reconcile.live_owner(server_id, self._lan.members()) is not None:
-            return
-        for known in self._raft.configuration()[0].servers:
-            if known.id == server_id:
-                log.info("removing server by ID: id=%s", known.id)
-                await self._raft.remove_server(known.id, self._deadline())
-                return
+        is_known = any(known.id == server_id for known in self._raft.configuration()[0].servers)
+        if (
+            is_known
+            and await in_slices(reconcile.live_owner(server_id, self._lan.members())) is None
+        ):
+            log.info("removing server by ID: id=%s", server_id)
+            await self._raft.remove_server(server_id, self._deadline())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain import operator as op
@@ -11,15 +11,21 @@ from proconsul.drivers.raft.node import RaftNode
 from proconsul.rpc.methods import METHODS, Empty, RaftStats
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.util.address import host_port
-from proconsul.wire.raft import Suffrage
+from proconsul.wire.raft import Server, Suffrage
 
 
 class RaftViews:
     """What `Status.*`, `Operator.*` and `consul info` show of Raft."""
 
-    def __init__(self, raft: RaftNode, lan_servers: Callable[[], list[ServerMeta]]) -> None:
-        """`lan_servers()` returns the servers in the LAN pool, alive or not."""
-        self._raft, self._lan_servers = raft, lan_servers
+    def __init__(
+        self, raft: RaftNode, servers_for: Callable[[Iterable[Server]], list[ServerMeta]]
+    ) -> None:
+        """`servers_for(peers)` returns the servers in the LAN pool with the ID or address of a peer."""
+        self._raft, self._servers_for = raft, servers_for
+
+    def addresses(self) -> list[str]:
+        """Returns the `ip:port` of all servers in Raft's configuration."""
+        return [server.address for server in self._raft.configuration()[0].servers]
 
     def leader_address(self) -> str:
         """Returns `ip:port`, or "" if there is no leader."""
@@ -30,7 +36,7 @@ class RaftViews:
         """Returns Raft's configuration. The names of the servers come from gossip."""
         configuration, index = self._raft.configuration()
         leader = self.leader_address()
-        members = self._lan_servers()
+        members = self._servers_for(configuration.servers)
         by_address = {host_port(member.address): member for member in members}
         # An old address may belong to another server now.
         by_id = {member.id: member for member in members}
@@ -73,7 +79,7 @@ class Status:
         return self._views.leader_address()
 
     async def peers(self, _request: o.DCSpecificRequest, _call: Call) -> list[str]:
-        return [server.address for server in self._views.peers().servers or ()]
+        return self._views.addresses()
 
     async def raft_stats(self, _request: Empty | None, _call: Call) -> RaftStats:
         return self._views.log_position()

@@ -57,7 +57,7 @@ def test_a_copy_of_a_machine_does_not_take_its_place_in_the_catalog() -> None:
 
     asyncio.run(run())
     members = [original, copy]
-    assert [member for member, _ in reconcile.servers_of(members)] == [original]
+    assert [member for member, _ in finished(reconcile.servers_of(members))] == [original]
     named = {member.name: member for member in members}
     assert reconcile.original_of(copy, named.get, state.store) is original
     assert reconcile.original_of(original, named.get, state.store) is None

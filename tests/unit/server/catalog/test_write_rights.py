@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 import pytest
-from endpoint_support import ServerInMemory, may, registration
+from endpoint_support import Only, ServerInMemory, may, registration
 
 from proconsul.domain import catalog as c
 from proconsul.domain import kv, txn
@@ -14,6 +14,7 @@ from proconsul.domain import options as o
 from proconsul.domain.acl.authorizers import PolicyAuthorizer
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
+from proconsul.drivers.turns import Turns
 from proconsul.rpc.table import Call
 from proconsul.server.reads import RequestError
 from proconsul.util.steps import finished
@@ -283,5 +284,45 @@ def test_a_change_of_hidden_keys_wakes_nobody(server: ServerInMemory) -> None:
             for _ in range(50):
                 await asyncio.sleep(0)
             assert waiting.done() is ends
+
+    asyncio.run(main())
+
+
+def test_the_checks_of_a_registration_do_not_repeat_the_same_question(
+    server: ServerInMemory,
+) -> None:
+    asked: list[str] = []
+
+    class Counting(Only):
+        def node_write(self, name: str) -> bool:
+            asked.append(name)
+            return True
+
+    checks = [c.HealthCheck(check_id=f"c{number}") for number in range(1024)]
+    for _ in range(2):
+        server.call("Catalog.Register", registration(checks=checks), Counting())
+    assert len(asked) == 2
+    assert server.store.catalog.check("ok-node", "c1023") is not None
+
+
+def test_a_check_that_db_gets_while_many_checks_of_web_are_prepared_stays_with_db(
+    server: ServerInMemory,
+) -> None:
+    server.turns = Turns(slice_s=1e-9)
+    checks = [c.HealthCheck(check_id=f"c{number}", service_id="web-1") for number in range(1024)]
+    of_web = registration(node="far", skip_node_update=True, checks=checks)
+    of_db = registration(
+        node="far", checks=[c.HealthCheck(node="far", check_id="c0", service_id="db-9")]
+    )
+
+    async def main() -> None:
+        handler = server.table["Catalog.Register"].handler
+        web = asyncio.ensure_future(handler(of_web, Call(may(WEB), None)))
+        for _ in range(5):
+            await asyncio.sleep(0)
+        assert not web.done()
+        await server.apply(MessageType.REGISTER, of_db)
+        with pytest.raises(PermissionDeniedError):
+            await web
 
     asyncio.run(main())

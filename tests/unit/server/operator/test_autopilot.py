@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from busiest_turn import Lines
 from msgspec.structs import replace
 from server_support import running, server_config
 
@@ -16,6 +17,7 @@ from proconsul.core.raft.types import Config as RaftConfig
 from proconsul.core.raft.types import NotLeader
 from proconsul.domain.base import encode
 from proconsul.domain.operator import DEFAULT_AUTOPILOT
+from proconsul.drivers import slices
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.methods import RaftStats
 from proconsul.server.operator import autopilot
@@ -311,3 +313,13 @@ def test_with_default_timings_four_idle_servers_are_healthy_and_all_vote(
                 timely = timely + 1 if contact_s <= 0.2 else 0
 
     asyncio.run(run())
+
+
+def test_thousands_of_invented_servers_are_looked_through_in_slices(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    own, lines = _member("s1"), Lines()
+    monkeypatch.setattr(slices, "time", SimpleNamespace(perf_counter=lines.clock))
+    invented = [replace(own, name=f"x{n}", tags={**own.tags, "id": f"x{n}"}) for n in range(1000)]
+    cluster = _Cluster([own, *invented], [_peer(own)])
+    assert asyncio.run(lines.busiest_turn(_pilot(cluster).prune(cluster.settings))) < 5000
