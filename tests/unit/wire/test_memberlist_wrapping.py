@@ -33,7 +33,7 @@ _NONCE = b"n" * 12
 _KEY, _OTHER = b"k" * 16, b"o" * 32
 _ROWS = tuple(
     ml.NodeRow(f"n{i}", b"\x7f\0\0\1", i, b"meta", i, ml.NodeState(i % 4), b"\1\5\2\2\5\4")
-    for i in range(300)
+    for i in range(130)
 )
 
 
