@@ -113,6 +113,17 @@ def mapped(rows: Iterable[T], make: Callable[[T], R]) -> Steps[list[R]]:
     return made
 
 
+def all_alike(left: Sequence[T], right: Sequence[T], alike: Callable[[T, T], bool]) -> Steps[bool]:
+    """Returns True if both have as many rows, and these are `alike` in pairs. Each pair is one step."""
+    if len(left) != len(right):
+        return False
+    for mine, theirs in zip(left, right, strict=True):
+        if not alike(mine, theirs):
+            return False
+        yield
+    return True
+
+
 def emptied(rows: list[Any]) -> Steps[None]:
     """Removes all rows, in steps. Freeing a hundred thousand objects at once takes tens of milliseconds."""
     while rows:
