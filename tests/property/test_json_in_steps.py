@@ -46,6 +46,43 @@ def test_a_text_is_refused_exactly_if_it_does_not_begin_with_a_value(text: str) 
         assert _in_steps(text.encode()) == expected
 
 
+_ESCAPES = [
+    "a",
+    "\u00e4",
+    r"\n",
+    r"\"",
+    r"\\",
+    r"\u00e4",
+    r"\ud83d",
+    r"\ude00",
+    r"\u12",
+    r"\x",
+    "\n",
+]
+
+
+@settings(max_examples=500, deadline=None)
+@given(
+    st.integers(1020, 1026),
+    st.lists(st.sampled_from(_ESCAPES), max_size=6),
+    st.sampled_from(['"', ""]),
+)
+def test_a_long_text_may_be_cut_at_any_escape(before: int, escapes: list[str], end: str) -> None:
+    text = '"' + r"\t" * before + "".join(escapes) + end
+    try:
+        expected = json.loads(text).encode("utf-16", "surrogatepass").decode("utf-16", "replace")
+    except ValueError:
+        with pytest.raises(GoDecodeError):
+            _in_steps(text.encode())
+    else:
+        assert _in_steps(text.encode()) == expected
+
+
+def test_a_long_text_takes_many_steps() -> None:
+    body = json.dumps({"Rules": 'key "a" {}\n' * 40_000}).encode()
+    assert len(list(json_steps(body))) > 100
+
+
 def test_a_large_map_takes_many_steps() -> None:
     body = json.dumps({"Meta": {str(number): "" for number in range(40_000)}}).encode()
     assert len(list(json_steps(body))) >= 40_000 // ROWS_PER_STEP

@@ -163,7 +163,7 @@ class Crowd:
     wake tasks, which run in the next turn.
     """
 
-    __slots__ = ("_calls", "_clock", "_continued_at", "_few", "_slice_s", "_time")
+    __slots__ = ("_calls", "_clock", "_continued_at", "_few", "_is_scheduled", "_slice_s", "_time")
 
     def __init__(
         self, *, slice_s: float = SLICE_S, clock: Callable[[], float] = time.perf_counter
@@ -173,13 +173,14 @@ class Crowd:
         self._few = 1
         """How many calls run in one turn of the loop."""
         self._continued_at = 0.0
+        self._is_scheduled = False
         self._time = TurnTime(slice_s, clock)
 
     def later(self, call: Callable[[], None]) -> None:
         """Calls `call` after all others."""
         self._calls.append(call)
-        if len(self._calls) == 1:
-            self._continued_at = self._clock()
+        if not self._is_scheduled:
+            self._is_scheduled, self._continued_at = True, self._clock()
             asyncio.get_running_loop().call_soon(self._continue)
 
     async def turn(self) -> None:
@@ -200,11 +201,15 @@ class Crowd:
         now = self._clock()
         late = now - self._continued_at > self._slice_s
         self._few, self._continued_at = max(self._few // 2, 1) if late else self._few + 1, now
-        calls = [self._calls.popleft() for _ in range(min(self._few, len(self._calls)))]
-        if self._calls:
-            asyncio.get_running_loop().call_soon(self._continue)
-        for call in calls:
-            call()
+        try:
+            for _ in range(min(self._few, len(self._calls))):
+                self._calls.popleft()()
+                if self._clock() - now > self._slice_s:
+                    break
+        finally:
+            self._is_scheduled = bool(self._calls)
+            if self._is_scheduled:
+                asyncio.get_running_loop().call_soon(self._continue)
 
 
 class Turns:
@@ -285,8 +290,11 @@ class Turns:
         return result
 
     def slice_by_slice(self, steps: Steps[None]) -> None:
-        """Runs our own short work now, and the rest in the next turns, before the work of clients."""
-        until = self._clock() + self._slice_s
+        """Runs our own short work now, and the rest in the next turns, before the work of clients.
+
+        Its slices are half as long as those of clients, because it does not rest between them.
+        """
+        until = self._clock() + self._slice_s / 2
         for _ in steps:
             if self._clock() >= until:
                 asyncio.get_running_loop().call_soon(self.slice_by_slice, steps)

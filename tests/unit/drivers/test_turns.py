@@ -20,6 +20,7 @@ from proconsul.drivers.turns import (
     UNTIMED,
     WAITING_OF_CLIENT_MAX,
     BusyError,
+    Crowd,
     OverBudgetError,
     Turns,
     TurnTime,
@@ -338,3 +339,23 @@ def test_the_data_of_finished_and_failed_work_is_freed_without_the_garbage_colle
         uvloop.run(main())
     finally:
         gc.enable()
+
+
+def test_a_crowd_ends_its_turn_when_its_calls_become_slow() -> None:
+    async def test() -> None:
+        clock, seen = Clock(), list[float]()
+        crowd = Crowd(clock=clock)
+
+        def slow() -> None:
+            clock.now += 1.0
+
+        for call in [lambda: None] * 1000 + [
+            slow
+        ] * 20:  # the fast ones let it run dozens in a turn
+            crowd.later(call)
+        while clock.now < 20:
+            await asyncio.sleep(0)
+            seen.append(clock.now)
+        assert set(seen) == set(range(21))
+
+    asyncio.run(test())

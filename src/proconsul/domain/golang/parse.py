@@ -1,13 +1,14 @@
 """Parses JSON with the errors and the tolerance of Go's `encoding/json`.
 
-The number of values is limited, because three bytes (`{},`) become an object of a hundred. A single text or
-number is parsed in one call, so callers must also limit the size.
+The number of values is limited, because three bytes (`{},`) become an object of a hundred. A number, and a
+document with few values, are parsed in one call, so callers must also limit the size.
 """
 
 from __future__ import annotations
 
 import json
 import re
+from json.decoder import scanstring  # type: ignore[attr-defined]  # public, but not in typeshed
 from typing import Any
 
 import msgspec
@@ -25,6 +26,17 @@ NESTING_MAX = 32
 """The limit for nested lists and maps. Data in the log must be readable on every server, however deep its
 stack is at that moment. Nothing in Consul has half as many levels."""
 _NOT_SPACE = re.compile(r"[^ \t\r\n]")
+_PLAIN_TEXT = re.compile(r'"[^"\\\x00-\x1f]{0,4096}+"')
+_PART_OF_TEXT = re.compile(
+    r"""(?:
+        [^"\\\x00-\x1f]{1,64}+
+        | \\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}  # two halves of one character
+        | \\u[0-9a-fA-F]{4}
+        | \\["\\/bfnrt]
+    ){1,1024}+""",
+    re.VERBOSE,
+)
+"""The valid beginning of a text after its opening quote, up to 64 KiB. It never ends within an escape."""
 _SURROGATE = re.compile("[\ud800-\udfff]")
 
 
@@ -78,7 +90,9 @@ class _Parser:
         self._count += 1
         if not self._count % ROWS_PER_STEP:
             yield
-        if (opening := self._peek()) not in "[{":
+        if (opening := self._peek()) == '"':
+            return (yield from self._string())
+        if opening not in "[{":
             return self._scalar()
         if not levels:
             raise GoDecodeError("exceeded max depth")
@@ -91,27 +105,41 @@ class _Parser:
             if isinstance(found, list):
                 found.append((yield from self.value(levels - 1)))
             else:
-                key = self._key()
+                key = yield from self._key()
                 found[key] = yield from self.value(levels - 1)
             if self._take("," + closing) == closing:
                 return found
 
-    def _key(self) -> str:
+    def _key(self) -> Steps[str]:
         if self._peek() != '"':
             raise self._invalid(self._at)
-        key: str = self._scalar()
+        key = yield from self._string()
         self._take(":")
         return key
 
-    def _scalar(self) -> Any:
+    def _string(self) -> Steps[str]:
+        if plain := _PLAIN_TEXT.match(self._text, self._at):
+            self._at = plain.end()
+            return plain[0][1:-1]
+        parts = []
+        self._at += 1
+        while part := _PART_OF_TEXT.match(self._text, self._at):
+            self._at = part.end()
+            parts.append(_whole(self._scalars.decode(f'"{part[0]}"')))
+            yield
+        self._scalar(is_in_string=True)  # the closing quote, or the error that Go would report
+        return "".join(parts)
+
+    def _scalar(self, *, is_in_string: bool = False) -> Any:
+        read = scanstring if is_in_string else self._scalars.raw_decode
         try:
-            value, self._at = self._scalars.raw_decode(self._text, self._at)
+            value, self._at = read(self._text, self._at)
         except json.JSONDecodeError as error:
             is_open = error.msg.startswith("Unterminated")
             raise self._invalid(len(self._text) if is_open else error.pos) from None
         except ValueError:
             raise GoDecodeError("invalid JSON") from None
-        return _whole(value) if isinstance(value, str) else value
+        return value
 
     def _peek(self) -> str:
         """Skips white space, and returns the next character."""

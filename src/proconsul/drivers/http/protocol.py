@@ -38,6 +38,9 @@ _RECALLED = Request("GET", b"", ("", 0))
 _SHUTTING_DOWN = "agent is shutting down"
 _IDLE = Phase.IDLE
 """Looking up a member of an enum is slow."""
+TASK_S, LARGE_READ_S = 0.0001, 0.0005
+"""The estimated costs of a request's task, and of reading up to 256 KiB from a connection that was paused.
+Both happen in the next turn of the loop, where nothing could limit them."""
 COUNTED_BYTES_MIN = 4096
 """Smaller amounts are not counted."""
 
@@ -163,7 +166,7 @@ class HttpConnection(asyncio.Protocol):
                 self._gathered, self.deadline = data, math.inf
                 repeats.add(self, data)
                 return
-            if self._server.has_time():
+            if len(data) < self._server.limits.read_ahead_bytes_max and self._server.has_time():
                 self._receive(data, 0)
                 return
             self._server.continue_later(self)
@@ -318,6 +321,7 @@ class HttpConnection(asyncio.Protocol):
         ):
             self._paused_reading = False
             transport.resume_reading()
+            self._server.spend(LARGE_READ_S)
 
     # -- answers
 
@@ -336,7 +340,7 @@ class HttpConnection(asyncio.Protocol):
         grace_s = self._server.limits.half_close_grace_s
         self.deadline = self._server.now() + grace_s if self._eof else math.inf
         self._task = self._server.scope.spawn("request", self._finish(answer, request))
-        self._server.task_made()
+        self._server.spend(TASK_S)
         if request.spool is not None:
             self._task.add_done_callback(lambda _: forget(request))
         self._task.add_done_callback(self._task_done)

@@ -30,9 +30,6 @@ TURN_S = 0.0015
 AT_ONCE_S = 0.002
 """How much of a turn may be spent on requests that have just arrived. The others wait, and clients take
 turns."""
-TASK_S = 0.0001
-"""The estimated cost of a request's task. All tasks of one turn begin in the next, where nothing limits
-them."""
 _TOO_MANY = b"Your IP is issuing too many concurrent connections, please rate limit your calls\n"
 
 
@@ -221,10 +218,10 @@ class HttpServer:
         self._later[connection] = None
         self._call_soon()
 
-    def task_made(self) -> None:
-        """Counts a request's new task towards the time of this turn."""
-        self._until -= TASK_S
-        self._at_once.spend(TASK_S)
+    def spend(self, seconds: float) -> None:
+        """Counts work that a connection leaves for the next turn towards the time of this one."""
+        self._until -= seconds
+        self._at_once.spend(seconds)
 
     def _call_soon(self) -> None:
         if not self._turn_comes:

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.raft")
 
 _END = object()
-SLICE_S = 0.002
+SLICE_S = 0.001
 """How long the event loop may spend on applying entries without interruption."""
 _PIECE_BYTES = 256 << 10
-"""How much of a snapshot is encoded at once, in about a millisecond."""
+"""The most of a snapshot that is encoded at once. Small rows fill a slice of time earlier."""
 
 Replace = Callable[[], Iterator[None]]
 """Puts a restored state in place. Returns the steps that free the old one, which should be run one at a
@@ -228,7 +228,7 @@ class FrozenState:
         piece = bytearray()
         for chunk in self._chunks:
             piece += chunk
-            if len(piece) >= _PIECE_BYTES:
+            if len(piece) >= _PIECE_BYTES or (piece and clock() - started > SLICE_S):
                 break
         self._took_s = clock() - started
         return bytes(piece)

@@ -13,8 +13,8 @@ import uvloop
 from http_world import World, response, serve
 
 from proconsul.drivers.http import HttpServer, Request, Response
-from proconsul.drivers.http.protocol import HttpConnection
-from proconsul.drivers.http.server import AT_ONCE_S, TASK_S, TURN_S
+from proconsul.drivers.http.protocol import TASK_S, HttpConnection
+from proconsul.drivers.http.server import AT_ONCE_S, TURN_S
 from proconsul.drivers.turns import UNTIMED
 from proconsul.testing.waiting import until
 
@@ -216,7 +216,7 @@ def test_all_that_was_sent_ahead_is_answered_in_the_end() -> None:
 
 def test_unfinished_bodies_are_bounded_over_all_connections_and_the_largest_gives_way() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
-        announced = b"PUT /x HTTP/1.1\r\nContent-Length: 100000\r\n\r\n"
+        announced = b"PUT /x HTTP/1.1\r\nContent-Length: 80000\r\n\r\n"
         small, to_small = await connect()
         to_small.write(announced + bytes(20_000))
         await until(lambda: server._received.total >= 20_000)
@@ -226,9 +226,9 @@ def test_unfinished_bodies_are_bounded_over_all_connections_and_the_largest_give
         other, to_other = await connect()
         to_other.write(announced + bytes(30_000))
         assert (await large.read()).startswith(b"HTTP/1.1 503 ")
-        for reader, writer, missing in ((small, to_small, 80_000), (other, to_other, 70_000)):
+        for reader, writer, missing in ((small, to_small, 60_000), (other, to_other, 50_000)):
             writer.write(bytes(missing))
-            assert len((await response(reader))[1]) == 100_003
+            assert len((await response(reader))[1]) == 80_003
         assert server._received.total == 0
 
     serve(body, received_bytes_max=100_000)
