@@ -29,8 +29,9 @@ NUMBERS = [
     ("96 MiB of unfinished messages", "rpc.listener:BUDGET.unfinished", 96 * MIB),
     ("requests of more than 96 MiB", "rpc.listener:BUDGET.busy", 96 * MIB),
     ("A request by RPC has at most 1 MiB", "rpc.table:REQUEST_BYTES_MAX", MIB),
+    ("a registration 2 MiB", "rpc.methods:_REGISTRATION_BYTES_MAX", 2 * MIB),
     (
-        "8 MiB if it carries values or many rows",
+        "one with many rows 8 MiB",
         "rpc.table:LARGE_REQUEST_BYTES_MAX",
         8 * MIB + 64 * KIB,
     ),

@@ -23,7 +23,7 @@ KIB, MIB = 1024, 1024 * 1024
 LIMITS = [
     # beginning of a row; words in it; where in proconsul; value there
     ("Connections of one client", "20 times", "rpc.limits:GATEWAY_FACTOR", 20),
-    ("A request", "1 MiB,", "rpc.table:REQUEST_BYTES_MAX", MIB),
+    ("A request", "1 MiB;", "rpc.table:REQUEST_BYTES_MAX", MIB),
     ("A request", "8 MiB", "rpc.table:LARGE_REQUEST_BYTES_MAX", 8 * MIB + 64 * KIB),
     ("A request", "60 s", "rpc.server_session:MESSAGE_S", 60),
     ("An answer", "64 MiB", "domain.base:_MESSAGE_BYTES_MAX", 64 * MIB),
