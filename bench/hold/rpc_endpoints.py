@@ -113,6 +113,29 @@ def _large_operations() -> dict[str, object]:
     return {"Ops": [{"KV": {"Verb": "set", "DirEnt": entry}} for entry in entries]}
 
 
+def _heavy_checks(target: Target) -> str:
+    """A few rows, each nearly as large as allowed, read by RPC and by a transaction."""
+    node = {"Node": "outputs", "Address": "10.255.0.3"}
+    checks = [{"CheckID": f"check-{number}", "Output": "x" * 900_000} for number in range(16)]
+    bodies = [json.dumps({**node, "Check": check}).encode() for check in checks]
+    in_turn(target, [("PUT", "/v1/catalog/register", body) for body in bodies], 1, MANAGER)
+    reader = {"Token": target.token(READER)}
+    gets = [{"Check": {"Verb": "get", "Check": {**node, "CheckID": "check-0"}}}] * 64
+    read = [
+        _send(target, "Health.NodeChecks", _packed({**reader, **node})),
+        _send(target, "Txn.Read", _packed({**reader, "Ops": gets})),
+    ]
+    in_turn(target, [_NO_OUTPUTS], 1, MANAGER)
+    return ", ".join(read)
+
+
+def _unreadable_settings() -> dict[str, object]:
+    """No server could read this in the log: a text that is not UTF-8, and a map whose key is a list."""
+    sidecar = {"a": "\udcff", "b": "x" * 3000, "c": {(1, 2): 2}}
+    service = {"Service": "web", "Connect": {"SidecarService": sidecar}}
+    return {"Node": "node-0", "SkipNodeUpdate": True, "Service": service}
+
+
 def _accessors() -> dict[str, object]:
     return {"AccessorIDs": [str(uuid.UUID(int=number)) for number in range(200_000)]}
 
@@ -162,6 +185,9 @@ RPC_ENDPOINTS = (
     Scenario("RPC: a value of 1 MB", MANAGER, _stored("KVS.Apply", lambda: _value(1_000_000), _NO_VALUES)),
     Scenario("RPC: a value of 8 MB", MANAGER, _stored("KVS.Apply", lambda: _value(8_000_000), _NO_VALUES)),
     Scenario("RPC: a transaction of 1 MB", MANAGER, _stored("Txn.Apply", _large_operations, _NO_VALUES)),
+    Scenario("RPC: 16 checks of 900 KB, read", READER, _heavy_checks),
+    Scenario("RPC: settings that no server could read", WRITER,
+             _call("Catalog.Register", _unreadable_settings, WRITER), short=True),
     Scenario("RPC: a node with 10,000 checks, read", READER, _large_node),
     Scenario("RPC: a federation state of 8,000 empty gateways", NOBODY,
              _call("FederationState.Apply", _empty_gateways)),

@@ -6,7 +6,7 @@ values are encoded a few rows at a time, so a step is limited in bytes, however 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import cache
 from itertools import chain, islice
 from operator import attrgetter
@@ -15,20 +15,53 @@ from typing import Any, get_origin
 import msgspec
 from msgspec import UNSET
 
+from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.base import SelfMarshalled, encode, non_optional
-from proconsul.domain.catalog import HealthCheck, Node, NodeService, ServiceNode
+from proconsul.domain.catalog import (
+    ConnectProxyConfig,
+    HealthCheck,
+    Node,
+    NodeService,
+    ServiceConnect,
+    ServiceNode,
+)
 from proconsul.domain.kv import DirEntry
+from proconsul.domain.row_bytes import check_bytes, tags_bytes
 from proconsul.util.steps import Steps, Tally
 
 FEW_ROWS = 16
 """The most rows in a short list or map."""
 VALUES_BYTES_MAX = 256 * 1024
-"""Several keys count as short if their values have at most this size together."""
+"""Several rows count as short if their values and long texts have at most this size together."""
 PORTION_BYTES = 32 * 1024
 """The size of one step, which takes a fraction of a millisecond."""
 _ROWS = frozenset({Node, NodeService, ServiceNode, HealthCheck})
 """These are never taken apart, since `domain.bounds` limits their size."""
+_UPSTREAM_BYTES = 1024
+"""An upstream takes as long to encode as this much text."""
 _CONTAINERS = (list, dict, tuple)
+
+
+def _settings_bytes(proxy: ConnectProxyConfig, connect: ServiceConnect) -> int:
+    """Estimates the settings of a proxy. Free-form ones count as large, since measuring them is slow."""
+    upstreams = proxy.upstreams or ()
+    if proxy.config or connect.sidecar_service or any(row.config for row in upstreams):
+        return VALUES_BYTES_MAX // 2
+    return _UPSTREAM_BYTES * (len(upstreams) + len(proxy.expose.paths or ()))
+
+
+_WEIGHTS: dict[type, Callable[[Any], int]] = {
+    DirEntry: lambda row: len(row.raw_value),
+    HealthCheck: lambda row: check_bytes(row) + len(row.definition.body),
+    NodeService: lambda row: tags_bytes(row.tags) + _settings_bytes(row.proxy, row.connect),
+    ServiceNode: lambda row: (
+        tags_bytes(row.service_tags) + _settings_bytes(row.service_proxy, row.service_connect)
+    ),
+    ACLPolicy: lambda row: len(row.rules) + len(row.description),
+    ACLToken: lambda row: len(row.rules) + len(row.description),
+    ACLRole: lambda row: len(row.description),
+}
+"""The estimated bytes of the rows that may have a megabyte without having many items."""
 
 
 def is_short(value: object) -> bool:
@@ -50,8 +83,9 @@ def _are_short(rows: Collection[Any]) -> bool:
     if len(types) != 1:
         return all(map(is_short, rows))
     (type_,) = types
-    if type_ is DirEntry:
-        return sum(len(row.raw_value) for row in rows) <= VALUES_BYTES_MAX
+    weigh = _WEIGHTS.get(type_)
+    if weigh is not None and len(rows) > 1 and sum(map(weigh, rows)) > VALUES_BYTES_MAX:
+        return False
     if type_ in _CONTAINERS:
         inner = chain.from_iterable(map(dict.values, rows) if type_ is dict else rows)
         return max(map(len, rows)) <= FEW_ROWS and _are_short(list(inner))
@@ -132,7 +166,7 @@ def _nested_fields(type_: type) -> tuple[str, ...]:
 
 def _nests(type_: Any) -> bool:
     type_ = non_optional(type_)
-    if get_origin(type_) in _CONTAINERS or type_ is DirEntry:
+    if get_origin(type_) in _CONTAINERS or type_ in _WEIGHTS:
         return True
     return isinstance(type_, type) and bool(_nested_fields(type_))
 

@@ -151,9 +151,10 @@ def encode(value: object) -> bytes:
     if isinstance(value, SelfMarshalled):
         return value.to_wire()
     try:
-        return _encoder.encode(value)
-    except TypeError:  # a map has numbers as keys
-        return _unsorted.encode(value)
+        try:
+            return _encoder.encode(value)
+        except TypeError:  # a map has numbers or bytes as keys
+            return _unsorted.encode(value)
     except UnicodeEncodeError:
         return _encode_escaped(value)
 

@@ -68,7 +68,11 @@ def decode_answer(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
         return decode(data, type_)
     if isinstance(type_, type) and issubclass(type_, SelfMarshalled):
         return (yield from type_.wire_steps(data))
-    return (yield from Reader(data, trusted=True).last(type_))
+    try:
+        return (yield from Reader(data, trusted=True).last(type_))
+    except WireError:
+        # Steps allow fewer levels of lists and maps than a server that runs Consul may have stored.
+        return decode(data, type_)
 
 
 class Reader:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import count, islice
+from typing import Any
 
 from proconsul.domain.catalog import (
     CONNECT_PROXY,
@@ -16,8 +17,10 @@ from proconsul.domain.catalog import (
     Upstream,
     Weights,
 )
+from proconsul.domain.golang.parse import NESTING_MAX
 from proconsul.util.address import host_port
 from proconsul.util.goquote import go_quote
+from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
 
 _RESERVED_PREFIX = "consul-"
 _PAIRS_MAX = 64
@@ -109,26 +112,37 @@ def free_form_problem(value: object, path: str, *, nulls: bool = True) -> str | 
     If a Consul server finds such data in the log, it stops, and stops again after every start. Without
     `nulls`, null is also an error, as in the settings of proxies (`lib.MapWalk`).
     """
-    problem = _free_form_problem(value, nulls)
+    return finished(free_form_steps(value, path, nulls=nulls))
+
+
+def free_form_steps(value: object, path: str, *, nulls: bool = True) -> Steps[str | None]:
+    """Does the same as `free_form_problem`, in steps."""
+    problem = yield from _free_form_problem(value, nulls, NESTING_MAX, count(1))
     return None if problem is None else path + problem
 
 
-def _free_form_problem(value: object, nulls: bool) -> str | None:
+def _free_form_problem(
+    value: object, nulls: bool, levels: int, seen: Iterator[int]
+) -> Steps[str | None]:
     """Returns the rest of the path and the problem. Keys may be long, so paths are built only for errors."""
-    if isinstance(value, dict):
-        for key, item in value.items():
-            if not isinstance(key, (str, bytes)):
-                return f": {key!r} is a key and no text"
-            if (problem := _free_form_problem(item, nulls)) is not None:
-                return f".{key[:_KEY_LENGTH_MAX]!s}{problem}"
-    elif isinstance(value, list):
-        for at, item in enumerate(value):
-            if (problem := _free_form_problem(item, nulls)) is not None:
-                return f"[{at}]{problem}"
-    elif value is None and not nulls:
-        return " is null: leave it out"
-    elif value is not None and not isinstance(value, (str, bytes, int, float)):
-        return " is neither text nor number, list nor map"
+    if next(seen) % ROWS_PER_STEP == 0:
+        yield
+    if not isinstance(value, (dict, list)):
+        if value is None:
+            return None if nulls else " is null: leave it out"
+        is_plain = isinstance(value, (str, bytes, int, float))
+        return None if is_plain else " is neither text nor number, list nor map"
+    if not levels:  # the limit leaves room for the levels that a federation state adds to a gateway
+        return f" is below more than {NESTING_MAX} levels of lists and maps"
+    is_map = isinstance(value, dict)
+    items: Iterable[tuple[Any, object]] = (
+        value.items() if isinstance(value, dict) else enumerate(value)
+    )
+    for key, item in items:
+        if is_map and not isinstance(key, (str, bytes)):
+            return f": {key!r} is a key and no text"
+        if (problem := (yield from _free_form_problem(item, nulls, levels - 1, seen))) is not None:
+            return f".{key[:_KEY_LENGTH_MAX]!s}{problem}" if is_map else f"[{key}]{problem}"
     return None
 
 

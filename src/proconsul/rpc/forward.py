@@ -25,6 +25,7 @@ from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode
 from proconsul.domain.decode_steps import decode_answer, decode_steps
+from proconsul.domain.loose_fields import check_loose_fields
 from proconsul.drivers.turns import Turns, budget_s, caller, client
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.grounds import Grounds, current
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
     from proconsul.drivers.stream import PeerInfo
     from proconsul.util.clock import Rng
     from proconsul.util.metrics import Metrics
+from proconsul.util.steps import Steps
 from proconsul.util.throttle import News
 
 log = logging.getLogger("proconsul.rpc")
@@ -184,7 +186,7 @@ class Forwarder:
         endpoint, host = self._table[name], peer.address[0]
         self._server.request_limits.admit(endpoint.method, peer.address)
         client.set((host,))
-        request = await self._server.turns.run(decode_steps(body, endpoint.method.request))
+        request = await self._server.turns.run(_decoded_request(body, endpoint.method))
         if len(body) > REQUEST_BYTES_MAX:  # only such requests can have long lists of IDs
             self._server.turns.freeing.add_among(msgspec.structs.astuple(request))
         acls, token = self._config.acls, getattr(request, "token", "")
@@ -454,6 +456,14 @@ class Forwarder:
 
     def _is_news(self, what: str) -> bool:
         return self._failures.is_news(what, asyncio.get_running_loop().time())
+
+
+def _decoded_request(body: bytes, method: Method) -> Steps[Any]:
+    """Returns a request from the network. Raises `WireError`, also if it would be unreadable in the log."""
+    request = yield from decode_steps(body, method.request)
+    if not method.is_read:
+        yield from check_loose_fields(request)
+    return request
 
 
 def _deadline(request: Any, now: float) -> float:

@@ -100,7 +100,7 @@ class Fsm:
                     data[1:], type_
                 )  # a row would keep a view, which needs 300 bytes more
             else:
-                request = yield from _decoded(memoryview(data)[1:], type_)
+                request = yield from decode_answer(memoryview(data)[1:], type_)
             if number in _AT_ONCE:
                 return self.store.write(index, lambda tx: _AT_ONCE[number](tx, request))
             return (
@@ -145,15 +145,6 @@ class Fsm:
             return old.release()
 
         return replace
-
-
-def _decoded(body: memoryview, type_: Any) -> Steps[Any]:
-    """Decodes a large command in steps. Raises `WireError`."""
-    try:
-        return (yield from decode_answer(body, type_))
-    except WireError:
-        # Steps allow fewer levels of lists and maps than a leader that runs Consul may have committed.
-        return decode(body, type_)
 
 
 def _deregister(tx: Transaction, request: DeregisterRequest) -> Steps[None]:

@@ -76,6 +76,13 @@ def test_free_form_data_that_go_cannot_read_is_refused() -> None:
 
     assert problems({"a": [None, {"b": 1.5}], "c": "x"}) == []
     assert problems({"a": [{2: "x"}]}) == ["Proxy.Upstreams[0].Config.a[0]: 2 is a key and no text"]
+    deep: dict[str, Any] = {}
+    for _ in range(32):
+        deep = {"a": deep}
+    assert problems(deep["a"]) == []
+    assert problems(deep) == [
+        f"Proxy.Upstreams[0].Config{'.a' * 32} is below more than 32 levels of lists and maps"
+    ]
 
 
 def test_text_that_is_not_utf8_survives() -> None:

@@ -10,12 +10,14 @@ import pytest
 from proconsul.domain import catalog as c
 from proconsul.domain import intention as ixn
 from proconsul.domain import kv
+from proconsul.domain.acl.types import ACLPolicy
 from proconsul.domain.answer_steps import FEW_ROWS, encode_steps, is_short
 from proconsul.domain.base import decode, encode
 from proconsul.domain.config_entries import kinds
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.decode_steps import decode_answer
 from proconsul.domain.discovery_chain import types as dc
+from proconsul.domain.txn import TxnResult
 from proconsul.drivers.turns import Turns
 from proconsul.rpc.shared_reads import Encodings
 from proconsul.util.steps import finished
@@ -91,3 +93,39 @@ def test_rows_within_rows_are_encoded_and_decoded_in_steps(answer: Any) -> None:
     assert max(map(len, parts)) < len(data) / 8
     assert sum(1 for _ in decode_answer(data, type(answer))) > 8
     assert finished(decode_answer(data, type(answer))) == answer
+
+
+_HEAVY_CHECK = c.HealthCheck(output="x" * 200_000)
+_HEAVY_PROXY = c.NodeService(proxy=c.ConnectProxyConfig(config={"text": "x" * 200_000}))
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        _HEAVY_CHECK,
+        c.CheckServiceNode(checks=[_HEAVY_CHECK]),
+        c.CheckServiceNode(service=_HEAVY_PROXY),
+        c.ServiceNode(service_proxy=_HEAVY_PROXY.proxy),
+        TxnResult(check=_HEAVY_CHECK),
+        ACLPolicy(rules="x" * 200_000),
+    ],
+    ids=lambda row: type(row).__name__,
+)
+def test_a_few_heavy_rows_are_encoded_one_by_one(row: object) -> None:
+    rows = [row] * FEW_ROWS
+    parts = finished(encode_steps(rows))
+    assert not is_short(rows)
+    assert max(map(len, parts)) < 2 * 200_000
+    assert b"".join(parts) == encode(rows)
+
+
+def test_an_answer_may_be_deeper_than_a_request() -> None:
+    settings: dict[str, Any] = {"text": "x" * 100_000}
+    for _ in range(60):
+        settings = {"inner": settings}
+    service = c.NodeService(proxy=c.ConnectProxyConfig(config=settings))
+    assert finished(decode_answer(encode(service), c.NodeService)) == service
+
+
+def test_keys_that_are_bytes_can_be_encoded_beside_texts_that_are_not_utf8() -> None:
+    assert encode([{b"key": 1}, "\udcff"]) == b"\x92\x81\xa3key\x01\xa1\xff"

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import cache, partial
 from typing import Any, get_args, get_origin
 
@@ -23,6 +24,7 @@ from proconsul.domain.base import encode, non_optional, raw_bytes
 from proconsul.domain.bounds import ITEMS_MAX, NAME_CHARS_MAX
 from proconsul.domain.config_entries import kinds
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.loose_fields import check_loose_fields
 from proconsul.domain.options import QueryOptions
 from proconsul.drivers.stream import PeerInfo
 from proconsul.rpc.methods import METHODS
@@ -30,7 +32,7 @@ from proconsul.rpc.table import Method
 from proconsul.server.acl.settings import AclSettings
 from proconsul.server.server import Server
 from proconsul.testing.waiting import until
-from proconsul.util.errors import WireError
+from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.metrics import Metrics
 from proconsul.util.steps import finished
 
@@ -80,6 +82,8 @@ TEXTS = (
     "\u2028" * (limits.TEXT_BYTES_MAX // 3),
     "1s" * (limits.TEXT_BYTES_MAX // 2),
 )
+VARIED: dict[Any, None] = {str: None, Any: None}
+"""The types of the fields in which `variants` puts texts."""
 COUNTS = (ITEMS_MAX, limits.ITEMS_MAX)
 
 
@@ -87,7 +91,7 @@ def variants(type_: Any, valid: Any, texts: tuple[str, ...], counts: tuple[int, 
     """Yields (path, value) for values that are `valid`, except for one large text, list or map."""
     type_ = non_optional(type_)
     deeper = partial(variants, texts=texts, counts=counts)
-    if type_ in {str, Any}:
+    if type_ in VARIED:
         yield from ((f" of {len(text)}", text) for text in texts)
     elif get_origin(type_) in {list, dict}:
         inner, is_list = get_args(type_)[-1], get_origin(type_) is list
@@ -178,3 +182,85 @@ def _is_quiet(server: Server) -> bool:
     """Returns True once the leader has written what it writes by itself."""
     store = server.store
     return store.catalog.node("s1").value is not None and bool(store.federation.all().value)
+
+
+_PLACE = "PLACE..."
+ODD_VALUES = {
+    "a list as a key": b"\x81\x92\x01\x02\xa4oddA",
+    "a number as a key": b"\x81\x01\xa6..oddB",
+    "an extension": b"\xc7\x06\x05..oddC",
+}
+"""Values that a server may be unable to read in the log. Each is as long as the encoded `_PLACE`."""
+
+
+@pytest.mark.parametrize("odd", ODD_VALUES.values(), ids=ODD_VALUES)
+def test_no_free_form_or_byte_field_lets_an_unreadable_value_into_the_log(
+    odd: bytes, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.CRITICAL)
+    monkeypatch.setitem(VARIED, Raw, None)
+    monkeypatch.setitem(VALID, "ConnectCA.ConfigurationSet", {"Config": {"Provider": "consul"}})
+    monkeypatch.setitem(VALID, "Catalog.Register", {"Address": "10.0.0.1", "Service": _SERVICE})
+
+    async def run() -> None:
+        config = server_config("s1", bootstrap=True, connect_enabled=True, reconcile_s=600)
+        server, stored = Server(config, Metrics()), list[str]()
+        async with running(server):
+            await until(lambda: server.ready_for_consistent_reads and _is_quiet(server))
+            propose, commands = server.context._raft.apply, list[bytes]()
+
+            def note(data: bytes, deadline: float) -> Any:
+                commands.append(data)
+                return propose(data, deadline)
+
+            monkeypatch.setattr(server.context._raft, "apply", note)
+            for method in (method for method in METHODS.values() if not method.is_read):
+                for path, body in requests(method, "", texts=(_PLACE,), counts=()):
+                    odd_body = body.replace(encode(_PLACE), odd)
+                    with suppress(ProconsulError):
+                        await server._forwarder.dispatch(
+                            method.name, odd_body, PeerInfo(("10.0.0.2", 1))
+                        )
+                    if any(odd[-4:] in command for command in commands):
+                        stored.append(method.name + path)
+                    commands.clear()
+        assert not stored, "\n".join(stored)
+
+    asyncio.run(run())
+
+
+_ODD_SERVICE = {"Node": "n", "Service": {"Service": "web", "Proxy": {"Config": {"a": {1: 2}}}}}
+_WRITE = {"Verb": "set", "DirEnt": {"Key": "k"}}
+
+
+@pytest.mark.parametrize(
+    ("method", "body", "path"),
+    [
+        (
+            "Txn.Apply",
+            {"Ops": [{"KV": _WRITE, "Service": _ODD_SERVICE}]},
+            r"Ops\[0\].Service.Service.Proxy",
+        ),
+        (
+            "Txn.Apply",
+            {"Ops": [{"KV": _WRITE}, {"Service": {**_ODD_SERVICE, "Verb": "get"}}]},
+            r"Ops\[1\]",
+        ),
+        (
+            "Intention.Apply",
+            {"Op": "delete", "Intention": {"Hash": {"a": 1}}},
+            "Intention.Hash must be bytes",
+        ),
+        (
+            "FederationState.Apply",
+            {"Op": "delete", "State": {"UpdatedAt": "soon"}},
+            "State.UpdatedAt: ",
+        ),
+    ],
+)
+def test_fields_that_an_endpoint_does_not_use_are_checked_too(
+    method: str, body: object, path: str
+) -> None:
+    request = finished(limits.decode_steps(encode(body), METHODS[method].request))
+    with pytest.raises(WireError, match=path):
+        finished(check_loose_fields(request))

@@ -1,0 +1,65 @@
+"""Checks the fields of a request whose types allow any msgpack: free-form data, byte fields and times.
+
+A server that cannot read a command in the log stops, and stops again after every start. Endpoints check only
+the fields that they use, but often commit the whole request. So all such fields of a write are checked here,
+before an endpoint gets it.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any, get_args
+
+import msgspec
+from msgspec import Raw
+
+from proconsul.domain.base import bytes_of, is_byte_field, is_nil
+from proconsul.domain.validate import free_form_steps
+from proconsul.util.errors import WireError
+from proconsul.util.steps import Steps
+from proconsul.wire.gotime import decode_time
+
+_BYTES = frozenset({"raw_value", "raw_hash"})
+"""All other fields whose names begin with `raw_` are times."""
+
+
+def check_loose_fields(struct: msgspec.Struct, path: str = "") -> Steps[None]:
+    """Raises `WireError` with the path of the first field that a server could not read."""
+    for name, key in _loose_fields(type(struct)):
+        value = getattr(struct, name)
+        if isinstance(value, Raw):
+            _check_raw(name, value, path + key)
+        elif isinstance(value, msgspec.Struct):
+            yield from check_loose_fields(value, f"{path}{key}.")
+        elif isinstance(value, list):
+            for at, row in enumerate(value):
+                yield from check_loose_fields(row, f"{path}{key}[{at}].")
+                yield
+        elif value and (problem := (yield from free_form_steps(value, path + key))):
+            raise WireError(problem)
+
+
+def _check_raw(name: str, value: Raw, path: str) -> None:
+    if not is_byte_field(value):
+        raise WireError(f"{path} must be bytes")
+    if name not in _BYTES and not is_nil(value):
+        try:
+            decode_time(bytes_of(value))
+        except WireError as error:
+            raise WireError(f"{path}: {error}") from error
+
+
+@cache
+def _loose_fields(type_: type[msgspec.Struct]) -> tuple[tuple[str, str], ...]:
+    """Returns (attribute, name on the wire) of the fields that are loose or contain loose ones."""
+    return tuple(
+        (field.name, field.encode_name)
+        for field in msgspec.structs.fields(type_)
+        if field.name.startswith("raw_") or _is_loose(field.type)
+    )
+
+
+def _is_loose(type_: Any) -> bool:
+    if isinstance(type_, type) and issubclass(type_, msgspec.Struct):
+        return bool(_loose_fields(type_))
+    return type_ is Any or any(map(_is_loose, get_args(type_)))
