@@ -31,6 +31,7 @@ from bench.hold.http_connections import HTTP_CONNECTIONS
 from bench.hold.http_reads import HTTP_READS
 from bench.hold.http_writes import HTTP_WRITES
 from bench.hold.large_commands import LARGE_COMMANDS
+from bench.hold.large_rights import LARGE_RIGHTS
 from bench.hold.rpc_calls import RPC_CALLS
 from bench.hold.rpc_endpoints import RPC_ENDPOINTS
 from bench.hold.scenario import Scenario
@@ -46,6 +47,7 @@ CONSUL = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/
 SCENARIOS = (
     *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *RPC_ENDPOINTS, *DNS_QUESTIONS,
     *LARGE_COMMANDS, *AGENT_REQUESTS, *TLS_HANDSHAKES, *XDS_REQUESTS, *HOSTILE_PEERS, *GOSSIP_MESSAGES,
+    *LARGE_RIGHTS,
 )  # fmt: skip
 
 

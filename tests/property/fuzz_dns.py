@@ -11,9 +11,9 @@ from fuzz_inputs import Target
 
 from proconsul.domain.prepared_query import PreparedQuery, QueryTemplateOptions, ServiceQuery
 from proconsul.domain.query_template import (
-    CompiledTemplate,
     TemplateError,
     UnsupportedTemplate,
+    compile_template,
 )
 from proconsul.drivers import dns_exchange, dns_resolver
 from proconsul.drivers.turns import Turns
@@ -80,9 +80,8 @@ def _template(data: bytes) -> object:
     text = data.decode("utf-8", "surrogateescape")
     service = ServiceQuery(service=text, tags=[text])
     template = QueryTemplateOptions(type="name_prefix_match", regexp="^a-(.*)$")
-    return finished(
-        CompiledTemplate(PreparedQuery(template=template, service=service)).render(text)
-    )
+    compiled = finished(compile_template(PreparedQuery(template=template, service=service)))
+    return finished(compiled.render(text))
 
 
 def _dns_samples() -> list[bytes]:

@@ -19,6 +19,11 @@ NAME_PREFIX_MATCH = "name_prefix_match"
 
 CREATE, UPDATE, DELETE = "create", "update", "delete"
 
+SESSION_BYTES_MAX = 4 << 20
+"""The limit of the queries without a name of one session, since storing them needs no rights."""
+UNNAMED_BYTES_MAX = 32 << 20
+"""The limit of those of all sessions together."""
+
 
 class QueryDatacenterOptions(GoStruct, frozen=True, gc=False):
     """The datacenters for a failover: first the `nearest_n`, then the named ones."""
@@ -144,6 +149,12 @@ class PreparedQueryExplainResponse(QueryMeta, frozen=True, gc=False):
     """The query for a name, with its template filled in."""
 
     query: PreparedQuery = PreparedQuery()
+
+
+def counted_bytes(query: PreparedQuery) -> int:
+    """Returns what a query counts towards the limits: 4 KiB, its texts, and 64 bytes for each item."""
+    size = size_of(query, 2 * SETTINGS_MAX)
+    return 4096 + size.chars + 64 * size.values
 
 
 def query_problem(query: PreparedQuery) -> str | None:

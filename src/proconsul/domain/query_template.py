@@ -10,7 +10,7 @@ accept them.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from proconsul.domain.errors import DomainError
 from proconsul.domain.prepared_query import NAME_PREFIX_MATCH, PreparedQuery, ServiceQuery
 from proconsul.domain.regexps.regexps import RegexpError, compile_regexp
-from proconsul.util.steps import Effort, Steps, TooCostlyError
+from proconsul.util.steps import ROWS_PER_STEP, Effort, Steps, TooCostlyError
 
 if TYPE_CHECKING:
     from proconsul.domain.regexps.engine import Regexp
@@ -56,34 +56,52 @@ class _Part(NamedTuple):
     group: int | None = None
 
 
-class CompiledTemplate:
-    """A template that can be rendered. Raises `TemplateError` or `UnsupportedTemplate`."""
+def compile_template(query: PreparedQuery) -> Steps[CompiledTemplate]:
+    """Parses a template in steps. Raises `TemplateError` or `UnsupportedTemplate`."""
+    template = query.template
+    if template.type != NAME_PREFIX_MATCH:
+        raise TemplateError(f"Bad Template.Type '{template.type}'")
+    texts = yield from _parsed(query.service)
+    try:
+        regexp = compile_regexp(template.regexp) if template.regexp else None
+    except RegexpError as error:
+        kind = UnsupportedTemplate if _is_ours(error) else TemplateError
+        raise kind(f"Bad Regexp: {error}") from error
+    return CompiledTemplate(query, texts, regexp)
 
-    def __init__(self, query: PreparedQuery) -> None:
-        template = query.template
-        if template.type != NAME_PREFIX_MATCH:
-            raise TemplateError(f"Bad Template.Type '{template.type}'")
-        self._query = query
-        self._texts: dict[str, list[_Part]] = {}
-        self._interpolations = 0
-        _rewritten(query.service, self._parse)
-        self._regexp: Regexp | None = None
-        if template.regexp:
-            try:
-                self._regexp = compile_regexp(template.regexp)
-            except RegexpError as error:
-                kind = UnsupportedTemplate if _is_ours(error) else TemplateError
-                raise kind(f"Bad Regexp: {error}") from error
 
-    def _parse(self, path: str, text: str) -> str:
-        self._interpolations += text.count("$")
-        if self._interpolations > INTERPOLATIONS_MAX:
+def _parsed(service: ServiceQuery) -> Steps[dict[str, list[_Part]]]:
+    """Returns the parts of each text that has a `$`."""
+    found: list[tuple[str, str]] = []
+
+    def note(path: str, text: str) -> str:
+        found.append((path, text))
+        return text
+
+    _rewritten(service, note)
+    texts, interpolations, count = dict[str, list[_Part]](), 0, 0
+    for path, text in found:
+        interpolations += text.count("$")
+        if interpolations > INTERPOLATIONS_MAX:
             raise UnsupportedTemplate(
                 f"Service{path}: a template may have {INTERPOLATIONS_MAX} interpolations at most"
             )
-        if text not in self._texts:
-            self._texts[text] = _parts(path, text)
-        return text
+        if text not in texts:
+            texts[text] = []
+            for part in _parts(path, text):
+                texts[text].append(part)
+                if (count := count + 1) % ROWS_PER_STEP == 0:
+                    yield
+    return texts
+
+
+class CompiledTemplate:
+    """A template that can be rendered. `compile_template` makes it."""
+
+    def __init__(
+        self, query: PreparedQuery, texts: dict[str, list[_Part]], regexp: Regexp | None
+    ) -> None:
+        self._query, self._texts, self._regexp = query, texts, regexp
 
     def render(self, name: str, segment: str = "") -> Steps[PreparedQuery]:
         """Returns the query for `name`.
@@ -103,11 +121,11 @@ class CompiledTemplate:
             "name.suffix": name.removeprefix(query.name),
             "agent.segment": segment,
         }
-
-        def fill(_path: str, text: str) -> str:
-            return "".join(_value(part, values, groups) for part in self._texts[text])
-
-        service = _rewritten(query.service, fill)
+        filled: dict[str, str] = {}
+        for text, parts in self._texts.items():
+            filled[text] = "".join([_value(part, values, groups) for part in parts])
+            yield
+        service = _rewritten(query.service, lambda _path, text: filled[text])
         if query.template.remove_empty_tags:
             service = replace(service, tags=[tag for tag in service.tags or () if tag])
         return replace(query, service=service)
@@ -139,23 +157,25 @@ def _value(part: _Part, values: dict[str, str], groups: list[str]) -> str:
     return part.literal
 
 
-def _parts(path: str, text: str) -> list[_Part]:
-    parts, at = list[_Part](), 0
+def _parts(path: str, text: str) -> Iterator[_Part]:
+    at = 0
     while (dollar := text.find("$", at)) >= 0:
-        parts.append(_Part(text[at:dollar]))
+        if dollar > at:
+            yield _Part(text[at:dollar])
         if text.startswith("$${", dollar):
-            parts.append(_Part("${"))
+            yield _Part("${")
             at = dollar + 3
         elif text.startswith("${", dollar):
             found = _INTERPOLATION.match(text, dollar)
             if found is None:
                 raise _refused(path, text, dollar)
-            parts.append(_part(path, text, found))
+            yield _part(path, text, found)
             at = found.end()
         else:
-            parts.append(_Part("$"))
+            yield _Part("$")
             at = dollar + 1
-    return [*parts, _Part(text[at:])]
+    if at < len(text):
+        yield _Part(text[at:])
 
 
 def _part(path: str, text: str, found: re.Match[str]) -> _Part:
@@ -189,22 +209,30 @@ def _refused(path: str, text: str, at: int) -> DomainError:
 
 
 def _rewritten(service: ServiceQuery, change: Callable[[str, str], str]) -> ServiceQuery:
-    """Returns the service after applying `change(path, text)` to all its texts."""
+    """Returns the service after applying `change(path, text)` to all its texts that have a `$`."""
+
+    def single(path: str, text: str) -> str:
+        return change(path, text) if "$" in text else text
 
     def items(path: str, texts: list[str] | None) -> list[str] | None:
-        return texts and [change(f"{path}[{n}]", text) for n, text in enumerate(texts)]
+        return texts and [
+            change(f"{path}[{n}]", text) if "$" in text else text for n, text in enumerate(texts)
+        ]
 
     def pairs(path: str, texts: dict[str, str] | None) -> dict[str, str] | None:
-        return texts and {key: change(f"{path}[{key}]", text) for key, text in texts.items()}
+        return texts and {
+            key: change(f"{path}[{key}]", text) if "$" in text else text
+            for key, text in texts.items()
+        }
 
     failover = service.failover
     datacenters = items(".Failover.Datacenters", failover.datacenters)
     return replace(
         service,
-        service=change(".Service", service.service),
+        service=single(".Service", service.service),
         failover=replace(failover, datacenters=datacenters),
         ignore_check_ids=items(".IgnoreCheckIDs", service.ignore_check_ids),
-        near=change(".Near", service.near),
+        near=single(".Near", service.near),
         tags=items(".Tags", service.tags),
         node_meta=pairs(".NodeMeta", service.node_meta),
         service_meta=pairs(".ServiceMeta", service.service_meta),

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from proconsul.domain.acl.identities import link_count
 from proconsul.domain.acl.types import ACLLink, ACLRole, ACLToken
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import id_problem
@@ -20,7 +21,8 @@ from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES, ROLES, TOKENS, Row, Table
 from proconsul.state.tables import Tables
 from proconsul.state.watch import Answer, Watch, WatchRegistry
-from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, mapped, ordered
+from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen_by_cost, ordered
+from proconsul.util.untracked import untracked
 
 T = TypeVar("T")
 
@@ -69,27 +71,34 @@ class AclQueries:
             if (key := row_id.lower()) not in seen:
                 t = self._tables()
                 is_token = table.record == TOKENS.record
-                row = self._fresh(
-                    table, table.named(t, key) if is_token else table.rows(t).get(key)
-                )
+                row = table.named(t, key) if is_token else table.rows(t).get(key)
                 if row is not None:
                     seen.add(key)
                     answer.value.append(row)
             if count % ROWS_PER_STEP == 0:
                 yield
-        return answer
+        return answer._replace(value=(yield from self.refreshed(table, answer.value)))
 
     def by_name(self, table: Table[Row], name: str) -> Answer[Row | None]:
         return self._answer(table, self._fresh(table, table.named(self._tables(), name.lower())))
+
+    def stored(self, table: Table[Named], row_id: str) -> Named | None:
+        """Returns a row cheaply: the ID is not checked, and the links are not brought up to date."""
+        return table.rows(self._tables()).get(row_id.lower())
+
+    def stored_by_name(self, table: Table[Named], name: str) -> Named | None:
+        """Returns a row cheaply: the links are not brought up to date."""
+        return table.named(self._tables(), name.lower())
 
     def all(
         self, table: Table[Row], wanted: Callable[[Row], bool] = lambda _: True
     ) -> Steps[Answer[list[Row]]]:
         """All rows that are `wanted`, by their keys: ids, names of methods, secrets of tokens."""
         answer = self._answer(table, list(table.rows(self._tables()).values()))
-        found = yield from ordered((yield from chosen(answer.value, wanted)), key=table.key)
-        refresh = self._refresh.get(table.record)
-        return answer._replace(value=(yield from mapped(found, refresh)) if refresh else found)
+        cost: Callable[[Any], int] = link_count if table.record in self._refresh else lambda _: 0
+        found = yield from chosen_by_cost(answer.value, wanted, cost)
+        found = yield from ordered(found, key=table.key)
+        return answer._replace(value=(yield from self.refreshed(table, found)))
 
     def _answer(self, table: Table[Any], value: T) -> Answer[T]:
         index = max(self._tables().max_index(table.index), 1)
@@ -163,6 +172,21 @@ class AclQueries:
         self._ends, self._ends_version = ends, version
 
     # -- links -----------------------------------------------------------------------------
+
+    def refreshed(self, table: Table[Row], rows: list[Any]) -> Steps[list[Row]]:
+        """Returns the rows with their links brought up to date."""
+        refresh = self._refresh.get(table.record)
+        if refresh is None:
+            return rows
+        fresh: list[Any] = untracked([])
+        count = 0
+        for row in rows:
+            fresh.append(refresh(row))
+            count += 1 + link_count(row)
+            if count >= 2 * ROWS_PER_STEP:
+                count = 0
+                yield
+        return fresh
 
     def _fresh(self, table: Table[Row], row: Row | None) -> Row | None:
         """The row with its links brought up to date."""

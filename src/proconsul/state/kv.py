@@ -282,7 +282,8 @@ class KvQueries:
                 yield
             index = max(index, _index_in(kvs, tombstones, scope))
             if scope.is_prefix:
-                parts.append(kvs.part(scope.name))
+                if part := kvs.part(scope.name):  # readers would pass empty ones without a pause
+                    parts.append(part)
             elif (row := kvs.get(scope.name)) is not None:
                 parts.append({scope.name: row})
         return Answer(index or index_of_all or 1, parts, watch)

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
 from proconsul.domain import prepared_query as q
 from proconsul.domain.errors import DomainError
 from proconsul.domain.prepared_query import PreparedQuery
-from proconsul.domain.query_template import CompiledTemplate, TemplateError, UnsupportedTemplate
+from proconsul.domain.query_template import (
+    CompiledTemplate,
+    TemplateError,
+    UnsupportedTemplate,
+    compile_template,
+)
 from proconsul.domain.session import id_problem
 from proconsul.domain.unknown_fields import decode_whole
 from proconsul.domain.validate import is_uuid
@@ -17,7 +23,7 @@ from proconsul.state.table import QUERIES
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
-from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
+from proconsul.util.steps import ROWS_PER_STEP, Steps, finished, ordered
 
 T = TypeVar("T")
 
@@ -61,7 +67,7 @@ def _check(tables: Tables, query: PreparedQuery) -> None:
         raise StateError(f'invalid session "{query.session}"')
     if query.is_template:
         try:
-            CompiledTemplate(query)
+            finished(compile_template(query))
         except TemplateError as error:
             raise StateError(f"failed compiling template: {error}") from error
         except UnsupportedTemplate:
@@ -71,17 +77,19 @@ def _check(tables: Tables, query: PreparedQuery) -> None:
 class _Kept:
     """A query with its template, which is compiled when it is first used."""
 
-    __slots__ = ("_template", "query")
+    __slots__ = ("_template", "counted_bytes", "query")
 
     def __init__(self, query: PreparedQuery) -> None:
         self.query = query
+        self.counted_bytes = 0
+        """0 until it is needed."""
         self._template: CompiledTemplate | DomainError | None = None
 
-    def template(self) -> CompiledTemplate:
+    def template(self) -> Steps[CompiledTemplate]:
         """Returns the compiled template of a query that is one. Raises `DomainError`."""
         if self._template is None:
             try:
-                self._template = CompiledTemplate(self.query)
+                self._template = yield from compile_template(self.query)
             except DomainError as error:
                 self._template = error
         if isinstance(self._template, DomainError):
@@ -147,24 +155,37 @@ class PreparedQueries:
             )
         if found is None or not found.query.is_template:
             return None if found is None else found.query
-        return (yield from found.template().render(id_or_name, segment))
+        template = yield from found.template()
+        return (yield from template.render(id_or_name, segment))
+
+    def unnamed_bytes(self, *, without: str) -> Steps[Counter[str]]:
+        """Returns what the queries that need no rights count, by session. `without` is an ID to leave out."""
+        index, found, without = (yield from self._current()), Counter[str](), without.lower()
+        for count, (key, kept) in enumerate(index.ids.items(), start=1):
+            if kept.query.acl_prefix is None and key != without:
+                if not kept.counted_bytes:
+                    kept.counted_bytes = q.counted_bytes(kept.query)
+                    yield
+                found[kept.query.session] += kept.counted_bytes
+            if count % ROWS_PER_STEP == 0:
+                yield
+        return found
 
     def _current(self) -> Steps[_Index]:
         """Returns the index of all queries. It is renewed after a change."""
         version = (self._watches.generation, self._tables().index.get(QUERIES.index, 0))
         if self._version == version:
             return self._index
-        known, ids = self._index.ids, dict[str, _Kept]()
-        for count, (key, query) in enumerate(list(QUERIES.rows(self._tables()).items()), start=1):
+        known, (ids, names, prefixes, _) = self._index.ids, _Index({}, {}, {}, [])
+        for count, (key, query) in enumerate(QUERIES.rows(self._tables()).copy().items(), start=1):
             kept = known.get(key)
-            ids[key] = kept if kept is not None and kept.query is query else _Kept(query)
+            kept = ids[key] = kept if kept is not None and kept.query is query else _Kept(query)
+            if query.name:
+                names[query.name.lower()] = kept
+            if query.is_template:
+                prefixes[query.name.lower()] = kept
             if count % ROWS_PER_STEP == 0:
                 yield
-        names = {kept.query.name.lower(): kept for kept in ids.values() if kept.query.name}
-        yield
-        prefixes = {
-            kept.query.name.lower(): kept for kept in ids.values() if kept.query.is_template
-        }
         lengths = sorted({len(prefix) for prefix in prefixes}, reverse=True)
         self._index, self._version = _Index(ids, names, prefixes, lengths), version
         return self._index

@@ -10,13 +10,18 @@ from proconsul.domain.prepared_query import (
     QueryTemplateOptions,
     ServiceQuery,
 )
-from proconsul.domain.query_template import CompiledTemplate, TemplateError, UnsupportedTemplate
+from proconsul.domain.query_template import (
+    CompiledTemplate,
+    TemplateError,
+    UnsupportedTemplate,
+    compile_template,
+)
 from proconsul.util.steps import finished
 
 
 def template(service: ServiceQuery, *, name: str = "geo-", **options: object) -> CompiledTemplate:
     settings = QueryTemplateOptions(**{"type": "name_prefix_match", **options})  # type: ignore[arg-type]
-    return CompiledTemplate(PreparedQuery(name=name, template=settings, service=service))
+    return finished(compile_template(PreparedQuery(name=name, template=settings, service=service)))
 
 
 def rendered(compiled: CompiledTemplate, name: str, segment: str = "") -> PreparedQuery:
@@ -104,3 +109,15 @@ def test_a_template_cannot_repeat_the_name_without_limit() -> None:
     template(ServiceQuery(tags=["${name.full}" * 512] * 2))
     with pytest.raises(UnsupportedTemplate, match=r"Tags\[2\].*1024 interpolations at most"):
         template(ServiceQuery(tags=["${name.full}" * 512] * 3))
+
+
+@pytest.mark.parametrize(
+    ("tag", "steps_min", "steps_max"), [("", 0, 0), ("${name.full}", 15, 1000)]
+)
+def test_many_tags_are_parsed_and_filled_in_steps_unless_they_are_plain(
+    tag: str, steps_min: int, steps_max: int
+) -> None:
+    service = ServiceQuery(service="web", tags=[f"{number}{tag}" for number in range(1000)])
+    query = PreparedQuery(template=QueryTemplateOptions("name_prefix_match"), service=service)
+    for steps in (compile_template(query), template(service).render("geo-x")):
+        assert steps_min <= sum(1 for _ in steps) <= steps_max

@@ -17,7 +17,7 @@ from proconsul.domain.discovery_chain.types import ChainEntries, CompileRequest,
 from proconsul.domain.gateways import services_behind
 from proconsul.domain.mesh_rules import failover_order
 from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
-from proconsul.domain.query_template import CompiledTemplate
+from proconsul.domain.query_template import CompiledTemplate, compile_template
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, mapped
 
@@ -151,7 +151,7 @@ class Routes:
         if prefix is None:
             return None
         if (home.name, prefix) not in self._templates:
-            self._templates[home.name, prefix] = CompiledTemplate(home.templates[prefix])
+            self._templates[home.name, prefix] = yield from compile_template(home.templates[prefix])
         return (yield from self._templates[home.name, prefix].render(name, ""))
 
 

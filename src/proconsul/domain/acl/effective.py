@@ -40,6 +40,7 @@ def effective_rights(
     for policy in policies:
         own = yield from rules_in_steps(policy.rules, Syntax(policy.syntax))
         parsed.append(own)
+        yield
         for key, _ in _flattened(own):
             origins.setdefault(key, set()).add(policy.name)
             yield

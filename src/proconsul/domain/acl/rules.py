@@ -116,11 +116,13 @@ def is_level(policy: str, *, or_list: bool = False) -> bool:
 def _validate(rules: PolicyRules, syntax: Syntax) -> Steps[None]:
     if rules.acl and not is_level(rules.acl):
         raise RulesError(f"Invalid acl policy: {go_quote(rules.acl)}")
+    count = 0
     for resource in Resource:
         for suffix, found in (("", rules.exact), ("_prefix", rules.prefix)):
             # The legacy syntax has only one keyword, which means prefixes.
             noun = resource.key + ("" if syntax is Syntax.LEGACY else suffix)
-            for count, rule in enumerate(found.get(resource, ()), start=1):
+            for rule in found.get(resource, ()):
+                count += 1
                 if count % ROWS_PER_STEP == 0:
                     yield
                 if not is_level(rule.policy, or_list=resource is Resource.KEY):
@@ -151,10 +153,10 @@ def merged_in_steps(policies: Iterable[PolicyRules]) -> Steps[PolicyRules]:
         operator = policy.operator if takes_precedence(policy.operator, operator) else operator
         for merged, given in ((exact, policy.exact), (prefix, policy.prefix)):
             for resource, rules in given.items():
-                for count, rule in enumerate(rules, start=1):
-                    _merge_rule(merged[resource], rule)
-                    if count % ROWS_PER_STEP == 0:
-                        yield
+                for start in range(0, len(rules), ROWS_PER_STEP):
+                    _merge_rules(merged[resource], rules[start : start + ROWS_PER_STEP])
+                    yield
+        yield
     return PolicyRules(
         acl,
         keyring,
@@ -164,13 +166,13 @@ def merged_in_steps(policies: Iterable[PolicyRules]) -> Steps[PolicyRules]:
     )
 
 
-def _merge_rule(merged: dict[str, Rule], rule: Rule) -> None:
-    known = merged.get(rule.name)
-    if known is None:
-        merged[rule.name] = rule
-        return
-    if takes_precedence(rule.policy, known.policy):
-        known = known._replace(policy=rule.policy)
-    if takes_precedence(rule.intentions, known.intentions):
-        known = known._replace(intentions=rule.intentions)
-    merged[rule.name] = known
+def _merge_rules(merged: dict[str, Rule], rules: Iterable[Rule]) -> None:
+    for rule in rules:
+        known = merged.setdefault(rule.name, rule)
+        if known is rule:
+            continue
+        if takes_precedence(rule.policy, known.policy):
+            known = known._replace(policy=rule.policy)
+        if takes_precedence(rule.intentions, known.intentions):
+            known = known._replace(intentions=rule.intentions)
+        merged[rule.name] = known

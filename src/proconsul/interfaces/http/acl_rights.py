@@ -84,7 +84,7 @@ async def _policies(
     ids = [link.id for link in token.roles or ()]
     out = await rpc(f"ACL.Role{verb}", r.ACLRoleBatchGetRequest(role_ids=ids, **options))
     roles = out.roles or ()
-    ids = identities.linked_policies(token, roles)
+    ids = await api.agent.turns.run(identities.linked_policies(token, roles))
     out = await rpc(f"ACL.Policy{verb}", r.ACLPolicyBatchGetRequest(policy_ids=ids, **options))
-    policies = (*(out.policies or ()), *identities.synthetic_policies(token, roles))
-    return identities.valid_in(policies, options["datacenter"])
+    valid = identities.valid_policies(token, roles, out.policies or (), options["datacenter"])
+    return await api.agent.turns.run(valid)

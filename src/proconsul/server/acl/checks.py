@@ -132,7 +132,7 @@ def links_by_id(
     for link in links or ():
         row_id = link.id
         if not row_id:
-            named = rows.by_name(table, link.name).value
+            named = rows.stored_by_name(table, link.name)
             if named is None:
                 raise RequestError(f"No such ACL {table.noun} with name {go_quote(link.name)}")
             row_id = named.id
@@ -144,7 +144,8 @@ def links_by_id(
 
 def _exists(rows: AclQueries, table: Table[Named], row_id: str) -> bool:
     try:
-        return rows.by_id(table, row_id).value is not None
+        # Only `by_id` reports an invalid ID, but it is too slow for a thousand links.
+        return (rows.stored(table, row_id) or rows.by_id(table, row_id).value) is not None
     except StateError as error:
         raise RequestError(
             f"Error looking up {table.noun} for id {go_quote(row_id)}: {error}"

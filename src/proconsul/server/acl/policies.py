@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
+from proconsul.domain.acl.identities import linked_policies
 from proconsul.domain.acl.rules import Syntax
 from proconsul.domain.messages import MessageType
 from proconsul.rpc.methods import METHODS
@@ -13,6 +14,7 @@ from proconsul.server.acl.system import AclSystem
 from proconsul.server.acl.vetting import require
 from proconsul.server.reads import RequestError, meta, read
 from proconsul.state.table import POLICIES
+from proconsul.util.steps import Steps, mapped
 
 _BUILTIN = "builtin global-management policy"
 
@@ -61,12 +63,14 @@ class Policies:
     ) -> r.ACLPolicyBatchResponse:
         """For agents that judge a token: those of its policies that they do not know yet."""
         token, roles, valid = await self._system.resolver.rows_of(request.token)
-        linked = (token.policies, *(role.policies for role in roles))
-        rows: dict[str, t.ACLPolicy | None] = {
-            **{link.id: None for links in linked for link in links or ()},
-            **{policy.id: policy for policy in valid},
-        }
-        found = await self._context.turns.run(rows_of_token(request.policy_ids, rows))
+
+        def asked() -> Steps[list[t.ACLPolicy] | None]:
+            rows: dict[str, t.ACLPolicy | None] = {}
+            yield from mapped((yield from linked_policies(token, roles)), rows.setdefault)
+            yield from mapped(valid, lambda policy: rows.update({policy.id: policy}))
+            return (yield from rows_of_token(request.policy_ids, rows))
+
+        found = await self._context.turns.run(asked())
         return r.ACLPolicyBatchResponse(policies=found, **meta(self._context, 0))
 
     async def set(self, request: r.ACLPolicySetRequest, call: Call) -> t.ACLPolicy:

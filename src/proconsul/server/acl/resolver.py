@@ -7,7 +7,9 @@ equal rules get the same authorizer, so that their reads are shared.
 
 from __future__ import annotations
 
+import hashlib
 import logging
+from collections.abc import Hashable
 
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
@@ -21,12 +23,11 @@ from proconsul.domain.acl.rules import (
     rules_in_steps,
 )
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
-from proconsul.drivers.turns import unlimited
 from proconsul.server.acl.remote_rows import AclRemoteError, Environment, RemoteRows, Until
 from proconsul.server.acl.settings import AclSettings
-from proconsul.server.acl.token_rows import TokenRows, TokenSource
+from proconsul.server.acl.token_rows import TokenRows, TokenSource, computed
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import ROWS_PER_STEP, Steps
 from proconsul.util.throttle import News
 
 log = logging.getLogger("proconsul.acl")
@@ -44,6 +45,16 @@ SHORT_RULES_CHARS = 4096
 class RootDeniedError(errors.DomainError):
     def __init__(self) -> None:
         super().__init__(errors.ACL_ROOT_DENIED)
+
+
+def _digest(policies: list[ACLPolicy]) -> Steps[bytes]:
+    """Returns a short key for the rules. A tuple of thousands would be hashed and compared in one piece."""
+    digest = hashlib.sha256()
+    for policy in policies:
+        rules = policy.rules.encode("utf-8", "surrogatepass")
+        digest.update(b"%d %d " % (policy.syntax, len(rules)) + rules)
+        yield
+    return digest.digest()
 
 
 class TokenResolver:
@@ -73,7 +84,7 @@ class TokenResolver:
         """How often something changed that rights depend on."""
         self._failures = News()
         self._parsed: dict[tuple[str, int], PolicyRules] = {}
-        self._authorizers: dict[tuple[tuple[str, int], ...], Authorizer] = {}
+        self._authorizers: dict[Hashable, Authorizer] = {}
 
     # -- authorizers -----------------------------------------------------------------------
 
@@ -83,7 +94,7 @@ class TokenResolver:
         return self.settings.enabled and not self._remote.are_disabled
 
     def known(self, secret: str) -> Authorizer | None:
-        """The rights of a token, or None if somebody has to be asked: `resolve` does.
+        """The rights of a token, or None if that takes a call or several turns: `resolve` waits.
 
         Raises `AclNotFoundError`, `RootDeniedError`, `PermissionDeniedError`, `RulesError`.
         """
@@ -112,9 +123,13 @@ class TokenResolver:
             )
             return self._down if self.enabled else EVERYTHING
         found = await self._compiled(policies)
-        if self._changes == changes:  # long rules take time to read
+        if self._changes == changes:  # a change in the meantime may be missing from the result
             self._remember(secret, found, until.moment)
         return found
+
+    async def roles_of(self, secret: str) -> tuple[ACLToken, list[ACLRole]]:
+        """A token and its roles. Raises `AclNotFoundError`, `PermissionDeniedError`, `AclRemoteError`."""
+        return await self._rows.with_token(secret or ANONYMOUS, Until(), self._rows.roles_of)
 
     async def rows_of(self, secret: str) -> tuple[ACLToken, list[ACLRole], list[ACLPolicy]]:
         """A token, its roles, and all policies that are valid for it here, made up ones too.
@@ -158,13 +173,16 @@ class TokenResolver:
 
     async def _compiled(self, policies: list[ACLPolicy]) -> Authorizer:
         # The order matters: of rules that contradict each other in levels like "Read", the first one counts.
-        key = tuple((policy.rules, policy.syntax) for policy in policies)
+        turns, are_few = self._env.turns, len(policies) <= ROWS_PER_STEP
+        key: Hashable = (
+            tuple((policy.rules, policy.syntax) for policy in policies)
+            if are_few
+            else await computed(turns, _digest(policies), is_short=False)
+        )
         found = self._authorizers.get(key)
         if found is None:
-            steps = self._made(policies)
-            is_short = sum(len(policy.rules) for policy in policies) <= SHORT_RULES_CHARS
-            with unlimited():
-                made = finished(steps) if is_short else await self._env.turns.run(steps)
+            is_short = are_few and sum(len(row.rules) for row in policies) <= SHORT_RULES_CHARS
+            made = await computed(turns, self._made(policies), is_short=is_short)
             if len(self._authorizers) >= POLICIES_MAX:
                 self._authorizers.clear()
             found = self._authorizers.setdefault(key, made)  # others may have been faster
@@ -183,6 +201,7 @@ class TokenResolver:
         for policy in policies:
             one = yield from self._rules(policy)
             rules.append(one)
+            yield
         return rules
 
     def _rules(self, policy: ACLPolicy) -> Steps[PolicyRules]:

@@ -69,12 +69,14 @@ class Roles:
         self, request: r.ACLRoleBatchGetRequest, _call: Call
     ) -> r.ACLRoleBatchResponse:
         """For agents that judge a token: those of its roles that they do not know yet."""
-        token, valid, _ = await self._system.resolver.rows_of(request.token)
+        token, valid = await self._system.resolver.roles_of(request.token)
         rows: dict[str, t.ACLRole | None] = {
             **{link.id: None for link in token.roles or ()},
             **{role.id: role for role in valid},
         }
         found = await self._context.turns.run(rows_of_token(request.role_ids, rows))
+        if found:
+            found = await self._context.turns.run(self._rows.refreshed(ROLES, found))
         return r.ACLRoleBatchResponse(roles=found, **meta(self._context, 0))
 
     async def set(self, request: r.ACLRoleSetRequest, call: Call) -> t.ACLRole:

@@ -17,7 +17,6 @@ from proconsul.server.acl.remote_rows import Environment
 from proconsul.server.acl.resolver import TokenResolver
 from proconsul.server.acl.settings import AclSettings
 from proconsul.state.acl import Named
-from proconsul.state.errors import StateError
 from proconsul.state.store import Store
 from proconsul.state.table import POLICIES, ROLES, TOKENS, Table
 
@@ -49,10 +48,7 @@ class StoreSource:
         return self._linked(ROLES, role_id)
 
     def _linked(self, table: Table[Named], row_id: str) -> tuple[bool, Named | None]:
-        try:
-            row = self._store.acl.by_id(table, row_id).value
-        except StateError:
-            row = None  # the link has an impossible id, so it leads nowhere
+        row = self._store.acl.stored(table, row_id)
         return row is not None or self._is_filled(table), row
 
     def on_change(self, callback: Callable[[], None]) -> None:

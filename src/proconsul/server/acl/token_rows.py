@@ -1,25 +1,28 @@
 """A token with its policies and roles: from this agent's own state, or from other servers.
 
 This is the part of `ACLResolver` in agent/consul/acl.go that finds rows. `TokenSource` has those that are
-known here, and `remote_rows` asks for the others.
+known here, and `remote_rows` asks for the others. Many rows are looked up in steps. As in Consul, they need
+not be of one moment, but none is older than the beginning of the lookup.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from typing import Protocol, TypeVar
 
 from proconsul.domain import errors
 from proconsul.domain.acl.identities import (
     embedded_policy,
     has_links,
+    link_count,
     linked_policies,
-    synthetic_policies,
-    valid_in,
+    valid_policies,
 )
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
+from proconsul.drivers.turns import Turns, unlimited
 from proconsul.server.acl.remote_rows import Environment, Memory, RemoteRows, TokenChanged, Until
+from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
 
 log = logging.getLogger("proconsul.acl")
 
@@ -29,10 +32,19 @@ ATTEMPTS_MAX = 5
 """How often a token is looked up that changes while its policies are asked for."""
 
 
+async def computed(turns: Turns, steps: Steps[T], *, is_short: bool) -> T:
+    """Returns the result of a part of a resolution. Short ones never wait, and are never refused."""
+    if is_short:
+        return finished(steps)
+    with unlimited():
+        return await turns.run(steps)
+
+
 class TokenSource(Protocol):
     """The rows that are known here.
 
     Each answer is (whether it is final, the row). If it is not final, other servers may know the row.
+    The links of a role may have old names, or lead nowhere.
     """
 
     def token(self, secret: str) -> tuple[bool, ACLToken | None]: ...
@@ -98,9 +110,12 @@ class TokenRows:
             embedded = embedded_policy(token)
             return [] if embedded is None else [embedded]
         roles = await self.roles_of(token, until)
-        ids = linked_policies(token, roles)
+        turns = self._env.turns
+        is_short = link_count(token) + sum(map(link_count, roles[:ROWS_PER_STEP])) <= ROWS_PER_STEP
+        ids = await computed(turns, linked_policies(token, roles), is_short=is_short)
         linked = await self._linked(self._source.policy, self._remote.policies, token, ids, until)
-        return valid_in((*linked, *synthetic_policies(token, roles)), self._env.datacenter)
+        valid = valid_policies(token, roles, linked, self._env.datacenter)
+        return await computed(turns, valid, is_short=is_short)
 
     async def roles_of(self, token: ACLToken, until: Until) -> list[ACLRole]:
         ids = [link.id for link in token.roles or ()]
@@ -111,22 +126,28 @@ class TokenRows:
         look: Callable[[str], tuple[bool, T | None]],
         memory: Memory[T],
         token: ACLToken,
-        ids: Iterable[str],
+        ids: list[str],
         until: Until,
     ) -> list[T]:
         """The rows with these ids. Those that do not exist any more are left out."""
         found, elsewhere = list[T](), list[str]()
-        for row_id in ids:
-            is_final, row = look(row_id)
-            if row is not None:
-                found.append(row)
-            elif is_final:
-                log.warning(
-                    "%s not found for identity: id=%s accessorID=%s",
-                    memory.noun, row_id, token.accessor_id,
-                )  # fmt: skip
-            else:
-                elsewhere.append(row_id)
+
+        def look_up() -> Steps[None]:
+            for count, row_id in enumerate(ids, start=1):
+                is_final, row = look(row_id)
+                if row is not None:
+                    found.append(row)
+                elif is_final:  # this is normal, because a role keeps its links to deleted policies
+                    log.debug(
+                        "%s not found for identity: id=%s accessorID=%s",
+                        memory.noun, row_id, token.accessor_id,
+                    )  # fmt: skip
+                else:
+                    elsewhere.append(row_id)
+                if count % ROWS_PER_STEP == 0:
+                    yield
+
+        await computed(self._env.turns, look_up(), is_short=len(ids) <= ROWS_PER_STEP)
         if elsewhere:
             found += await self._remote.linked(memory, token, elsewhere, until)
         return found

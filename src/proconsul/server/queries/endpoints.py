@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import uuid
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
 
 from msgspec.structs import replace
@@ -15,7 +17,7 @@ from proconsul.domain.acl.types import REDACTED
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.domain.query_template import CompiledTemplate
+from proconsul.domain.query_template import compile_template
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -37,6 +39,8 @@ class PreparedQueries:
     def __init__(self, context: ServerContext, execution: Execution) -> None:
         self._context, self._execution = context, execution
         self._reads = SharedReads(context.store, context.turns)
+        self._limited = asyncio.Lock()
+        """Held while a query is stored that needs room, so that the next one counts it."""
 
     async def apply(self, request: q.PreparedQueryRequest, call: Call) -> str:
         query = request.query or q.PreparedQuery()
@@ -47,21 +51,48 @@ class PreparedQueries:
         _require_write(call.authorizer, query)
         if request.op != q.CREATE:
             await self._vet_existing(request, query.id, call.authorizer)
+        request = replace(request, query=query)
         if request.op in {q.CREATE, q.UPDATE}:
-            if problem := q.query_problem(query):
-                raise RequestError(f"Invalid prepared query: {problem}")
-            if query.session and self._context.store.sessions.get(query.session).value is None:
-                # The state refuses this, too. But a query without a name needs no rights, so anybody
-                # could fill the log with them.
-                raise RequestError(f'invalid session "{query.session}"')
+            await self._store(request, query, call.authorizer)
+        elif request.op == q.DELETE:
+            await self._context.apply(MessageType.PREPARED_QUERY, request)
+        else:
+            raise RequestError(f"Unknown prepared query operation: {request.op}")
+        return query.id
+
+    async def _store(
+        self, request: q.PreparedQueryRequest, query: q.PreparedQuery, authorizer: Authorizer
+    ) -> None:
+        if problem := q.query_problem(query):
+            raise RequestError(f"Invalid prepared query: {problem}")
+        if query.session and self._context.store.sessions.get(query.session).value is None:
+            # The state refuses this, too. But a query without a name needs no rights, so anybody
+            # could fill the log with them.
+            raise RequestError(f'invalid session "{query.session}"')
+        is_limited = query.acl_prefix is None and not authorizer.prepared_query_write("")
+        async with self._limited if is_limited else nullcontext():
+            if is_limited:
+                await self._check_room(query)
             if query.is_template:
                 await self._check_template(query)
-                if request.op == q.UPDATE:  # the stored query may have changed in the meantime
-                    await self._vet_existing(request, query.id, call.authorizer)
-        elif request.op != q.DELETE:
-            raise RequestError(f"Unknown prepared query operation: {request.op}")
-        await self._context.apply(MessageType.PREPARED_QUERY, replace(request, query=query))
-        return query.id
+            if request.op == q.UPDATE and (is_limited or query.is_template):
+                # The stored query may have changed in the meantime.
+                await self._vet_existing(request, query.id, authorizer)
+            await self._context.apply(MessageType.PREPARED_QUERY, request)
+
+    async def _check_room(self, query: q.PreparedQuery) -> None:
+        """Refuses a query without a name if its session, or all sessions, hold too many of them."""
+        stored = self._context.store.queries.unnamed_bytes(without=query.id)
+        used, needed = await self._context.turns.run(stored), q.counted_bytes(query)
+        for owner, size, size_max in (
+            ("this session", used[query.session], q.SESSION_BYTES_MAX),
+            ("all sessions", used.total(), q.UNNAMED_BYTES_MAX),
+        ):
+            if size + needed > size_max:
+                raise RequestError(
+                    f"The prepared queries without a name of {owner} may hold {size_max >> 20} MiB:"
+                    ' delete some, or use a token with query_prefix "" { policy = "write" }'
+                )
 
     async def _vet_existing(
         self, request: q.PreparedQueryRequest, query_id: str, authorizer: Authorizer
@@ -77,7 +108,8 @@ class PreparedQueries:
     async def _check_template(self, query: q.PreparedQuery) -> None:
         """Refuses templates that no server accepts, and those that this server could not execute."""
         try:
-            await self._context.turns.run(CompiledTemplate(query).render(query.name))
+            template = await self._context.turns.run(compile_template(query))
+            await self._context.turns.run(template.render(query.name))
         except DomainError as error:
             raise RequestError(f"failed compiling template: {error}") from error
 

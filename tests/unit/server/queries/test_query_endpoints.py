@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
-from endpoint_support import ServerInMemory, only_ok
+from endpoint_support import ServerInMemory, may, only_ok
 from msgspec.structs import replace
 
 from proconsul.domain import catalog as c
@@ -16,7 +17,8 @@ from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.acl.types import REDACTED
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
-from proconsul.rpc.table import EndpointTable
+from proconsul.domain.session import Session, SessionRequest
+from proconsul.rpc.table import Call, EndpointTable
 from proconsul.server.queries.endpoints import prepared_queries
 from proconsul.server.queries.execution import QueryNotFoundError
 from proconsul.server.reads import RequestError
@@ -250,3 +252,50 @@ def test_a_query_for_an_unknown_session_does_not_reach_the_log() -> None:
     with pytest.raises(RequestError, match='invalid session "none"'):
         server.create(only_ok(), session="none")
     assert server.index == before
+
+
+LARGE = q.ServiceQuery(service="web", tags=["x" * 60_000])
+
+
+def new_session(server: QueryServerInMemory) -> str:
+    session = Session(node="ok-1", node_checks=[])
+    return str(server.call("Session.Apply", SessionRequest(op="create", session=session)))
+
+
+def test_queries_that_need_no_rights_are_limited_for_each_session_and_for_all(
+    server: QueryServerInMemory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(q, "SESSION_BYTES_MAX", 150_000)
+    monkeypatch.setattr(q, "UNNAMED_BYTES_MAX", 200_000)
+    first, second, nobody = new_session(server), new_session(server), may("")
+    ids = [server.create(nobody, session=first, service=LARGE) for _ in range(2)]
+    with pytest.raises(RequestError, match="without a name of this session"):
+        server.create(nobody, session=first, service=LARGE)
+    server.create(nobody, session=second, service=LARGE)
+    with pytest.raises(RequestError, match="without a name of all sessions"):
+        server.create(nobody, session=second, service=LARGE)
+    stored = q.PreparedQuery(id=ids[0], session=first, service=LARGE)
+    for op in (q.UPDATE, q.DELETE):
+        server.call("PreparedQuery.Apply", q.PreparedQueryRequest(op=op, query=stored), nobody)
+    server.create(nobody, session=first, service=LARGE)
+    server.create(may('query_prefix "" { policy = "write" }'), session=first, service=LARGE)
+
+
+def test_queries_that_arrive_together_cannot_pass_the_limit(
+    server: QueryServerInMemory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(q, "SESSION_BYTES_MAX", 150_000)
+    query = q.PreparedQuery(session=new_session(server), service=LARGE)
+    request, apply = q.PreparedQueryRequest(op=q.CREATE, query=query), server.apply
+    handler: Any = server.table["PreparedQuery.Apply"].handler
+
+    async def slowly(type_: MessageType, command: Any) -> Any:
+        await asyncio.sleep(0)
+        return await apply(type_, command)
+
+    async def scene() -> list[Any]:
+        calls = [handler(request, Call(may(""), None)) for _ in range(10)]
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+    monkeypatch.setattr(server, "apply", slowly)
+    assert sum(isinstance(answer, str) for answer in asyncio.run(scene())) == 2

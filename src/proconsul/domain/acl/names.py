@@ -1,0 +1,115 @@
+"""Finds the level that the rules for one resource give to a name. Only for `acl.authorizers`.
+
+Levels are numbers here, and a higher one includes the lower ones.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable
+from itertools import islice
+
+from proconsul.domain.acl.authorizer import Scope
+from proconsul.domain.acl.rules import DENY, LIST, READ, WRITE, Rule
+from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, ordered
+
+_LEVELS = {DENY: 1, READ: 2, LIST: 3, WRITE: 4}
+MAY_READ, MAY_LIST, MAY_WRITE = 2, 3, 4
+NO_RULE = 0
+"""No rule applies, so the default policy decides."""
+
+
+def level_of(policy: str) -> int:
+    """Returns the number for a level such as `read`."""
+    return _LEVELS.get(policy.lower(), NO_RULE)
+
+
+class Names:
+    """The rules for one resource. Calling it returns the level for a name."""
+
+    __slots__ = ("_exact", "_highest", "_lengths", "_lowest", "_prefix", "_readable")
+
+    def __init__(self) -> None:
+        self._exact: dict[str, int] = {}
+        self._prefix: dict[str, int] = {}
+        self._lengths: list[int] = []
+        """The different lengths of the prefixes, the longest first."""
+        self._lowest, self._highest = MAY_WRITE, NO_RULE
+        self._readable: list[tuple[Scope, int]] = []
+        """The rules that allow reading, by name, with the length of the longest prefix above each, or -1."""
+
+    def fill(self, exact: Iterable[Rule], prefix: Iterable[Rule]) -> Steps[None]:
+        """Takes the rules. Each name has at most one exact rule and one for the prefix."""
+        lengths = set[int]()
+        for levels, left in ((self._exact, iter(exact)), (self._prefix, iter(prefix))):
+            while batch := {
+                rule.name: level_of(rule.policy) for rule in islice(left, ROWS_PER_STEP)
+            }:
+                levels.update(batch)
+                self._lowest = min(self._lowest, *batch.values())
+                self._highest = max(self._highest, *batch.values())
+                if levels is self._prefix:
+                    lengths.update(map(len, batch))
+                yield
+        self._lengths = sorted(lengths, reverse=True)
+
+    def find_readable(self) -> Steps[None]:
+        """Prepares `scopes`, which could not sort thousands of rules for each request."""
+        names = yield from chosen(self._prefix, lambda name: self._prefix[name] >= MAY_READ)
+        names += yield from chosen(self._exact, lambda name: self._exact[name] >= MAY_READ)
+        covering: list[str] = []
+        for count, name in enumerate((yield from ordered(names)), start=1):
+            while covering and not name.startswith(covering[-1]):
+                covering.pop()
+            # A name with both kinds of rules comes twice, and stands for the prefix first.
+            is_prefix = self._prefix.get(name, NO_RULE) >= MAY_READ and covering[-1:] != [name]
+            self._readable.append((Scope(name, is_prefix), len(covering[-1]) if covering else -1))
+            if is_prefix:
+                covering.append(name)
+            if count % ROWS_PER_STEP == 0:
+                yield
+
+    def __call__(self, name: str) -> int:
+        level = self._exact.get(name)
+        if level is not None:
+            return level
+        return self.longest_prefix(name)
+
+    def longest_prefix(self, name: str) -> int:
+        """Returns the level of the longest matching prefix rule, regardless of exact rules."""
+        for length in self._lengths:
+            level = self._prefix.get(name[:length])
+            if level is not None:
+                return level
+        return NO_RULE
+
+    def below(self, prefix: str) -> Iterable[int]:
+        """Returns the levels of all rules for names that begin with `prefix`."""
+        for rules in (self._exact, self._prefix):
+            yield from (level for name, level in rules.items() if name.startswith(prefix))
+
+    def scopes(self, prefix: str, *, default_allow: bool) -> list[Scope]:
+        """Returns the parts below `prefix` that may be read, except names with stricter rules."""
+        if (self.longest_prefix(prefix) or default_allow * MAY_WRITE) >= MAY_READ:
+            return [Scope(prefix, is_prefix=True)]
+        rows, length = self._readable, len(prefix)
+        start = bisect_left(rows, prefix, key=lambda row: row[0].name)
+        end = bisect_left(rows, True, start, key=lambda row: not row[0].name.startswith(prefix))
+        return [scope for scope, covered_from in rows[start:end] if covered_from < length]
+
+    def any_from(self, wanted: int, *, default_allow: bool) -> bool:
+        """Returns True if there may be a name that is allowed `wanted`."""
+        of_all = self._prefix.get("", NO_RULE) or default_allow * MAY_WRITE
+        return max(self._highest, of_all) >= wanted
+
+    def any_allow(self, wanted: int) -> int:
+        """Returns the level for the wildcard, if one matching rule is enough."""
+        if self._highest >= wanted:
+            return MAY_WRITE
+        return self._prefix.get("", NO_RULE)
+
+    def all_allow(self, wanted: int) -> int:
+        """Returns the level for the wildcard, if no rule may deny it."""
+        if self._lowest < wanted:
+            return _LEVELS[DENY]
+        return self._prefix.get("", NO_RULE)
