@@ -152,3 +152,9 @@ def test_the_scopes_are_the_outermost_readable_rules_below_the_prefix(seed: int)
         ]
         whole = [Scope(prefix, is_prefix=True)]
         assert rights.key_scopes(prefix) == (whole if rights.key_read(f"{prefix}x") else outermost)
+
+
+def test_rules_for_prefixes_without_keys_are_not_passed_in_one_step() -> None:
+    world, scopes = World(), [Scope(f"{number:04}/", is_prefix=True) for number in range(5000)]
+    listed = world.fsm.store.kv.entries("", scopes)
+    assert asyncio.run(Calls().most_in_a_turn(lambda: world.turns.run(listed))) < CALLS_MAX
