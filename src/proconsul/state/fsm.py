@@ -247,6 +247,7 @@ _IN_STEPS: dict[int, Callable[[Transaction, Any], Steps[Any]]] = {
     MessageType.TXN: _txn,
     MessageType.CONFIG_ENTRY: config_entries.apply,
     MessageType.SERVICE_INTENTIONS: config_entries.apply,
+    MessageType.PREPARED_QUERY: prepared_queries.apply,
     **acl.COMMANDS_IN_STEPS,
 }
 """The commands that may read or change many rows."""
@@ -257,6 +258,5 @@ _AT_ONCE: dict[int, Callable[[Transaction, Any], Any]] = {
     MessageType.CONNECT_CA_LEAF: _ca_leaf,
     MessageType.FEDERATION_STATE: _federation_state,
     MessageType.INTENTION: intentions.apply,
-    MessageType.PREPARED_QUERY: prepared_queries.apply,
     **acl.COMMANDS,
 }

@@ -23,7 +23,7 @@ from proconsul.state.table import QUERIES
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
-from proconsul.util.steps import ROWS_PER_STEP, Steps, finished, ordered
+from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
 
 T = TypeVar("T")
 
@@ -34,13 +34,13 @@ class QueryError(DomainError):
     """The requested query cannot be resolved. The text is Consul's."""
 
 
-def apply(tx: Transaction, body: bytes) -> None:
+def apply(tx: Transaction, body: bytes) -> Steps[None]:
     """Creates, updates or deletes a query."""
     request, unknown = decode_whole(body, q.PreparedQueryRequest)
     query = request.query or PreparedQuery()
     match request.op:
         case q.CREATE | q.UPDATE:
-            _check(tx.t, query)
+            yield from _check(tx.t, query)
             QUERIES.put(tx, query, unknown.get(b"Query"))
         case q.DELETE:
             QUERIES.delete(tx, query.id.lower())
@@ -48,7 +48,7 @@ def apply(tx: Transaction, body: bytes) -> None:
             raise StateError(f"Invalid PreparedQuery operation '{other}'")
 
 
-def _check(tables: Tables, query: PreparedQuery) -> None:
+def _check(tables: Tables, query: PreparedQuery) -> Steps[None]:
     """Refuses what Consul's servers refuse. Templates that only we cannot render are stored nevertheless."""
     if not query.id:
         raise StateError("Missing Query ID")
@@ -67,7 +67,7 @@ def _check(tables: Tables, query: PreparedQuery) -> None:
         raise StateError(f'invalid session "{query.session}"')
     if query.is_template:
         try:
-            finished(compile_template(query))
+            yield from compile_template(query)
         except TemplateError as error:
             raise StateError(f"failed compiling template: {error}") from error
         except UnsupportedTemplate:
