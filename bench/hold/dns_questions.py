@@ -52,11 +52,11 @@ def _over_tcp(questions: Sequence[bytes]) -> Send:
     return send
 
 
-def _on_connections(one: bytes, count: int) -> Send:
-    """The same question on `count` TCP connections at once."""
+def _on_connections(query: bytes, count: int) -> Send:
+    """Sends the same question on `count` TCP connections at once."""
 
     def send(target: Target) -> str:
-        packet = struct.pack(">H", len(one)) + one
+        packet = struct.pack(">H", len(query)) + query
         return exchange({target.leader: [packet] * count}, DNS_PORT, DNS_ANSWER, 1)
 
     return send

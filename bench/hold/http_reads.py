@@ -68,7 +68,7 @@ def _with_parameters(path: str, parameter: str, count: int, who: str) -> Send:
 
 
 def _different(path: str, count: int) -> Send:
-    """The same long read on `count` connections, with a parameter that keeps them from sharing it."""
+    """Sends the same long read on `count` connections, with a parameter that keeps them from sharing it."""
 
     def send(target: Target) -> str:
         token = target.token(READER)

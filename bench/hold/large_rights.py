@@ -29,8 +29,8 @@ def _stored(target: Target, path: str, bodies: Iterable[object]) -> Iterator[lis
         yield rows
     finally:
         ids = [row.get("AccessorID") or row["ID"] for row in rows]
-        ended = [("DELETE", f"{path}/{row_id}", b"") for row_id in ids]
-        in_turn(target, ended, min(len(ended), 8), MANAGER)
+        deletions = [("DELETE", f"{path}/{row_id}", b"") for row_id in ids]
+        in_turn(target, deletions, min(len(deletions), 8), MANAGER)
 
 
 def _read(target: Target, token: str, *paths: str) -> str:

@@ -114,7 +114,7 @@ def _large_operations() -> dict[str, object]:
 
 
 def _heavy_checks(target: Target) -> str:
-    """A few rows, each nearly as large as allowed, read by RPC and by a transaction."""
+    """Stores a few rows that are nearly as large as allowed, and reads them by RPC and in a transaction."""
     node = {"Node": "outputs", "Address": "10.255.0.3"}
     checks = [{"CheckID": f"check-{number}", "Output": "x" * 900_000} for number in range(16)]
     bodies = [json.dumps({**node, "Check": check}).encode() for check in checks]
@@ -150,7 +150,7 @@ def _long_key() -> dict[str, object]:
 
 
 def _empty_gateways() -> dict[str, object]:
-    """It names no datacenter, so a server adds the primary's name and encodes the request again."""
+    """The request names no datacenter, so a server adds the primary's name and encodes it again."""
     state = {"Datacenter": "far", "MeshGateways": [{}] * 8000}
     return {"Datacenter": "", "Op": "upsert", "State": state}
 

@@ -74,7 +74,7 @@ class ServerList:
         return next(iter(self._servers.values()), None)
 
     def all(self) -> list[ServerMeta]:
-        """Returns the next `SERVERS_MAX` servers, the one in use first. Others move up when these fail."""
+        """Returns up to `SERVERS_MAX` servers, the one in use first. Others move up when these fail."""
         return list(islice(self._servers.values(), SERVERS_MAX))
 
     async def rebalance(self, ping: Ping) -> None:

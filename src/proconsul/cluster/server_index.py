@@ -1,7 +1,7 @@
 """Finds the servers among the members of a gossip pool, without looking at all members.
 
-Without gossip encryption, anybody can invent thousands of servers. Questions that a request or a packet
-causes must not depend on their number. `router` chooses the server for a call.
+Without gossip encryption, anybody can invent thousands of servers. The cost of a lookup for a request or
+a packet must not depend on their number. This module does not choose the server for a call; `router` does.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from proconsul.core.gossip.serf import MemberEventKind
 from proconsul.util.address import host_port
 
 NAMESAKES_MAX = 4
-"""How many members are returned for one ID or address. Real ones were renamed or copied."""
+"""How many members are returned for one ID or address. Real servers share one only if renamed or copied."""
 
 
 class ServerIndex:
@@ -27,7 +27,7 @@ class ServerIndex:
         """The names under each key, the earliest first. No entry is empty."""
 
     def changed(self, kind: MemberEventKind, name: str, server: ServerMeta | None) -> None:
-        """Takes note of an event. `server` is None if the member is not a server."""
+        """Updates the index for a member event. `server` is None if the member is not a server."""
         before = self._keys.pop(name, [])
         keys: list[Hashable] = []
         if server is not None and kind is not MemberEventKind.REAP:

@@ -61,7 +61,7 @@ _WEIGHTS: dict[type, Callable[[Any], int]] = {
     ACLToken: lambda row: len(row.rules) + len(row.description),
     ACLRole: lambda row: len(row.description),
 }
-"""The estimated bytes of the rows that may have a megabyte without having many items."""
+"""Functions that estimate a row's bytes, for the types that may reach a megabyte with only a few items."""
 
 
 def is_short(value: object) -> bool:

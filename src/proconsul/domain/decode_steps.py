@@ -71,7 +71,7 @@ def decode_answer(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
     try:
         return (yield from Reader(data, trusted=True).last(type_))
     except WireError:
-        # Steps allow fewer levels of lists and maps than a server that runs Consul may have stored.
+        # A Consul server may have stored more levels of lists and maps than `Reader` allows.
         return decode(data, type_)
 
 

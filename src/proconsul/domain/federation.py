@@ -37,7 +37,7 @@ class FederationState(GoStruct, frozen=True, gc=False):
         return decode_time(bytes_of(self.raw_updated_at))
 
     def compared_with(self, other: FederationState) -> Steps[bool]:
-        """Returns True if replication need not write. Ignores the time and the indexes."""
+        """Returns True if both states are equal, apart from the time and the indexes."""
         mine, theirs = self.mesh_gateways or [], other.mesh_gateways or []
         if self.datacenter != other.datacenter:
             return False

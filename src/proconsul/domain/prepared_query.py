@@ -20,9 +20,9 @@ NAME_PREFIX_MATCH = "name_prefix_match"
 CREATE, UPDATE, DELETE = "create", "update", "delete"
 
 SESSION_BYTES_MAX = 4 << 20
-"""The limit of the queries without a name of one session, since storing them needs no rights."""
+"""The limit for one session's unnamed queries. They are limited because storing them needs no rights."""
 UNNAMED_BYTES_MAX = 32 << 20
-"""The limit of those of all sessions together."""
+"""The limit for the unnamed queries of all sessions together."""
 
 
 class QueryDatacenterOptions(GoStruct, frozen=True, gc=False):
@@ -152,7 +152,7 @@ class PreparedQueryExplainResponse(QueryMeta, frozen=True, gc=False):
 
 
 def counted_bytes(query: PreparedQuery) -> int:
-    """Returns what a query counts towards the limits: 4 KiB, its texts, and 64 bytes for each item."""
+    """Returns the size of a query for the limits: 4 KiB, its texts, and 64 bytes for each item."""
     size = size_of(query, 2 * SETTINGS_MAX)
     return 4096 + size.chars + 64 * size.values
 

@@ -1,4 +1,4 @@
-"""Limits the memory of long answers while they are encoded, over all clients.
+"""Limits the memory of long answers while they are encoded, across all clients.
 
 The size of an answer is known only at its end. There are therefore three lanes, for answers of growing size,
 and each has a few places. Every answer begins in the first lane, and moves to the next one when it outgrows
@@ -31,8 +31,8 @@ ROWS_MAX = 4_000_000
 """The limit for the rows of all unfinished answers, which stay in memory while they wait. One client may have
 half of them. Most rows are only references to the rows of tables."""
 MODERATE_ROWS = 2048
-"""Every answer counts as at least this many rows. Answers that have no more are accepted up to twice the
-limit, so that larger ones cannot keep them out."""
+"""Every answer counts as at least this many rows. Answers of up to this size are accepted until twice the
+limit is reached, so that larger ones cannot keep them out."""
 
 
 class _Lane:
@@ -128,11 +128,11 @@ class Encoding(Generic[T]):
         self._result: asyncio.Future[T] | None = None
         self._askers = 0
         self._clients: dict[Hashable, None] = {}
-        """An ordered set of those who asked; empty unless it is under way. The rows count for the first."""
+        """The clients that asked; empty unless the work is under way. The rows count for the first client."""
         self._level = 0
-        """The number of the lane in which it runs or waits."""
+        """The number of the lane in which the encoding runs or waits."""
         self._holder: Hashable | None = None
-        """The client whose place it has; None while it has no place."""
+        """The client whose place the encoding uses; None while it has no place."""
         self._work: asyncio.Future[list[T]] | None = None
 
     @property
@@ -142,7 +142,8 @@ class Encoding(Generic[T]):
     async def result(self) -> T:
         """Returns the encoded answer. Raises `BusyError`, `OverBudgetError` and the errors of `encode`.
 
-        It does not suspend if the work ends within this turn of the loop. The work ends with its last caller.
+        It does not suspend if the work ends within this turn of the loop. If all callers are cancelled, the
+        work is cancelled, too.
         """
         result = self._ask(client.get())
         if result.done():
@@ -169,7 +170,7 @@ class Encoding(Generic[T]):
         return self._result
 
     def _seek(self, asking: Hashable) -> None:
-        """Begins in a place of this client or waits for one, unless it has a place or has ended."""
+        """Takes a place for this client or queues for one, unless the encoding is running or has ended."""
         if self._holder is None and self._clients:
             if self._lane.take(asking):
                 self.begin(asking)

@@ -54,7 +54,7 @@ def are_same(
 
 
 def _used(gateway: CheckServiceNode) -> object:
-    """Returns what other datacenters use of a gateway: no Raft indexes, and no output of checks."""
+    """Returns the fields that other datacenters use. Raft indexes and the output of checks are left out."""
     node, service = gateway.node, gateway.service
     return (
         (node.node, node.id, node.address, node.datacenter, node.tagged_addresses or {}),

@@ -459,7 +459,7 @@ class Forwarder:
 
 
 def _decoded_request(body: bytes, method: Method) -> Steps[Any]:
-    """Returns a request from the network. Raises `WireError`, also if it would be unreadable in the log."""
+    """Decodes a request. Raises `WireError` if it is malformed, or would be unreadable in the log."""
     request = yield from decode_steps(body, method.request)
     if not method.is_read:
         yield from check_loose_fields(request)

@@ -85,7 +85,7 @@ class Bootstrapper:
         """True as long as this server may have to begin a cluster."""
 
     def server_joined(self) -> None:
-        """Looks at the servers again. An earlier look is given up, since its list is out of date."""
+        """Starts `look` again. An earlier run is cancelled, since its list of servers is out of date."""
         if self.waiting:
             if self._looking is not None:
                 self._looking.cancel()

@@ -128,7 +128,7 @@ class ServerContext:
         """Commits a command. Returns the result of the state machine, or raises it if it is an error.
 
         With `may_ignore`, servers that do not know this type of command skip it. A request that may be long
-        must come `encoded` already, since nothing may suspend between `settled` and the proposal.
+        must be passed as `encoded`, too, since nothing may suspend between `settled` and the proposal.
         """
         data = bytes((type_,)) + encoded if encoded else encode_command(type_, request)
         if may_ignore:

@@ -22,7 +22,7 @@ AT_ONCE_MAX = 2
 
 
 class LargeValues:
-    """Limits the concurrent writes of one server that have more than `LARGE_BYTES` of values."""
+    """Limits the concurrent writes of more than `LARGE_BYTES`, for the endpoints that share an instance."""
 
     def __init__(self) -> None:
         self._slots = FairSlots(AT_ONCE_MAX)

@@ -96,9 +96,8 @@ class Fsm:
             if (type_ := _REQUESTS.get(number)) is None:
                 request = data[1:]
             elif len(data) <= _AT_ONCE_BYTES_MAX:
-                request = decode(
-                    data[1:], type_
-                )  # a row would keep a view, which needs 300 bytes more
+                # The bytes are copied, since a row would keep a memoryview, which needs 300 bytes more.
+                request = decode(data[1:], type_)
             else:
                 request = yield from decode_answer(memoryview(data)[1:], type_)
             if number in _AT_ONCE:
@@ -236,8 +235,8 @@ _REQUESTS: dict[int, Any] = {
     MessageType.CONNECT_CA_LEAF: CALeafRequest,
     MessageType.FEDERATION_STATE: FederationStateRequest,
 }
-"""These commands are decoded in steps before they are applied. The others get their bytes, because they
-keep the fields that our structs lack."""
+"""These commands are decoded before they are applied, in steps if they are large. The handlers of the others
+get the bytes, because they keep the fields that our structs lack."""
 _IN_STEPS: dict[int, Callable[[Transaction, Any], Steps[Any]]] = {
     MessageType.REGISTER: catalog.ensure_registration,
     MessageType.DEREGISTER: _deregister,

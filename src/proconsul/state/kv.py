@@ -282,7 +282,8 @@ class KvQueries:
                 yield
             index = max(index, _index_in(kvs, tombstones, scope))
             if scope.is_prefix:
-                if part := kvs.part(scope.name):  # readers would pass empty ones without a pause
+                # Empty parts are left out, because readers pause only after rows.
+                if part := kvs.part(scope.name):
                     parts.append(part)
             elif (row := kvs.get(scope.name)) is not None:
                 parts.append({scope.name: row})

@@ -82,7 +82,7 @@ class _Kept:
     def __init__(self, query: PreparedQuery) -> None:
         self.query = query
         self.counted_bytes = 0
-        """0 until it is needed."""
+        """The size of the query for the limits; 0 until it is first needed."""
         self._template: CompiledTemplate | DomainError | None = None
 
     def template(self) -> Steps[CompiledTemplate]:
@@ -159,7 +159,7 @@ class PreparedQueries:
         return (yield from template.render(id_or_name, segment))
 
     def unnamed_bytes(self, *, without: str) -> Steps[Counter[str]]:
-        """Returns what the queries that need no rights count, by session. `without` is an ID to leave out."""
+        """Returns the bytes of the queries that need no rights, by session. `without` is an ID to skip."""
         index, found, without = (yield from self._current()), Counter[str](), without.lower()
         for count, (key, kept) in enumerate(index.ids.items(), start=1):
             if kept.query.acl_prefix is None and key != without:

@@ -142,7 +142,7 @@ class Store:
             raise
         yield from self._delay_locks(tx)
         self._tables = written
-        # The copies go first. If they were the last to hold the deleted rows, all would be freed at once.
+        # The copies are released first. If they held the deleted rows last, all would be freed at once.
         tx.dropped = [unchanged.release(), *tx.dropped, tx.forget()]
         self._commit(tx)
         return result

@@ -114,7 +114,7 @@ def mapped(rows: Iterable[T], make: Callable[[T], R]) -> Steps[list[R]]:
 
 
 def all_alike(left: Sequence[T], right: Sequence[T], alike: Callable[[T, T], bool]) -> Steps[bool]:
-    """Returns True if both have as many rows, and these are `alike` in pairs. Each pair is one step."""
+    """Returns True if both have the same length and all pairs of rows are `alike`. Each pair is a step."""
     if len(left) != len(right):
         return False
     for mine, theirs in zip(left, right, strict=True):

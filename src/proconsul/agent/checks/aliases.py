@@ -115,7 +115,7 @@ class AliasChecks:
         """
         own = self._state.check(spec.check_id)
         if spec.is_configured or (own is not None and not own.service_id):
-            return True  # only callers who may read the node can read its own aliases
+            return True  # it is trusted, or it belongs to the node and reading it needs node:read
         failing = next((each for each in self._state.checks_of("") if each.status != PASSING), None)
         if failing is None:
             return False
@@ -220,7 +220,8 @@ def judged(
     (_, hops), check = failing
     if not check.service_id and not reads_node:
         quoting = f"{_QUOTING}{go_quote(_HIDDEN_NAME)} failing: "
-        return check.status, quoting * (hops + 1) + _HIDDEN_OUTPUT, found  # it keeps the hops
+        # The prefix is repeated, so that the next alias can still count the hops.
+        return check.status, quoting * (hops + 1) + _HIDDEN_OUTPUT, found
     return check.status, f"{_QUOTING}{go_quote(check.name)} failing: {check.output}", found
 
 

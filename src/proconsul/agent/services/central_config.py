@@ -58,9 +58,10 @@ class CentralConfig:
         self._defaults: dict[str, ServiceConfigResponse] = {}
 
     async def fetch(self, service: NodeService, token: str) -> ServiceConfigResponse | None:
-        """Returns what applies to a service. It keeps nothing, since the registration may yet be refused.
+        """Returns the central settings of a service; None if they do not concern it.
 
-        Raises `ProconsulError`: it must not be registered without.
+        Nothing is stored, since the registration may still be refused. Raises `ProconsulError` if the
+        settings cannot be fetched. The service must not be registered then.
         """
         if not self._concerns(service):
             return None

@@ -37,7 +37,7 @@ def defined_by(
 ) -> Steps[Defined]:
     """Returns the service and its checks. Raises `DefinitionError` if one of the checks may not run.
 
-    `local`: the definition comes from the configuration and not over HTTP.
+    `local` is True if the definition comes from the configuration and not over HTTP.
     """
     service, token = completed(definition.service), definition.token
     checks, claims = {}, [service_claim(service, token)]
@@ -103,7 +103,7 @@ def service_check(
 def require_runnable(check: CheckType, settings: AgentSettings, *, local: bool) -> None:
     """Raises `DefinitionError` for a check that makes no sense, and for a script that is not allowed.
 
-    `local`: the definition comes from the configuration and not over HTTP.
+    `local` is True if the definition comes from the configuration and not over HTTP.
     """
     try:
         check.validate()

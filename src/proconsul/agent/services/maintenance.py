@@ -22,7 +22,7 @@ _DEFAULT_REASON = (
     "This is a default message."
 )
 _SHORT_REASON_CHARS_MAX = 1024
-"""Maintenance with such a reason begins even if the agent has no room for further checks."""
+"""If its reason is no longer than this, maintenance begins even if the agent has no room for more checks."""
 
 
 class Maintenance:
@@ -48,7 +48,7 @@ class Maintenance:
             self.add(check, token)
 
     def add(self, check: HealthCheck, token: str) -> None:
-        """Registers the check of a maintenance, without a file. Raises `LocalStateError`."""
+        """Registers a maintenance check without writing its file. Raises `LocalStateError`."""
         self._state.add_check(check, token, now=self._clock.monotonic())
         self._state.room.take(self._claim(check, token))
 

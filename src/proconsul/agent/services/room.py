@@ -20,11 +20,11 @@ BYTES_MAX = 256 << 20
 NAME_BYTES_MAX = 128 << 20
 """The limit for the services of one name with their checks, so that one token leaves room for the others."""
 ROW_BYTES = 8 * 1024
-"""What each service and check counts in addition to its texts: its objects, its file and its output."""
+"""The bytes added to the texts of each service and check, for its objects, its file and its output."""
 _VALUE_BYTES = 64
-"""What each item of a list or map counts in addition to its text."""
+"""The bytes added to the text of each item of a list or map."""
 _VALUES_MAX = 1 << 16
-"""More values than the body of a request can have."""
+"""Measuring stops at this many values, which is more than the body of a request can have."""
 
 Kind = Literal["service", "check"]
 
@@ -64,7 +64,7 @@ class Room:
 
     def __init__(self) -> None:
         self._claims: dict[tuple[Kind, str], Claim] = {}
-        self._of_names = Counter[str]()
+        self._bytes_by_name = Counter[str]()
         self._total = 0
 
     def require(self, claims: Iterable[Claim]) -> None:
@@ -75,7 +75,7 @@ class Room:
             if (old := self._claims.get(claim.key)) is not None:
                 growth[old.name] -= old.size
         for name, size in growth.items():
-            if size > 0 and self._of_names[name] + size > NAME_BYTES_MAX:
+            if size > 0 and self._bytes_by_name[name] + size > NAME_BYTES_MAX:
                 what = f"instances and checks of {go_quote(name)}" if name else "checks of the node"
                 raise _full(what, NAME_BYTES_MAX)
         if growth.total() > 0 and self._total + growth.total() > BYTES_MAX:
@@ -85,16 +85,16 @@ class Room:
         """Counts the claim instead of an earlier one with its key, even if it does not fit."""
         self.free(*claim.key)
         self._claims[claim.key] = claim
-        self._of_names[claim.name] += claim.size
+        self._bytes_by_name[claim.name] += claim.size
         self._total += claim.size
 
     def free(self, kind: Kind, row_id: str) -> None:
         """Stops counting a service or check. Unknown IDs are ignored."""
         if (claim := self._claims.pop((kind, row_id), None)) is not None:
             self._total -= claim.size
-            self._of_names[claim.name] -= claim.size
-            if not self._of_names[claim.name]:
-                del self._of_names[claim.name]
+            self._bytes_by_name[claim.name] -= claim.size
+            if not self._bytes_by_name[claim.name]:
+                del self._bytes_by_name[claim.name]
 
 
 def _full(what: str, bytes_max: int) -> DefinitionError:

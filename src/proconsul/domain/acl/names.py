@@ -1,6 +1,6 @@
-"""Finds the level that the rules for one resource give to a name. Only for `acl.authorizers`.
+"""Finds the level that the rules for one resource give to a name.
 
-Levels are numbers here, and a higher one includes the lower ones.
+Levels are numbers here, and a higher one includes the lower ones. Only `acl.authorizers` uses this module.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class Names:
         """The rules that allow reading, by name, with the length of the longest prefix above each, or -1."""
 
     def fill(self, exact: Iterable[Rule], prefix: Iterable[Rule]) -> Steps[None]:
-        """Takes the rules. Each name has at most one exact rule and one for the prefix."""
+        """Stores the rules. Each name must have at most one exact rule and one prefix rule."""
         lengths = set[int]()
         for levels, left in ((self._exact, iter(exact)), (self._prefix, iter(prefix))):
             while batch := {
@@ -54,14 +54,14 @@ class Names:
         self._lengths = sorted(lengths, reverse=True)
 
     def find_readable(self) -> Steps[None]:
-        """Prepares `scopes`, which could not sort thousands of rules for each request."""
+        """Sorts the rules that allow reading, so that `scopes` need not do it for each request."""
         names = yield from chosen(self._prefix, lambda name: self._prefix[name] >= MAY_READ)
         names += yield from chosen(self._exact, lambda name: self._exact[name] >= MAY_READ)
         covering: list[str] = []
         for count, name in enumerate((yield from ordered(names)), start=1):
             while covering and not name.startswith(covering[-1]):
                 covering.pop()
-            # A name with both kinds of rules comes twice, and stands for the prefix first.
+            # A name with both kinds of rules occurs twice. The first one is the prefix rule.
             is_prefix = self._prefix.get(name, NO_RULE) >= MAY_READ and covering[-1:] != [name]
             self._readable.append((Scope(name, is_prefix), len(covering[-1]) if covering else -1))
             if is_prefix:

@@ -36,7 +36,7 @@ _PART_OF_TEXT = re.compile(
     ){1,1024}+""",
     re.VERBOSE,
 )
-"""The valid beginning of a text after its opening quote, up to 64 KiB. It never ends within an escape."""
+"""Matches the next valid part of a JSON string, up to 64 KiB. A part never ends within an escape."""
 _SURROGATE = re.compile("[\ud800-\udfff]")
 
 

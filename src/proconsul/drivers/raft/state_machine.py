@@ -28,7 +28,7 @@ _END = object()
 SLICE_S = 0.001
 """How long the event loop may spend on applying entries without interruption."""
 _PIECE_BYTES = 256 << 10
-"""The most of a snapshot that is encoded at once. Small rows fill a slice of time earlier."""
+"""How much of a snapshot is encoded at once, at most. With small rows, `SLICE_S` ends a piece earlier."""
 
 Replace = Callable[[], Iterator[None]]
 """Puts a restored state in place. Returns the steps that free the old one, which should be run one at a

@@ -215,7 +215,7 @@ class _Additional(Struct):
             reply.additional = list(chain.from_iterable(needed))
 
     def needed(self, record: Record, resolved: set[Name]) -> list[Record]:
-        """Returns the records that `record` refers to, except for the names in `resolved`, and adds those."""
+        """Returns the records that `record` refers to. Names in `resolved` are skipped, others are added."""
         needed: list[Record] = []
         if record.rtype != dns.SRV:
             return needed

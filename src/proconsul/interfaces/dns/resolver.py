@@ -234,7 +234,7 @@ class Resolver:
             reply.authority.append(self._soa())
 
     async def in_turn(self, steps: Steps[T], rows: int) -> T:
-        """Runs work on so many `rows`: at once if they are few, and otherwise in turns with other clients."""
+        """Runs `steps` at once if they handle few `rows`, and otherwise in turns with other clients."""
         return finished(steps) if rows <= ROWS_PER_STEP else await self._agent.turns.run(steps)
 
     def _chosen(
@@ -242,7 +242,7 @@ class Resolver:
     ) -> Steps[tuple[list[Instance], bool]]:
         """Returns the instances of an answer, and True if others were left out because they cannot fit.
 
-        It notes in `reply` from what they were chosen, for the cache of answers.
+        It records in `reply` the pool that they were chosen from, which the cache of answers needs.
         """
         instances, is_srv = found.instances, ask.question.qtype == dns.SRV
         if found.plain:
@@ -373,9 +373,9 @@ class Resolver:
         except (ProconsulError, TimeoutError) as error:
             self._log.warning("Unable to get list of servers: error=%s", error)
             return [], []
-        every = out.nodes or ()
+        servers = out.nodes or ()
         is_healthy = partial(addresses.is_healthy, only_passing=settings.only_passing)
-        rows = await self.in_turn(chosen(every, is_healthy), len(every))
+        rows = await self.in_turn(chosen(servers, is_healthy), len(servers))
         if not rows:
             self._log.warning("no servers found")
         reply.is_repeatable = len(rows) == 1
@@ -443,7 +443,7 @@ def _distinct_addresses(ask: Ask, instances: list[Instance]) -> Steps[list[Insta
 
 
 def _fitting_srv(ask: Ask, instances: list[Instance]) -> Steps[tuple[list[Instance], bool]]:
-    """Returns the first instances whose SRV records may fit, and True if the answer is truncated by that."""
+    """Returns the first instances whose SRV records may fit, and True if this truncates the answer."""
     distinct: dict[Hashable, Instance] = {}
     room = bytes_max(ask.edns, tcp=ask.tcp) + BYTES_BEYOND
     for count, found in enumerate(instances, start=1):

@@ -106,8 +106,8 @@ async def metrics(api: HttpApi, ask: Ask) -> Response:
     )
 
 
-def _exposition(found: Metrics, tally: Tally) -> Steps[Portions]:
-    series = yield from found.prometheus_steps()
+def _exposition(registry: Metrics, tally: Tally) -> Steps[Portions]:
+    series = yield from registry.prometheus_steps()
     portions = []
     for at in range(0, len(series), SERIES_PER_PORTION):
         portions.append("".join(series[at : at + SERIES_PER_PORTION]).encode("utf-8", "replace"))

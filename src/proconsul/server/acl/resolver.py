@@ -94,7 +94,7 @@ class TokenResolver:
         return self.settings.enabled and not self._remote.are_disabled
 
     def known(self, secret: str) -> Authorizer | None:
-        """The rights of a token, or None if that takes a call or several turns: `resolve` waits.
+        """Returns the authorizer of a token; None if that needs a call or several turns. Use `resolve` then.
 
         Raises `AclNotFoundError`, `RootDeniedError`, `PermissionDeniedError`, `RulesError`.
         """
@@ -128,7 +128,10 @@ class TokenResolver:
         return found
 
     async def roles_of(self, secret: str) -> tuple[ACLToken, list[ACLRole]]:
-        """A token and its roles. Raises `AclNotFoundError`, `PermissionDeniedError`, `AclRemoteError`."""
+        """Returns a token and its roles.
+
+        Raises `AclNotFoundError`, `PermissionDeniedError`, `AclRemoteError`.
+        """
         return await self._rows.with_token(secret or ANONYMOUS, Until(), self._rows.roles_of)
 
     async def rows_of(self, secret: str) -> tuple[ACLToken, list[ACLRole], list[ACLPolicy]]:

@@ -1,8 +1,8 @@
 """A token with its policies and roles: from this agent's own state, or from other servers.
 
 This is the part of `ACLResolver` in agent/consul/acl.go that finds rows. `TokenSource` has those that are
-known here, and `remote_rows` asks for the others. Many rows are looked up in steps. As in Consul, they need
-not be of one moment, but none is older than the beginning of the lookup.
+known here, and `remote_rows` asks for the others. Many rows are looked up in steps. As in Consul, they may
+come from different versions of the state, but none is older than the beginning of the lookup.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ ATTEMPTS_MAX = 5
 
 
 async def computed(turns: Turns, steps: Steps[T], *, is_short: bool) -> T:
-    """Returns the result of a part of a resolution. Short ones never wait, and are never refused."""
+    """Runs a part of the work of resolving a token. A short part never waits, and is never refused."""
     if is_short:
         return finished(steps)
     with unlimited():
@@ -44,7 +44,7 @@ class TokenSource(Protocol):
     """The rows that are known here.
 
     Each answer is (whether it is final, the row). If it is not final, other servers may know the row.
-    The links of a role may have old names, or lead nowhere.
+    The links of a role may have outdated names, or refer to deleted policies.
     """
 
     def token(self, secret: str) -> tuple[bool, ACLToken | None]: ...

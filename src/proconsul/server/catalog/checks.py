@@ -32,7 +32,7 @@ def with_checks(request: c.RegisterRequest, checks: list[c.HealthCheck]) -> c.Re
 def with_many_checks(
     request: c.RegisterRequest, checks: list[c.HealthCheck]
 ) -> Steps[tuple[c.RegisterRequest, bytes]]:
-    """Does in steps all that does not depend on the state. Returns the request and its encoding."""
+    """Completes the checks in steps. Returns the request and its encoding. Raises `RequestError`."""
     checks = yield from mapped(checks, lambda check: completed(check, request.node))
     complete = with_checks(request, checks)
     return complete, (yield from encode_joined(complete))

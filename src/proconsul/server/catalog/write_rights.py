@@ -28,7 +28,7 @@ class CatalogWriter:
         self._services: set[str] = set()
 
     def may_write_node(self, name: str) -> bool:
-        """Returns True if the caller may write the node. The catalog may have its name in other case."""
+        """Returns True if the caller may write the node. Its stored name may differ in case."""
         if name not in self._nodes:
             stored = self._catalog.node(name).value
             self._nodes[name] = self._authorizer.node_write(name) and (

@@ -86,8 +86,8 @@ class Txn:
     ) -> list[TxnOp | str]:
         """Returns each operation with its defaults, or the error that it has.
 
-        `encoded` receives the operations on services by their place. Each may take a millisecond to encode,
-        and that cannot be interrupted once the rights have been checked.
+        The operations on services are also encoded, and stored in `encoded` by their position. Each may take
+        a millisecond, and nothing may suspend once the rights have been checked.
         """
 
         def steps() -> Steps[list[TxnOp | str]]:

@@ -78,7 +78,10 @@ class CertificateCensus:
 
 
 def _expected(members: list[Member]) -> Steps[tuple[list[str], dict[str, list[held.Page]], int]]:
-    """Returns the sorted names of the agents, no pages for each of ours, and how many of ours are alive."""
+    """Returns the sorted names of all agents that have not left, and two results about proconsul agents.
+
+    These are an empty list of pages for each of them, and the number of those that are alive.
+    """
     names, pages, alive = [], dict[str, list[held.Page]](), 0
     for member in members:
         if member.status is not MemberStatus.LEFT:

@@ -40,7 +40,7 @@ class PreparedQueries:
         self._context, self._execution = context, execution
         self._reads = SharedReads(context.store, context.turns)
         self._limited = asyncio.Lock()
-        """Held while a query is stored that needs room, so that the next one counts it."""
+        """Held while a query that counts towards the limits is stored, so that the next check includes it."""
 
     async def apply(self, request: q.PreparedQueryRequest, call: Call) -> str:
         query = request.query or q.PreparedQuery()

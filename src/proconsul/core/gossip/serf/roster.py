@@ -34,7 +34,7 @@ from proconsul.util.steps import Steps
 INTENTS_MAX = 4096
 """Intents that are kept for unknown names. Invented names must not fill the memory."""
 ERASED_PER_STEP = 16
-"""Forgetting a member causes a line in the log and an event."""
+"""How many members are forgotten in one step. Each causes a line in the log and an event."""
 _LOOKS_PER_ERASURE = 32
 """Forgetting a member takes about as long as looking at this many."""
 
