@@ -18,6 +18,7 @@ from proconsul.drivers.http.protocol import Admit, Handler, HttpConnection
 from proconsul.drivers.http.repeats import Repeatable, Repeats
 from proconsul.drivers.http.spool import Spools
 from proconsul.drivers.http.tls_listener import BACKLOG, TlsListener
+from proconsul.drivers.pace import Pace
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import TurnTime
 from proconsul.util.metrics import Metrics
@@ -59,6 +60,8 @@ class HttpServer:
         self.limits = limits or HttpLimits()
         self.kept = Spools(self.limits.spools_max)
         self.scope = TaskScope("http")
+        self.pace = Pace()
+        """Limits the time of all requests' tasks in one turn of the event loop."""
         self.closing = False
         self._metrics = metrics
         self._loop = asyncio.get_running_loop()

@@ -426,3 +426,29 @@ def test_a_client_with_many_connections_does_not_keep_another_one_waiting() -> N
 
     asyncio.run(run())
     assert answered.index("modest") == 1
+
+
+def test_the_tasks_of_requests_that_wake_together_continue_in_several_turns() -> None:
+    async def run() -> None:
+        gate, waiting, answered = asyncio.Event(), list[Request](), list[Request]()
+
+        async def slow(request: Request) -> Response:
+            waiting.append(request)
+            await gate.wait()
+            answered.append(request)
+            return Response(200)
+
+        server = HttpServer(slow)
+        server.pace.clock = lambda: len(answered) * 0.001
+        for _ in range(50):
+            connection = HttpConnection(server)
+            connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
+            connection.data_received(GET % 1)
+        await until(lambda: len(waiting) == 50)
+        gate.set()
+        while (before := len(answered)) < 50:
+            await asyncio.sleep(0)
+            assert len(answered) - before <= 4
+        await server.aclose(0)
+
+    uvloop.run(run())
