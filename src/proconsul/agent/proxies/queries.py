@@ -10,7 +10,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Hashable
 from contextvars import Context
-from functools import partial
 from typing import Any
 
 from msgspec import Struct
@@ -19,6 +18,7 @@ from msgspec.structs import replace
 from proconsul.agent.mesh.leaf import LeafManager
 from proconsul.domain.discovery_chain.graph import is_chain_error
 from proconsul.domain.errors import ACL_NOT_FOUND, is_permission_denied
+from proconsul.drivers.pace import Pace
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import Turns
 from proconsul.rpc.caller import RpcCaller
@@ -57,6 +57,8 @@ class Queries:
     ) -> None:
         self.datacenter, self.caller, self.leaves, self.turns = datacenter, caller, leaves, turns
         self._scope = scope
+        self._pace = Pace()
+        """The hundreds of queries of one proxy begin together, and often wake and end together."""
         self._running: dict[Key, tuple[Query, asyncio.Task[None]]] = {}
 
     def listen(self, key: Key, changed: asyncio.Event) -> Query:
@@ -65,7 +67,9 @@ class Queries:
             query = Query(self, key.token)
             # In a context of its own, because it belongs to no client and has no budget of time.
             name = f"watch {key.question.__name__}"
-            task = Context().run(self._scope.supervise, name, partial(query.run, key))
+            task = Context().run(
+                self._scope.supervise, name, lambda: self._pace.run(query.run(key))
+            )
             self._running[key] = (query, task)
         query = self._running[key][0]
         query.listeners.add(changed)

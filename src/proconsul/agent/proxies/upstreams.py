@@ -31,6 +31,7 @@ class Upstreams:
 
     def collect(self, wanted: catalog.Upstream, default_mode: str = "") -> Steps[Upstream | None]:
         """Returns None while its chain is not known. `default_mode` is the proxy's gateway mode."""
+        yield  # the first `get` starts a query, and a proxy may have hundreds of upstreams
         overrides = overrides_of(wanted, self._datacenter, default_mode)
         if wanted.destination_type == PREPARED_QUERY:
             return self._of_query(wanted, overrides)
