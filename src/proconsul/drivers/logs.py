@@ -38,6 +38,10 @@ _PASSING = re.compile(
 """The parts in which repetitions of the same message differ."""
 _LEFT_OUT = "left_out"
 """Attribute of a record: how many similar ones were not written since the last; None if it is not written."""
+_TEXT, _LINES = "full_text", "monitor_lines"
+"""Attributes of a record: its message, and its lines by format. They are made once for all outputs."""
+_PASSING_CHARS_MAX = 1024
+"""The rest of a message is compared as it is, because searching it would take milliseconds."""
 FILE_AGE_S = 24 * 3600.0
 
 
@@ -69,9 +73,13 @@ def _with_text(argument: object) -> object:
 
 def _text(record: logging.LogRecord) -> str:
     """Returns the message. Errors without a text are replaced in the record itself, for all its handlers."""
-    if isinstance(record.args, tuple):
-        record.args = tuple(_with_text(argument) for argument in record.args)
-    return record.getMessage()
+    text: str | None = getattr(record, _TEXT, None)
+    if text is None:
+        if isinstance(record.args, tuple):
+            record.args = tuple(_with_text(argument) for argument in record.args)
+        text = record.getMessage()
+        setattr(record, _TEXT, text)
+    return text
 
 
 def _message(record: logging.LogRecord) -> str:
@@ -92,7 +100,8 @@ class _Repeats:
     def take(self, record: logging.LogRecord, now: float) -> int | None:
         """Returns how often the message has come since it was written; None if it must not be written yet."""
         error = record.exc_info[1] if record.exc_info else None
-        text = _PASSING.sub("#", _text(record)[:LINE_CHARS_MAX])
+        text = _text(record)[:LINE_CHARS_MAX]
+        text = _PASSING.sub("#", text[:_PASSING_CHARS_MAX]) + text[_PASSING_CHARS_MAX:]
         what = hash((record.pathname, record.lineno, text, repr(error)))
         at, count = self._said.get(what, (-REPEAT_S, 0))
         if now - at < REPEAT_S:
@@ -249,12 +258,18 @@ class Monitor(logging.Handler):
         if len(self._lines) >= MONITOR_LINES_MAX:
             self.dropped += 1
             return
-        self._lines.append(self.format(record) + "\n")
-        self._wake()
+        lines, form = vars(record).setdefault(_LINES, {}), type(self.formatter)
+        if form not in lines:
+            lines[form] = self.format(record) + "\n"
+        self._lines.append(lines[form])
+        if len(self._lines) == 1:
+            self._wake()
 
     def take(self) -> str:
         """Returns the collected lines; "" if there are none."""
-        lines = [self._lines.popleft() for _ in range(len(self._lines))]
+        self.acquire()  # `emit` runs under this lock, and must see whether its line is the first
+        lines, self._lines = self._lines, deque()
+        self.release()
         return "".join(lines)
 
     @override

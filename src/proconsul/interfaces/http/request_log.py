@@ -24,6 +24,8 @@ SECRETS_MAX = 8
 """Each secret is searched for in the whole line. A URL with more of them is not shown at all."""
 ESCAPES_MAX = 512
 """A URL with more escaped characters is not shown, since decoding thousands takes milliseconds."""
+URL_BYTES_MAX = 4096
+"""A longer URL is not shown. Searching it for secrets would take milliseconds, and a cut could split one."""
 
 
 class FailedRequest:
@@ -50,6 +52,8 @@ def failed_request(request: Request, reason: str) -> str:
 
 def shown_url(target: bytes, secrets: Set[str] = frozenset()) -> str:
     """Returns a request's target without its own secrets and without those in `secrets`."""
+    if len(target) > URL_BYTES_MAX:
+        return _HIDDEN
     url, _, _ = target.partition(b"#")[0].decode("latin-1").partition(" ")
     path, mark, query = url.partition("?")
     if query.count("%") > ESCAPES_MAX:

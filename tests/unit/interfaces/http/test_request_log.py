@@ -90,3 +90,7 @@ def test_nothing_gives_a_token_away(before: bytes, after: bytes) -> None:
 
 def test_a_url_with_thousands_of_escapes_is_not_searched_but_hidden() -> None:
     assert shown_url(b"/v1/catalog/nodes?filter=" + b"%28" * 2000) == "<hidden>"
+
+
+def test_a_very_long_url_is_not_searched_but_hidden() -> None:
+    assert shown_url(b"/v1/kv/" + b"a" * 5000) == "<hidden>"
