@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -81,8 +82,11 @@ def entry_steps(raw: Any) -> Steps[c.ConfigEntry]:
     return entry
 
 
-def view(entry: Any) -> dict[str, Any]:
-    """Returns the JSON of an entry, or of a part of one. Omits the same fields as Go."""
+def view(entry: Any, show: Callable[[Any], Any] | None = None) -> dict[str, Any]:
+    """Returns the JSON of an entry, or of a part of one. Omits the same fields as Go.
+
+    `show` converts the values of its fields, in place of `value_view`.
+    """
     always = _ALWAYS.get(type(entry), frozenset())
     if isinstance(entry, c.ConfigEntry):
         always |= _ENTRY_ALWAYS
@@ -96,15 +100,16 @@ def view(entry: Any) -> dict[str, Any]:
             if value:  # Go's MarshalJSON writes this field before those of the embedded struct
                 durations[shown] = format_duration_ns(value)
         elif value or name in always or isinstance(value, msgspec.Struct):
-            found[shown] = _viewed(value)
+            found[shown] = (show or value_view)(value)
     return durations | found
 
 
-def _viewed(value: Any) -> Any:
+def value_view(value: Any) -> Any:
+    """Returns the JSON of a field's value."""
     if isinstance(value, msgspec.Struct):
         return view(value)
     if isinstance(value, list):
-        return [_viewed(item) for item in value]
+        return [value_view(item) for item in value]
     if isinstance(value, dict):
         if any(isinstance(item, msgspec.Struct) for item in value.values()):
             return {key: view(value[key]) for key in sorted(value)}

@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.forms import ConfigEntryError, entry_steps, make, view
+from proconsul.domain.config_entries.forms import (
+    ConfigEntryError,
+    entry_steps,
+    make,
+    value_view,
+    view,
+)
 from proconsul.domain.config_entries.messages import (
     ConfigEntryDeleteResponse,
     ConfigEntryRequest,
@@ -55,21 +64,31 @@ def config(api: HttpApi, ask: Ask) -> Answer:
     if not slash:
         return _list(api, ask, kind)
 
-    def render(out: ConfigEntryResponse) -> Response:
+    def render(out: ConfigEntryResponse) -> Answer:
         if out.entry is None:
             wanted = f"{go_quote(kind)} / {go_quote(name)}"
             raise HttpError(404, f"Config entry not found for {wanted}", api.meta(out))
-        return api.shared(ask, out, out.entry, view, api.meta(out))
+        return api.shared_tree(ask, out, out.entry, _tree(out.entry), api.meta(out))
 
     request = ConfigEntryQuery(kind=kind, name=name, **query_options(ask, api.config))
     return api.query("ConfigEntry.Get", request, render)
 
 
+def _tree(value: Any) -> Any:
+    """Returns the JSON of an entry or of a part of it, with `Rows` for its lists and maps of structs."""
+    if isinstance(value, Struct):
+        return view(value, _tree)
+    if isinstance(value, list) or (
+        isinstance(value, dict) and isinstance(next(iter(value.values()), None), Struct)
+    ):
+        return Rows(value, value_view, weigh=costly_bytes, split=_tree)
+    return value_view(value)
+
+
 def _list(api: HttpApi, ask: Ask, kind: str) -> Answer:
     def render(out: IndexedConfigEntries) -> Answer:
-        return api.shared_rows(
-            ask, out, Rows(out.entries, each(view), weigh=costly_bytes), api.meta(out)
-        )
+        rows = Rows(out.entries, each(view), weigh=costly_bytes, split=_tree)
+        return api.shared_rows(ask, out, rows, api.meta(out))
 
     request = ConfigEntryQuery(kind=kind, **query_options(ask, api.config))
     return api.query("ConfigEntry.List", request, render)

@@ -29,7 +29,7 @@ from proconsul.drivers.http import Response
 from proconsul.interfaces.http.answers import redirect
 from proconsul.interfaces.http.api import KV_HINT, Answer, HttpApi, complete, too_large
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.long_json import Rows
+from proconsul.interfaces.http.long_json import LIGHT_BYTES, Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import Ask, clean_path, is_clean, is_escaped, split_target
 from proconsul.util.errors import ProconsulError
@@ -152,12 +152,14 @@ def _get(api: HttpApi, ask: Ask, options: dict[str, Any]) -> Answer:
         return api.query("KVS.List", request, render_tree, heed_max_stale=False)
     _require_key(ask)
 
-    def render(out: IndexedDirEntries) -> Response:
+    def render(out: IndexedDirEntries) -> Answer:
         head = api.meta(out)
         if not out.entries:
             return Response(404, b"", head)
         if ask.params and ask.has("raw"):
             return Response(200, out.entries[0].value, head + _RAW_HEAD)
+        if len(out.entries[0].raw_value) > LIGHT_BYTES:
+            return api.shared_rows(ask, out, Rows(out.entries, entries_view, weigh=_size), head)
         return api.encoded(ask, to_json(entries_view(out.entries)), head)
 
     return api.query("KVS.Get", request, render, heed_max_stale=False)

@@ -114,14 +114,13 @@ def _upstream(up: Any) -> dict[str, Any]:
     view = {"DestinationType": up.destination_type}
     if up.destination_namespace:
         view["DestinationNamespace"] = up.destination_namespace
-    view |= {"DestinationName": up.destination_name, "Datacenter": up.datacenter}
+    view["DestinationName"], view["Datacenter"] = up.destination_name, up.datacenter
     if up.local_bind_address:
         view["LocalBindAddress"] = up.local_bind_address
-    return view | {
-        "LocalBindPort": up.local_bind_port,
-        "Config": free_form(up.config),
-        "MeshGateway": _filled((("Mode", up.mesh_gateway.mode),)),
-    }
+    view["LocalBindPort"] = up.local_bind_port
+    view["Config"] = up.config and free_form(up.config)
+    view["MeshGateway"] = {"Mode": up.mesh_gateway.mode} if up.mesh_gateway.mode else {}
+    return view
 
 
 def _expose(row: ExposeConfig) -> dict[str, Any]:
