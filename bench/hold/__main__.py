@@ -23,6 +23,7 @@ from pathlib import Path
 
 from bench.hold.agent_requests import AGENT_REQUESTS
 from bench.hold.cluster import Cluster, running
+from bench.hold.crowds import CROWDS
 from bench.hold.dns_questions import DNS_QUESTIONS
 from bench.hold.gossip_messages import GOSSIP_MESSAGES
 from bench.hold.hostile_peers import HOSTILE_PEERS
@@ -46,6 +47,7 @@ CONSUL = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/
 SCENARIOS = (
     *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *RPC_ENDPOINTS, *DNS_QUESTIONS,
     *LARGE_COMMANDS, *AGENT_REQUESTS, *TLS_HANDSHAKES, *XDS_REQUESTS, *HOSTILE_PEERS, *GOSSIP_MESSAGES,
+    *CROWDS,
 )  # fmt: skip
 
 

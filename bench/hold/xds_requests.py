@@ -13,8 +13,8 @@ from bench.hold.senders import SECONDS_MAX, Send, Target, described
 from bench.hold.state import NOBODY
 from envoy.service.discovery.v3 import discovery_pb2
 
-_METHOD = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
-_CLUSTERS = "type.googleapis.com/envoy.config.cluster.v3.Cluster"
+METHOD = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
+CLUSTERS = "type.googleapis.com/envoy.config.cluster.v3.Cluster"
 
 _REGISTER, _DEREGISTER = "/v1/agent/service/register", "/v1/agent/service/deregister"
 _GATEWAY = {"ID": "gateway", "Name": "gateway", "Kind": "mesh-gateway", "Port": 8443}
@@ -27,7 +27,7 @@ def open_grpc_port(target: Target) -> None:
 
 def _subscription(names: int) -> bytes:
     """A first request for so many clusters, about 4 MB long if there are 150,000."""
-    request = discovery_pb2.DeltaDiscoveryRequest(type_url=_CLUSTERS)
+    request = discovery_pb2.DeltaDiscoveryRequest(type_url=CLUSTERS)
     request.node.id = "nobody"
     request.resource_names_subscribe.extend(f"a cluster's name {number}" for number in range(names))
     encoded: bytes = request.SerializeToString()
@@ -51,7 +51,7 @@ def _asked(streams: int, names: int, repeated: int) -> Send:
             with grpc.secure_channel(
                 f"{target.leader}:{GRPC_PORT}", credentials, options
             ) as channel:
-                call = channel.stream_stream(_METHOD)
+                call = channel.stream_stream(METHOD)
                 for stream in [
                     call(iter([request] * repeated), timeout=SECONDS_MAX) for _ in range(10)
                 ]:

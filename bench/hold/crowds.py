@@ -1,0 +1,139 @@
+"""Many requests or queries that are short by themselves, but become ready in the same turn of the loop."""
+
+from __future__ import annotations
+
+import collections
+import json
+import queue
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+from bench.hold.cluster import GRPC_PORT, SERVER_NAME
+from bench.hold.http_writes import entry, in_turn
+from bench.hold.scenario import Scenario
+from bench.hold.senders import Target, described, exchange, hold, http
+from bench.hold.state import MANAGER, NOBODY, READER, WRITER
+from bench.hold.xds_requests import CLUSTERS, METHOD
+from envoy.service.discovery.v3 import discovery_pb2
+
+CROWD = 150
+"""An agent accepts 200 connections from one address."""
+_KEY = "/v1/kv/own/crowd"
+
+
+def _put(path: str, body: object) -> tuple[str, str, bytes]:
+    return "PUT", path, json.dumps(body).encode()
+
+
+def _gets(target: Target, paths: list[str], who: str) -> list[bytes]:
+    return [http("GET", path, token=target.token(who), close=True) for path in paths]
+
+
+def _events(target: Target) -> str:
+    """Events cannot be removed. An agent keeps the last 256."""
+    fired = [("PUT", f"/v1/event/fire/crowd-{number}", b"x" * 100) for number in range(256)]
+    in_turn(target, fired, 4, MANAGER)
+    return exchange({target.leader: _gets(target, ["/v1/event/list?pretty"] * CROWD, MANAGER)})
+
+
+def _large_entry(target: Target) -> str:
+    sources = [{"Name": f"service-{number}", "Action": "allow"} for number in range(1000)]
+    path = "/v1/config/service-intentions/crowd"
+    in_turn(target, [entry("service-intentions", "crowd", Sources=sources)], 1, MANAGER)
+    paths = [f"{path}?n={number}" for number in range(CROWD)]
+    answers = exchange({target.leader: _gets(target, paths, MANAGER)})
+    in_turn(target, [("DELETE", path, b"")], 1, MANAGER)
+    return answers
+
+
+def _large_value(target: Target) -> str:
+    def change() -> None:
+        time.sleep(1)
+        in_turn(target, [("PUT", _KEY, b"y" * 512_000)], 1)
+
+    in_turn(target, [("PUT", _KEY, b"x" * 512_000)], 1)
+    index = target.index(_KEY)
+    paths = [f"{_KEY}?index={index}&wait=5s&pretty&n={number}" for number in range(CROWD // 2)]
+    reads = _gets(target, paths, READER)
+    answers = exchange({target.leader: reads, target.cluster.client: reads}, meanwhile=change)
+    in_turn(target, [("DELETE", _KEY, b"")], 1)
+    return answers
+
+
+def _monitors(target: Target) -> str:
+    monitor = http("GET", "/v1/agent/monitor?loglevel=trace&logjson", token=target.token(READER))
+    refused = [
+        ("GET", f"/v1/kv/{number}{'%22' * escapes}", b"")
+        for number in range(100)
+        for escapes in (1300, 20_000)
+    ]
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(hold, target.leader, [monitor] * CROWD, seconds=3)
+        time.sleep(1)
+        return in_turn(target, refused, 10, NOBODY)
+
+
+def _upstreams(count: int) -> dict[str, object]:
+    upstreams = [
+        {"DestinationName": f"service-{number}", "LocalBindPort": 3000 + number}
+        for number in range(count)
+    ]
+    proxy = {"DestinationServiceName": "web", "Upstreams": upstreams}
+    return {"Kind": "connect-proxy", "Port": 2000, "Proxy": proxy}
+
+
+def _first_clusters(target: Target) -> str:
+    """Asks for the sidecar's clusters as an Envoy would, and leaves after the first answer."""
+    credentials = grpc.ssl_channel_credentials(target.cluster.ca_file.read_bytes())
+    options = (("grpc.ssl_target_name_override", SERVER_NAME),)
+    request = discovery_pb2.DeltaDiscoveryRequest(type_url=CLUSTERS)
+    request.node.id = "crowd"
+    outbox: queue.Queue[bytes | None] = queue.Queue()
+    outbox.put(request.SerializeToString())
+    with grpc.secure_channel(f"{target.leader}:{GRPC_PORT}", credentials, options) as channel:
+        stream = channel.stream_stream(METHOD)(
+            iter(outbox.get, None),
+            timeout=20,
+            metadata=(("x-consul-token", target.token(MANAGER)),),
+            wait_for_ready=True,
+        )
+        try:
+            answer = discovery_pb2.DeltaDiscoveryResponse.FromString(next(stream))
+        except grpc.RpcError:
+            return str(stream.code().name)
+        finally:
+            outbox.put(None)
+    return f"{len(answer.resources)} clusters"
+
+
+def _sidecar(target: Target) -> str:
+    sidecar = {"Name": "crowd", **_upstreams(400)}
+    in_turn(target, [_put("/v1/agent/service/register", sidecar)], 1, MANAGER)
+    with ThreadPoolExecutor(5) as pool:
+        answers = collections.Counter(pool.map(_first_clusters, [target] * 5))
+    in_turn(target, [("PUT", "/v1/agent/service/deregister/crowd", b"")], 1, MANAGER)
+    return described(answers)
+
+
+def _heavy_proxies(target: Target) -> str:
+    node = {"Node": "node-0", "SkipNodeUpdate": True}
+    ids = [f"crowd-{number}" for number in range(16)]
+    proxies = [{"ID": id_, "Service": "web", **_upstreams(1000)} for id_ in ids]
+    in_turn(target, [_put("/v1/catalog/register", {**node, "Service": p}) for p in proxies], 1)
+    paths = ["/v1/health/connect/web", "/v1/catalog/connect/web", "/v1/catalog/node/node-0"]
+    reads = _gets(target, paths, READER)
+    answers = exchange({target.leader: reads, target.cluster.client: reads})
+    removals = [_put("/v1/catalog/deregister", {"Node": "node-0", "ServiceID": id_}) for id_ in ids]
+    in_turn(target, removals, 1)
+    return answers
+
+
+CROWDS = (
+    Scenario("crowd: 150 lists of 256 events", MANAGER, _events),
+    Scenario("crowd: 150 reads of an entry with 1,000 sources", MANAGER, _large_entry),
+    Scenario("crowd: 150 blocking reads of a value of 512 KB", READER, _large_value),
+    Scenario("crowd: refused long URLs while 150 monitors are open", READER, _monitors),
+    Scenario("crowd: 5 Envoys of a sidecar with 400 upstreams", MANAGER, _sidecar),
+    Scenario("crowd: 16 proxies with 1,000 upstreams each", WRITER, _heavy_proxies),
+)
