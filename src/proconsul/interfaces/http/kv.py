@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 from urllib.parse import quote_plus
 
@@ -97,6 +97,15 @@ def _size(entry: DirEntry) -> int:
     return len(entry.key) + len(entry.raw_value)
 
 
+def _fields(entry: DirEntry) -> dict[str, Any]:
+    (shown,) = entries_view([entry])
+    return dict(zip(shown.__struct_encode_fields__, msgspec.structs.astuple(shown), strict=True))
+
+
+def _rows(entries: Sequence[DirEntry]) -> Rows[DirEntry]:
+    return Rows(entries, entries_view, weigh=_size, split=_fields)
+
+
 def kv(api: HttpApi, ask: Ask) -> Answer:
     """GET, PUT and DELETE of a key, or of all keys below a prefix."""
     options = query_options(ask, api.config)
@@ -147,7 +156,7 @@ def _get(api: HttpApi, ask: Ask, options: dict[str, Any]) -> Answer:
             head = api.meta(out)
             if not out.entries:
                 return Response(404, b"", head)
-            return api.shared_rows(ask, out, Rows(out.entries, entries_view, weigh=_size), head)
+            return api.shared_rows(ask, out, _rows(out.entries), head)
 
         return api.query("KVS.List", request, render_tree, heed_max_stale=False)
     _require_key(ask)
@@ -159,7 +168,7 @@ def _get(api: HttpApi, ask: Ask, options: dict[str, Any]) -> Answer:
         if ask.params and ask.has("raw"):
             return Response(200, out.entries[0].value, head + _RAW_HEAD)
         if len(out.entries[0].raw_value) > LIGHT_BYTES:
-            return api.shared_rows(ask, out, Rows(out.entries, entries_view, weigh=_size), head)
+            return api.shared_rows(ask, out, _rows(out.entries), head)
         return api.encoded(ask, to_json(entries_view(out.entries)), head)
 
     return api.query("KVS.Get", request, render, heed_max_stale=False)

@@ -67,6 +67,10 @@ class Rows(Generic[T]):
         self.content, self.view, self.weigh, self.split = content, view, weigh, split
 
 
+_APART = (Rows, dict, bytes)
+"""A map with such a value is written field by field. That saves formatting and copying a key's long value."""
+
+
 def trees(
     content: Sequence[T], split: Callable[[T], Any], weigh: Callable[[T], int] = lambda _: HEAVY
 ) -> Rows[T]:
@@ -167,7 +171,7 @@ def _write(body: _Body, tree: Any, newline: bytes) -> Steps[None]:
     """Writes a tree. `newline` is a line break with its indentation, or empty for compact JSON."""
     if isinstance(tree, Rows):
         yield from _write_rows(body, tree, newline)
-    elif isinstance(tree, dict) and any(isinstance(value, (Rows, dict)) for value in tree.values()):
+    elif isinstance(tree, dict) and any(isinstance(value, _APART) for value in tree.values()):
         inner = newline and newline + b"    "
         separator = b"{"
         for name, value in tree.items():
@@ -207,7 +211,7 @@ def _label(name: str, newline: bytes) -> bytes:
 
 def _value(value: Any, newline: bytes) -> bytes:
     data = encoded(value)
-    if not newline:
+    if not newline or isinstance(value, bytes):
         return data
     return msgspec.json.format(data, indent=4).replace(b"\n", newline)
 
