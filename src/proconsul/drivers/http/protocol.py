@@ -40,7 +40,7 @@ _IDLE = Phase.IDLE
 """Looking up a member of an enum is slow."""
 TASK_S, LARGE_READ_S = 0.0001, 0.0005
 """The estimated costs of a request's task, and of reading up to 256 KiB from a connection that was paused.
-Both happen in the next turn of the loop. Requests that it has no time for are better left unparsed."""
+Both happen in the next turn of the loop, where only the time of paced tasks is measured."""
 COUNTED_BYTES_MIN = 4096
 """Smaller amounts are not counted."""
 
@@ -127,7 +127,8 @@ class HttpConnection(asyncio.Protocol):
         if self._task is None:
             self._release_companions()
         elif not self._companions:
-            self._task.cancel()
+            # After its first step: before it, Python would warn that inner coroutines were never awaited.
+            asyncio.get_running_loop().call_soon(self._task.cancel)
 
     @override
     def eof_received(self) -> bool:
@@ -338,7 +339,10 @@ class HttpConnection(asyncio.Protocol):
             return
         grace_s = self._server.limits.half_close_grace_s
         self.deadline = self._server.now() + grace_s if self._eof else math.inf
-        work = self._server.pace.run(self._finish(answer, request))
+        work = self._finish(answer, request)
+        # Small writes are not paced. Spread over more turns, they would reach the disk in smaller batches.
+        if request.method != "PUT" or len(request.body) >= COUNTED_BYTES_MIN:
+            work = self._server.pace.run(work)
         self._task = self._server.scope.spawn("request", work)
         self._server.spend(TASK_S)
         if request.spool is not None:

@@ -61,7 +61,7 @@ class HttpServer:
         self.kept = Spools(self.limits.spools_max)
         self.scope = TaskScope("http")
         self.pace = Pace()
-        """Limits the time of all requests' tasks in one turn of the event loop."""
+        """Limits the time of the requests' tasks in one turn of the event loop."""
         self.closing = False
         self._metrics = metrics
         self._loop = asyncio.get_running_loop()
