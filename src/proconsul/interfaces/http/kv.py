@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 from urllib.parse import quote_plus
 
@@ -29,7 +29,7 @@ from proconsul.drivers.http import Response
 from proconsul.interfaces.http.answers import redirect
 from proconsul.interfaces.http.api import KV_HINT, Answer, HttpApi, complete, too_large
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.long_json import Rows
+from proconsul.interfaces.http.long_json import LIGHT_BYTES, Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import Ask, clean_path, is_clean, is_escaped, split_target
 from proconsul.util.errors import ProconsulError
@@ -97,6 +97,15 @@ def _size(entry: DirEntry) -> int:
     return len(entry.key) + len(entry.raw_value)
 
 
+def _fields(entry: DirEntry) -> dict[str, Any]:
+    (shown,) = entries_view([entry])
+    return dict(zip(shown.__struct_encode_fields__, msgspec.structs.astuple(shown), strict=True))
+
+
+def _rows(entries: Sequence[DirEntry]) -> Rows[DirEntry]:
+    return Rows(entries, entries_view, weigh=_size, split=_fields)
+
+
 def kv(api: HttpApi, ask: Ask) -> Answer:
     """GET, PUT and DELETE of a key, or of all keys below a prefix."""
     options = query_options(ask, api.config)
@@ -147,17 +156,19 @@ def _get(api: HttpApi, ask: Ask, options: dict[str, Any]) -> Answer:
             head = api.meta(out)
             if not out.entries:
                 return Response(404, b"", head)
-            return api.shared_rows(ask, out, Rows(out.entries, entries_view, weigh=_size), head)
+            return api.shared_rows(ask, out, _rows(out.entries), head)
 
         return api.query("KVS.List", request, render_tree, heed_max_stale=False)
     _require_key(ask)
 
-    def render(out: IndexedDirEntries) -> Response:
+    def render(out: IndexedDirEntries) -> Answer:
         head = api.meta(out)
         if not out.entries:
             return Response(404, b"", head)
         if ask.params and ask.has("raw"):
             return Response(200, out.entries[0].value, head + _RAW_HEAD)
+        if len(out.entries[0].raw_value) > LIGHT_BYTES:
+            return api.shared_rows(ask, out, _rows(out.entries), head)
         return api.encoded(ask, to_json(entries_view(out.entries)), head)
 
     return api.query("KVS.Get", request, render, heed_max_stale=False)
