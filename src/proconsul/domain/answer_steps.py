@@ -36,18 +36,23 @@ VALUES_BYTES_MAX = 256 * 1024
 PORTION_BYTES = 32 * 1024
 """The size of one step, which takes a fraction of a millisecond."""
 _ROWS = frozenset({Node, NodeService, ServiceNode, HealthCheck})
-"""These are never taken apart, since `domain.bounds` limits their size."""
+"""These are not taken apart, since `domain.bounds` limits their size."""
 _UPSTREAM_BYTES = 1024
 """An upstream takes as long to encode as this much text."""
+_PROXIES: dict[type, str] = {NodeService: "proxy", ServiceNode: "service_proxy"}
+_UPSTREAMS_MAX = VALUES_BYTES_MAX // _UPSTREAM_BYTES
+"""A row whose proxy has more upstreams is taken apart all the same."""
 _CONTAINERS = (list, dict, tuple)
 
 
 def _settings_bytes(proxy: ConnectProxyConfig, connect: ServiceConnect) -> int:
     """Estimates the settings of a proxy. Free-form ones count as large, since measuring them is slow."""
     upstreams = proxy.upstreams or ()
-    if proxy.config or connect.sidecar_service or any(row.config for row in upstreams):
-        return VALUES_BYTES_MAX // 2
-    return _UPSTREAM_BYTES * (len(upstreams) + len(proxy.expose.paths or ()))
+    size = _UPSTREAM_BYTES * (len(upstreams) + len(proxy.expose.paths or ()))
+    if size >= VALUES_BYTES_MAX // 2:
+        return size
+    is_free_form = proxy.config or connect.sidecar_service or any(row.config for row in upstreams)
+    return VALUES_BYTES_MAX // 2 if is_free_form else size
 
 
 _WEIGHTS: dict[type, Callable[[Any], int]] = {
@@ -70,6 +75,8 @@ def is_short(value: object) -> bool:
         rows = value.values() if isinstance(value, dict) else value
         return len(value) <= FEW_ROWS and _are_short(rows)
     type_: type = type(value)
+    if type_ in _PROXIES:
+        return len(getattr(value, _PROXIES[type_]).upstreams or ()) <= _UPSTREAMS_MAX
     for name in _nested_fields(type_):
         member = getattr(value, name)
         if member and not is_short(member):
@@ -83,9 +90,11 @@ def _are_short(rows: Collection[Any]) -> bool:
     if len(types) != 1:
         return all(map(is_short, rows))
     (type_,) = types
-    weigh = _WEIGHTS.get(type_)
-    if weigh is not None and len(rows) > 1 and sum(map(weigh, rows)) > VALUES_BYTES_MAX:
-        return False
+    if (weigh := _WEIGHTS.get(type_)) is not None:
+        if len(rows) == 1:
+            return all(map(is_short, rows))
+        if sum(map(weigh, rows)) > VALUES_BYTES_MAX:
+            return False
     if type_ in _CONTAINERS:
         inner = chain.from_iterable(map(dict.values, rows) if type_ is dict else rows)
         return max(map(len, rows)) <= FEW_ROWS and _are_short(list(inner))

@@ -153,7 +153,8 @@ def check_service(service: NodeService) -> list[str]:
     if proxy.config and (problem := free_form_problem(proxy.config, "Proxy.Config")):
         wrong.append(problem)
     for at, upstream in enumerate(proxy.upstreams or ()):
-        if problem := free_form_problem(upstream.config, f"Proxy.Upstreams[{at}].Config"):
+        config = upstream.config
+        if config and (problem := free_form_problem(config, f"Proxy.Upstreams[{at}].Config")):
             wrong.append(problem)
     if kind == CONNECT_PROXY:
         if not proxy.destination_service_name.strip():

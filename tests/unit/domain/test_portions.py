@@ -119,6 +119,14 @@ def test_a_few_heavy_rows_are_encoded_one_by_one(row: object) -> None:
     assert b"".join(parts) == encode(rows)
 
 
+def test_a_proxy_with_very_many_upstreams_is_taken_apart() -> None:
+    upstreams = [c.Upstream(destination_name=name) for name in NAMES[:1000]]
+    row = c.CheckServiceNode(service=c.NodeService(proxy=c.ConnectProxyConfig(upstreams=upstreams)))
+    parts = finished(encode_steps([row]))
+    assert len(parts) > 3
+    assert b"".join(parts) == encode([row])
+
+
 def test_an_answer_may_be_deeper_than_a_request() -> None:
     settings: dict[str, Any] = {"text": "x" * 100_000}
     for _ in range(60):

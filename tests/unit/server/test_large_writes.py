@@ -22,6 +22,7 @@ from proconsul.federation.locator import ADDRESSES_MAX, GatewayLocator
 from proconsul.federation.replication import diff
 from proconsul.rpc.table import Call
 from proconsul.server.kv import txn as transactions
+from proconsul.util.steps import Steps
 
 GATEWAYS = [gateway_node(("10.0.0.1", port), node=f"g{port}") for port in range(1, 1001)]
 
@@ -65,7 +66,12 @@ def test_the_services_of_a_transaction_are_encoded_one_by_one(
         encoded.append(type(value))
         return encode(value)
 
+    def noting_in_steps(value: Any) -> Steps[bytes]:
+        yield
+        return noting(value)
+
     monkeypatch.setattr(transactions, "encode", noting)
+    monkeypatch.setattr(transactions, "encode_joined", noting_in_steps)
     server, names = filled(), ("a", "b")
     ops = [
         txn.TxnOp(service=txn.TxnServiceOp("set", "other", c.NodeService(service=name)))

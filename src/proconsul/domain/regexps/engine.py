@@ -117,7 +117,7 @@ class Regexp:
             if best is None:
                 threads.append((self._start, None))
             live, won, visited = self._follow(threads, before, char, at)
-            if effort.spend(visited * PLACE_UNITS):
+            if effort.spend(visited * PLACE_UNITS) or at % 8 == 7:  # keeping the groups costs more
                 yield
             best = won or best
             threads = [

@@ -23,6 +23,7 @@ from proconsul.domain.operator import (
 from proconsul.drivers.http import Response
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.long_json import Rows, costly_bytes, each
 from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import Ask, parse_bool
 from proconsul.util.errors import ProconsulError
@@ -200,7 +201,8 @@ async def event_list(api: HttpApi, ask: Ask) -> Response:
         except TimeoutError:
             break
         await api.agent.turns.one_by_one()
-    return api.json(ask, [_event(heard) for heard in found], b"X-Consul-Index: %d\r\n" % index)
+    rows = Rows(found, each(_event), weigh=lambda heard: costly_bytes(heard.event))
+    return await api.long_json(ask, rows, b"X-Consul-Index: %d\r\n" % index)
 
 
 def _event(heard: HeardEvent) -> dict[str, Any]:

@@ -10,12 +10,12 @@ from msgspec.structs import replace
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.bounds import ITEMS_MAX, excess, excess_in_node, excess_in_service
-from proconsul.domain.definitions import multierror
+from proconsul.domain.answer_steps import is_short
+from proconsul.domain.bounds import ITEMS_MAX, excess, excess_in_node
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.messages import MessageType
 from proconsul.domain.row_bytes import check_bytes
-from proconsul.domain.validate import check_service, wrong_uuid
+from proconsul.domain.validate import wrong_uuid
 from proconsul.drivers.gossip.pool import GossipPool
 from proconsul.rpc.methods import METHODS, Empty
 from proconsul.rpc.shared_reads import SharedReads
@@ -27,12 +27,12 @@ from proconsul.server.acl.vetting import (
     readable_services,
     visible_name,
 )
-from proconsul.server.catalog.checks import completed, with_checks, with_many_checks
 from proconsul.server.catalog.coordinates import Coordinates
 from proconsul.server.catalog.gateways import Gateways
 from proconsul.server.catalog.health import Health, wanted_tags
 from proconsul.server.catalog.internal import Internal
 from proconsul.server.catalog.near import near
+from proconsul.server.catalog.registration import prepared_command, prepared_registration
 from proconsul.server.catalog.write_rights import vet_deregister, vet_register
 from proconsul.server.context import ServerContext
 from proconsul.server.large_values import LargeValues
@@ -40,12 +40,11 @@ from proconsul.server.reads import RequestError, Sharing, count_query, refuse, s
 from proconsul.server.subject import Subject
 from proconsul.state.catalog_queries import CatalogQueries, has_meta, service_node
 from proconsul.state.watch import Answer
-from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, mapped, ordered
+from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, finished, mapped, ordered
 
 MESH_GATEWAYS_MAX = 512
 """The limit for one datacenter. Every server compares all of them after each change, and the leader sends
 them to all datacenters."""
-_ANY_ADDRESSES = frozenset({"0.0.0.0", "::", "[::]"})
 
 
 class Catalog:
@@ -61,22 +60,15 @@ class Catalog:
         if not request.address and not request.skip_node_update:
             raise RequestError("Must provide address if SkipNodeUpdate is not set")
         refuse(excess(Checks=request.checks) or excess_in_node(request.as_node(), "NodeMeta"))
-        service = request.service
-        if service is not None:
-            service = prepared_service(service)
-        checks = list(request.checks or ())
-        if request.check is not None:
-            checks.append(request.check)
-        request, encoded = replace(request, service=service, check=None), b""
-        if len(checks) > ROWS_PER_STEP:
-            request, encoded = await self._context.turns.run(with_many_checks(request, checks))
+        if len(request.checks or ()) > ROWS_PER_STEP or not is_short(request.service):
+            request, encoded = await self._context.turns.run(prepared_command(request))
         else:
-            request = with_checks(request, [completed(check, request.node) for check in checks])
+            request, encoded = finished(prepared_registration(request)), b""
         if not call.authorizer.is_unrestricted():
             await self._context.settled(MessageType.REGISTER, request)
         vet_register(request, call.authorizer, self._context.store.catalog)
-        if service is not None:
-            refuse_surplus_gateway(request.node, service, self._context.store.catalog)
+        if request.service is not None:
+            refuse_surplus_gateway(request.node, request.service, self._context.store.catalog)
         await self._context.apply(MessageType.REGISTER, request, encoded=encoded)
         return Empty()
 
@@ -275,20 +267,6 @@ def check_node(name: str, node_id: str) -> None:
         raise RequestError("Must provide node")
     if node_id and (reason := wrong_uuid(node_id)):
         raise RequestError(f"Bad node ID: {reason}")
-
-
-def prepared_service(service: c.NodeService) -> c.NodeService:
-    """Returns the service with its defaults. Raises `RequestError`. The state checks metadata and weights."""
-    refuse(excess_in_service(service))
-    if problems := check_service(service):
-        raise RequestError(multierror(problems))
-    if not service.id and service.service:
-        service = replace(service, id=service.service)
-    if service.id and not service.service:
-        raise RequestError("Must provide service name with ID")
-    if service.address in _ANY_ADDRESSES:
-        raise RequestError("Invalid service address")
-    return service
 
 
 def refuse_surplus_gateway(node: str, service: c.NodeService, stored: CatalogQueries) -> None:

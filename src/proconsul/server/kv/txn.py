@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode, is_byte_field, is_nil
 from proconsul.domain.bounds import excess_in_checks, excess_in_node
 from proconsul.domain.errors import DomainError
@@ -31,7 +32,8 @@ from proconsul.domain.txn import (
 )
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.catalog.endpoints import check_node, prepared_service, refuse_surplus_gateway
+from proconsul.server.catalog.endpoints import check_node, refuse_surplus_gateway
+from proconsul.server.catalog.registration import prepared_service
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.leader import LockDelays
 from proconsul.server.kv.txn_rights import GET, TxnRights
@@ -94,9 +96,9 @@ class Txn:
             found: list[TxnOp | str] = []
             for at, op in enumerate(ops):
                 try:
-                    found.append(checked := self._checked(op))
+                    found.append(checked := (yield from self._checked(op)))
                     if encoded is not None and op.service is not None:
-                        encoded[at] = Raw(encode(checked))
+                        encoded[at] = Raw((yield from encode_joined(checked)))
                 except DomainError as error:
                     found.append(str(error))
                 if op.kv is None:
@@ -123,7 +125,7 @@ class Txn:
         return prepared, errors
 
     @staticmethod
-    def _checked(op: TxnOp) -> TxnOp:
+    def _checked(op: TxnOp) -> Steps[TxnOp]:
         """Returns the operation with the defaults of a registration. Raises `RequestError`."""
         if not is_nil(op.intention):
             # Leaders write intentions to Raft directly. Consul accepts them here without checking any rights.
@@ -135,7 +137,7 @@ class Txn:
             check_node(node.node, node.id)
             refuse(excess_in_node(node))
         elif op.service is not None and op.service.verb != GET:
-            service = prepared_service(op.service.service)
+            service = yield from prepared_service(op.service.service)
             return replace(op, service=replace(op.service, service=service))
         elif op.check is not None and op.check.verb != GET:
             check = op.check.check

@@ -1,0 +1,62 @@
+"""Checks a registration and adds its defaults, in steps. Rights are checked in `write_rights`."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from proconsul.domain import catalog as c
+from proconsul.domain.answer_steps import encode_joined
+from proconsul.domain.bounds import excess_in_checks, excess_in_service
+from proconsul.domain.definitions import multierror
+from proconsul.domain.validate import check_service
+from proconsul.server.reads import RequestError, refuse
+from proconsul.util.steps import ROWS_PER_STEP, Steps
+
+_ANY_ADDRESSES = frozenset({"0.0.0.0", "::", "[::]"})
+
+
+def prepared_service(service: c.NodeService) -> Steps[c.NodeService]:
+    """Returns the service with its defaults. Raises `RequestError`. The state checks metadata and weights."""
+    refuse(excess_in_service(service))
+    if service.kind:  # each of the two checks takes milliseconds for the largest proxy
+        yield
+    if problems := check_service(service):
+        raise RequestError(multierror(problems))
+    if not service.id and service.service:
+        service = replace(service, id=service.service)
+    if service.id and not service.service:
+        raise RequestError("Must provide service name with ID")
+    if service.address in _ANY_ADDRESSES:
+        raise RequestError("Invalid service address")
+    return service
+
+
+def prepared_registration(request: c.RegisterRequest) -> Steps[c.RegisterRequest]:
+    """Returns the request with all defaults, and with all checks in `checks`. Raises `RequestError`."""
+    service = request.service and (yield from prepared_service(request.service))
+    checks = []
+    for check in filter(None, (*(request.checks or ()), request.check)):
+        checks.append(_completed(check, request.node))
+        if len(checks) % ROWS_PER_STEP == 0:
+            yield
+    refuse(excess_in_checks(checks))
+    return replace(request, service=service, check=None, checks=checks or None)
+
+
+def prepared_command(request: c.RegisterRequest) -> Steps[tuple[c.RegisterRequest, bytes]]:
+    """Returns the prepared request and its encoding, for a large registration. Raises `RequestError`."""
+    request = yield from prepared_registration(request)
+    yield
+    encoded = yield from encode_joined(request)
+    return request, encoded
+
+
+def _completed(check: c.HealthCheck, node: str) -> c.HealthCheck:
+    return replace(
+        check,
+        node=check.node or node,
+        check_id=check.check_id or check.name,
+        type=check.type or check.definition.kind,
+        # The state copies them from the service, so the log need not repeat them.
+        service_tags=None if check.service_id else check.service_tags,
+    )
