@@ -193,3 +193,20 @@ def test_no_command_shows_in_an_older_snapshot(type_: MessageType, request_: obj
     expected, pieces = b"".join(fsm.snapshot()), fsm.snapshot()
     fsm.apply(20, encode_command(type_, request_))
     assert b"".join(pieces) == expected
+
+
+def test_a_snapshot_that_has_begun_a_node_does_not_show_its_later_rows(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def registration(name: str) -> bytes:
+        service, check = NodeService(id=name, service=name), HealthCheck(node="n", check_id=name)
+        request = RegisterRequest(node="n", address="10.0.0.1", service=service, check=check)
+        return encode_command(MessageType.REGISTER, request)
+
+    monkeypatch.setattr(snapshot, "_CHUNK_BYTES", 1)
+    fsm = Fsm()
+    fsm.apply(2, registration("early"))
+    expected, pieces = b"".join(fsm.snapshot()), fsm.snapshot()
+    first = next(pieces)
+    fsm.apply(3, registration("late"))
+    assert first + b"".join(pieces) == expected

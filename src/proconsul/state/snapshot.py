@@ -104,7 +104,9 @@ def _tombstones(indexes: SortedRows[int]) -> Iterator[tuple[MessageType, bytes]]
 def _registrations(
     keys: Iterable[str], moment: Moment[NodeRows]
 ) -> Iterator[tuple[MessageType, bytes]]:
-    for node, services, checks, _ in filter(None, map(moment.get, keys)):
+    for node, own_services, own_checks, _ in filter(None, map(moment.get, keys)):
+        # They are copied before the first record, since the moment's rows are only valid until then.
+        services, checks = own_services.copy(), own_checks.copy()
         request = _node_request(node)
         yield MessageType.REGISTER, encode(request)
         texts = chain(*(node.meta or {}).items(), *(node.tagged_addresses or {}).items())
