@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import msgpack
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -60,12 +62,10 @@ def test_error_round_trip(method: str, error: str) -> None:
 
 @settings(max_examples=500, deadline=None)
 @given(st.lists(st.binary(max_size=100), max_size=8))
-def test_noise(chunks: list[bytes]) -> None:
+def test_noise_is_refused_or_gives_bodies_that_it_contains(chunks: list[bytes]) -> None:
     decoder = request_decoder(bytes_max=4096)
-    try:
+    with suppress(WireError):
         for chunk in chunks:
             decoder.feed(chunk)
-            while decoder.next() is not None:
-                pass
-    except WireError:
-        pass
+            for request in iter(decoder.next, None):
+                assert b"".join(request.parts) in b"".join(chunks)

@@ -41,7 +41,7 @@ _UPSTREAM_BYTES = 1024
 """An upstream takes as long to encode as this much text."""
 _PROXIES: dict[type, str] = {NodeService: "proxy", ServiceNode: "service_proxy"}
 _UPSTREAMS_MAX = VALUES_BYTES_MAX // _UPSTREAM_BYTES
-"""A row whose proxy has more upstreams is taken apart all the same."""
+"""A service with more upstreams is encoded in parts, although its type is in `_ROWS`."""
 _CONTAINERS = (list, dict, tuple)
 
 
@@ -85,7 +85,7 @@ def is_short(value: object) -> bool:
 
 
 def _are_short(rows: Collection[Any]) -> bool:
-    """Returns `all(map(is_short, rows))`. Rows of one type are examined together, which is much faster."""
+    """Returns True if the rows may be encoded in one call. Rows of one type are examined together."""
     types = set(map(type, rows))
     if len(types) != 1:
         return all(map(is_short, rows))

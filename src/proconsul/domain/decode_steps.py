@@ -28,6 +28,8 @@ PIECE_BYTES = 2048
 """How much of a request is decoded in one call: half a millisecond, and up to 256 KiB of structs."""
 ANSWER_PIECE_BYTES = 32 * 1024
 """Answers have no empty structs, so the same time suffices for more bytes."""
+AT_ONCE_BYTES_MAX = 2 * ANSWER_PIECE_BYTES
+"""An answer or a committed command of up to this size is decoded in one call."""
 ITEMS_MAX = 8192
 """The limit for each list and map of a request."""
 VALUES_MAX = 100_000
@@ -64,7 +66,7 @@ def decode_steps(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
 
 def decode_answer(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
     """Decodes a server's answer or a committed command that fills `data`. Raises `WireError`."""
-    if len(data) <= 2 * ANSWER_PIECE_BYTES:
+    if len(data) <= AT_ONCE_BYTES_MAX:
         return decode(data, type_)
     if isinstance(type_, type) and issubclass(type_, SelfMarshalled):
         return (yield from type_.wire_steps(data))

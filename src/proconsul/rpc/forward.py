@@ -39,13 +39,13 @@ from proconsul.rpc.table import REQUEST_BYTES_MAX, Call, Endpoint, EndpointTable
 from proconsul.util import defaults
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.errors import ProconsulError, RemoteError
+from proconsul.util.steps import Steps
+from proconsul.util.throttle import News
 
 if TYPE_CHECKING:
     from proconsul.drivers.stream import PeerInfo
     from proconsul.util.clock import Rng
     from proconsul.util.metrics import Metrics
-from proconsul.util.steps import Steps
-from proconsul.util.throttle import News
 
 log = logging.getLogger("proconsul.rpc")
 

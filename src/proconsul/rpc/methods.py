@@ -43,7 +43,7 @@ class RaftStats(GoStruct, frozen=True, gc=False):
 _REGISTRATION_BYTES_MAX = 2 << 20
 """This allows the largest HTTP body, and 450 checks with outputs of the default size."""
 _LARGE: Any = {"request_bytes_max": LARGE_REQUEST_BYTES_MAX}
-_WITH_VALUES = frozenset({"KVS.Apply", "Txn.Apply", "Txn.Read"})
+_VALUES: Any = {**_LARGE, "has_values": True}
 _HERE, _DC, _LEADER, _PRIMARY = Route.HERE, Route.DATACENTER, Route.LEADER, Route.PRIMARY
 
 
@@ -75,12 +75,12 @@ _METHODS = (
     _read("Health.NodeChecks", o.NodeSpecificRequest, c.IndexedHealthChecks),
     _read("Health.ServiceChecks", o.ServiceSpecificRequest, c.IndexedHealthChecks),
     _read("Health.ServiceNodes", o.ServiceSpecificRequest, c.IndexedCheckServiceNodes),
-    _write("KVS.Apply", kv.KVSRequest, bool, **_LARGE),
+    _write("KVS.Apply", kv.KVSRequest, bool, **_VALUES),
     _read("KVS.Get", kv.KeyRequest, kv.IndexedDirEntries),
     _read("KVS.List", kv.KeyRequest, kv.IndexedDirEntries),
     _read("KVS.ListKeys", kv.KeyListRequest, kv.IndexedKeyList),
-    _write("Txn.Apply", txn.TxnRequest, txn.TxnResponse, **_LARGE),
-    _read("Txn.Read", txn.TxnReadRequest, txn.TxnReadResponse, **_LARGE),
+    _write("Txn.Apply", txn.TxnRequest, txn.TxnResponse, **_VALUES),
+    _read("Txn.Read", txn.TxnReadRequest, txn.TxnReadResponse, **_VALUES),
     _write("Session.Apply", ss.SessionRequest, str),
     _read("Session.Get", ss.SessionSpecificRequest, ss.IndexedSessions),
     _read("Session.List", ss.SessionSpecificRequest, ss.IndexedSessions),
@@ -212,4 +212,4 @@ def request_bytes_max(method: str) -> int:
 
 def has_values(method: str) -> bool:
     """Returns True if the size of a request also depends on the server's limits for values."""
-    return method in _WITH_VALUES
+    return method in METHODS and METHODS[method].has_values

@@ -71,6 +71,8 @@ class Method(Struct, frozen=True):
     datacenter_field: str = "datacenter"
     """The request's field with the datacenter that should answer."""
     request_bytes_max: int = REQUEST_BYTES_MAX
+    has_values: bool = False
+    """True if the server's limits for values and transactions apply to a request, too."""
     is_random: bool = False
     """True if equal requests get different answers, which spread the load."""
 

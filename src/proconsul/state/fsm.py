@@ -18,7 +18,7 @@ from proconsul.domain.base import decode
 from proconsul.domain.catalog import DeregisterRequest, RegisterRequest
 from proconsul.domain.connect import CA_LEAF_INCREMENT_INDEX, CALeafRequest, CARequest
 from proconsul.domain.coordinate import NodeCoordinate
-from proconsul.domain.decode_steps import decode_answer
+from proconsul.domain.decode_steps import AT_ONCE_BYTES_MAX, decode_answer
 from proconsul.domain.federation import FederationState, FederationStateRequest
 from proconsul.domain.kv import KVSRequest, TombstoneRequest
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
@@ -46,9 +46,6 @@ from proconsul.state.store import Store, set_autopilot
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps, finished
-
-_AT_ONCE_BYTES_MAX = 64 * 1024
-"""A larger command is decoded in steps, and without copying it first."""
 
 
 class _TxnFailedError(Exception):
@@ -95,7 +92,7 @@ class Fsm:
             request: Any
             if (type_ := _REQUESTS.get(number)) is None:
                 request = data[1:]
-            elif len(data) <= _AT_ONCE_BYTES_MAX:
+            elif len(data) <= AT_ONCE_BYTES_MAX:
                 # The bytes are copied, since a row would keep a memoryview, which needs 300 bytes more.
                 request = decode(data[1:], type_)
             else:
