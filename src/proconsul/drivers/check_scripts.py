@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import signal
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import NamedTuple
 
+from proconsul.drivers.commands import BUFFER_BYTES, CommandFailed, RunningCommand, start_command
 from proconsul.drivers.probes import ProbeError
 from proconsul.util.goduration import format_duration
 
-_READ_BYTES = 65536
 _PIPES_END_S = 1.0
 """Children of a script may keep its output open after it has ended. We wait for them no longer than this."""
 
@@ -57,50 +54,31 @@ def captured(data: bytes, size: int) -> str:
 async def run_script(args: Sequence[str], timeout_s: float, output_max: int) -> ScriptResult:
     """Runs a program to its end. Raises `ProbeError` if it cannot be started or takes too long."""
     try:
-        process = await asyncio.create_subprocess_exec(
-            *args,
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.STDOUT,
-            start_new_session=True,
-        )
-    except (OSError, ValueError) as error:
-        raise ProbeError(_start_failure(args[0], error)) from error
+        command = await start_command(args)
+    except CommandFailed as error:
+        raise ProbeError(_start_failure(args[0], error.__cause__)) from error
     tail = _Tail(output_max)
-    reading = asyncio.ensure_future(_read(process, tail))
+    reading = asyncio.ensure_future(_read(command, tail))
     try:
-        async with asyncio.timeout(timeout_s):
-            status = await process.wait()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_PIPES_END_S):
-                await asyncio.shield(reading)
+        async with command:
+            async with asyncio.timeout(timeout_s):
+                status = await command.status()
+            await asyncio.wait([reading], timeout=_PIPES_END_S)
     except TimeoutError:
-        _kill(process)
-        await process.wait()  # noqa: ASYNC120 - after a cancellation, nobody needs the result
         text = f"Timed out ({format_duration(timeout_s)}) running check"
         output = tail.text()
         raise ScriptTimeoutError(f"{text}\n\n{output}" if output else text) from None
-    except asyncio.CancelledError:
-        _kill(process)
-        raise
     finally:
         reading.cancel()
     return ScriptResult(status, tail.text())
 
 
-async def _read(process: asyncio.subprocess.Process, tail: _Tail) -> None:
-    assert process.stdout is not None
-    while data := await process.stdout.read(_READ_BYTES):
+async def _read(command: RunningCommand, tail: _Tail) -> None:
+    while data := await command.read(BUFFER_BYTES):
         tail.add(data)
 
 
-def _kill(process: asyncio.subprocess.Process) -> None:
-    """Kills the script and its children, which are in the same process group."""
-    with suppress(ProcessLookupError, PermissionError):
-        os.killpg(process.pid, signal.SIGKILL)
-
-
-def _start_failure(program: str, error: Exception) -> str:
+def _start_failure(program: str, error: BaseException | None) -> str:
     if isinstance(error, FileNotFoundError) and "/" not in program:
         return f'exec: "{program}": executable file not found in $PATH'
     reason = getattr(error, "strerror", "") or str(error)

@@ -6,38 +6,48 @@ import asyncio
 import contextlib
 import os
 import signal
+from asyncio.subprocess import Process, SubprocessStreamProtocol
 from collections.abc import AsyncIterator, Mapping, Sequence
 
 from proconsul.util.errors import ProconsulError
 
 END_S = 5.0
+"""How long we wait for a command that was killed."""
+BUFFER_BYTES = 65536
 
 
 class CommandFailed(ProconsulError):
-    """The command could not be started."""
+    """The command could not be started. Its `__cause__` is the system's error."""
 
 
 class RunningCommand:
     """A running command, whose stdout and stderr are one stream.
 
-    Use `async with`, which kills it at the end.
+    Use `async with`. At the end, it kills a command that still runs, together with its children, and closes
+    the pipes. Children of a command that has ended by itself keep running.
     """
 
-    def __init__(self, process: asyncio.subprocess.Process) -> None:
-        self._process = process
+    def __init__(
+        self, transport: asyncio.SubprocessTransport, streams: SubprocessStreamProtocol
+    ) -> None:
+        self._transport = transport
+        self._process = Process(transport, streams, asyncio.get_running_loop())
+
+    async def read(self, size: int) -> bytes:
+        """Returns up to `size` bytes of output as soon as there are any, and b"" at its end."""
+        assert self._process.stdout is not None
+        return await self._process.stdout.read(size)
 
     async def output(self, size: int, idle_s: float, silence_s: float) -> AsyncIterator[bytes]:
         """Yields output in pieces of at most `size` bytes, or less after `idle_s` seconds without more.
 
         An empty piece means that nothing came for `silence_s`.
         """
-        stdout = self._process.stdout
-        assert stdout is not None
         gathered = b""
         while True:
             try:
                 async with asyncio.timeout(idle_s if gathered else silence_s):
-                    more = await stdout.read(size - len(gathered))
+                    more = await self.read(size - len(gathered))
             except TimeoutError:
                 yield gathered
                 gathered = b""
@@ -59,12 +69,17 @@ class RunningCommand:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if self._process.returncode is None:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(self._process.pid, signal.SIGKILL)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(END_S):
-                    await self._process.wait()
+        try:
+            if self._process.returncode is None:
+                with contextlib.suppress(ProcessLookupError, PermissionError):
+                    os.killpg(self._process.pid, signal.SIGKILL)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(END_S):
+                        await self._process.wait()
+        finally:
+            # Otherwise the pipe of the output stays open until the last child has ended.
+            with contextlib.suppress(PermissionError):
+                self._transport.close()
 
 
 def shell_command(script: str) -> list[str]:
@@ -79,8 +94,10 @@ async def start_command(
     environment: Mapping[str, str] | None = None,
 ) -> RunningCommand:
     """Starts a command in its own process group. Raises `CommandFailed`."""
+    loop = asyncio.get_running_loop()
     try:
-        process = await asyncio.create_subprocess_exec(
+        transport, streams = await loop.subprocess_exec(
+            lambda: SubprocessStreamProtocol(BUFFER_BYTES, loop),
             *words,
             stdin=asyncio.subprocess.PIPE if stdin else asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
@@ -90,9 +107,9 @@ async def start_command(
         )
     except (OSError, ValueError) as error:
         raise CommandFailed(f"{words[0] if words else 'nothing'}: {error}") from error
-    if process.stdin is not None:
+    if streams.stdin is not None:
         # The command may end without reading its input, for which uvloop raises RuntimeError
         with contextlib.suppress(OSError, RuntimeError):
-            process.stdin.write(stdin)
-            process.stdin.close()
-    return RunningCommand(process)
+            streams.stdin.write(stdin)
+            streams.stdin.close()
+    return RunningCommand(transport, streams)

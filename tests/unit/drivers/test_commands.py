@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import time
 from pathlib import Path
 
@@ -28,27 +29,12 @@ def test_input_environment_and_status() -> None:
 def test_a_command_that_is_over_before_its_input_was_written_is_no_fault(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    class Over:
-        """As uvloop's transport of a process that has ended."""
+    def write(_writer: object, _data: bytes) -> None:
+        """Fails like uvloop's transport of a process that has ended."""
+        raise RuntimeError("unable to perform operation on it; the handler is closed")
 
-        def write(self, _data: bytes) -> None:
-            raise RuntimeError("unable to perform operation on it; the handler is closed")
-
-    class Process:
-        stdin, returncode = Over(), 0
-
-        async def wait(self) -> int:
-            return 0
-
-    async def create(*_words: str, **_how: object) -> Process:
-        return Process()
-
-    monkeypatch.setattr(asyncio, "create_subprocess_exec", create)
-
-    async def status() -> int:
-        return await (await start_command(["true"], stdin=b"x")).status()
-
-    assert asyncio.run(status()) == 0
+    monkeypatch.setattr(asyncio.StreamWriter, "write", write)
+    assert uvloop.run(output("exit 3", b"x")) == (b"", 3)
 
 
 def test_without_input_a_command_reads_its_end_at_once() -> None:
@@ -78,3 +64,18 @@ def test_the_end_of_the_block_kills_it_and_its_children(tmp_path: Path) -> None:
             return
         assert time.monotonic() < deadline, "a child outlived its command"
         time.sleep(0.01)
+
+
+def test_the_end_of_the_block_closes_a_pipe_that_a_child_still_holds() -> None:
+    async def is_closed() -> bool:
+        command = await start_command(shell_command("sleep 600 & echo $!"))
+        async with asyncio.timeout(60), command:
+            child = int(await command.read(100))
+            await command.status()
+        try:
+            async with asyncio.timeout(20):
+                return await command.read(100) == b""
+        finally:
+            os.kill(child, signal.SIGKILL)
+
+    assert uvloop.run(is_closed())
