@@ -25,7 +25,8 @@ from bench.hold.agent_requests import AGENT_REQUESTS
 from bench.hold.cluster import Cluster, running
 from bench.hold.crowds import CROWDS
 from bench.hold.dns_questions import DNS_QUESTIONS
-from bench.hold.gossip_messages import GOSSIP_MESSAGES
+from bench.hold.gossip_messages import GOSSIP_MESSAGES, INVENTED_MEMBERS
+from bench.hold.held_memory import HELD_MEMORY
 from bench.hold.hostile_peers import HOSTILE_PEERS
 from bench.hold.http_bodies import HTTP_BODIES
 from bench.hold.http_connections import HTTP_CONNECTIONS
@@ -48,7 +49,7 @@ CONSUL = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/
 SCENARIOS = (
     *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *RPC_ENDPOINTS, *DNS_QUESTIONS,
     *LARGE_COMMANDS, *AGENT_REQUESTS, *TLS_HANDSHAKES, *XDS_REQUESTS, *HOSTILE_PEERS, *GOSSIP_MESSAGES,
-    *CROWDS, *LARGE_RIGHTS,
+    *CROWDS, *LARGE_RIGHTS, *HELD_MEMORY, *INVENTED_MEMBERS,
 )  # fmt: skip
 
 
@@ -68,7 +69,7 @@ class Outcome:
     leadership_lost: bool
     members_failed: int
     memory_mb: float
-    """By how much the leader's memory grew at its peak."""
+    """The most by which the memory of one agent grew at its peak."""
     answers: str
 
     @property
@@ -90,8 +91,9 @@ class Outcome:
 def measure(cluster: Cluster, target: Target, scenario: Scenario) -> Outcome:
     """Sends one scenario's requests while the honest client asks."""
     before, failed = cluster.standing(), cluster.failed_members()
-    cluster.reset_peak_memory(before.leader)
-    memory = cluster.peak_memory_mb(before.leader)
+    for host in cluster.processes:
+        cluster.reset_peak_memory(host)
+    memory = {host: cluster.peak_memory_mb(host) for host in cluster.processes}
     with witness(before.leader, target.token(READER)) as honest:
         try:
             answers = scenario.send(Target(cluster, before.leader, target.tokens))
@@ -99,7 +101,7 @@ def measure(cluster: Cluster, target: Target, scenario: Scenario) -> Outcome:
             answers = str(error)
         waited = honest.longest()
     after = cluster.agreed()
-    grown = max(0.0, cluster.peak_memory_mb(before.leader) - memory)
+    grown = max(0.0, *(cluster.peak_memory_mb(host) - mb for host, mb in memory.items()))
     return Outcome(waited, after != before, cluster.failed_members() - failed, grown, answers)
 
 

@@ -12,7 +12,7 @@ import grpc
 from bench.hold.cluster import GRPC_PORT, SERVER_NAME
 from bench.hold.http_writes import entry, in_turn
 from bench.hold.scenario import Scenario
-from bench.hold.senders import Target, described, exchange, hold, http
+from bench.hold.senders import Send, Target, described, exchange, hold, http
 from bench.hold.state import MANAGER, NOBODY, READER, WRITER
 from bench.hold.xds_requests import CLUSTERS, METHOD
 from envoy.service.discovery.v3 import discovery_pb2
@@ -84,7 +84,7 @@ def _upstreams(count: int) -> dict[str, object]:
 
 
 def _first_clusters(target: Target) -> str:
-    """Asks for the sidecar's clusters as an Envoy would, and leaves after the first answer."""
+    """Asks for the proxy's clusters as an Envoy would, and leaves after the first answer."""
     credentials = grpc.ssl_channel_credentials(target.cluster.ca_file.read_bytes())
     options = (("grpc.ssl_target_name_override", SERVER_NAME),)
     request = discovery_pb2.DeltaDiscoveryRequest(type_url=CLUSTERS)
@@ -107,13 +107,32 @@ def _first_clusters(target: Target) -> str:
     return f"{len(answer.resources)} clusters"
 
 
-def _sidecar(target: Target) -> str:
-    sidecar = {"Name": "crowd", **_upstreams(400)}
-    in_turn(target, [_put("/v1/agent/service/register", sidecar)], 1, MANAGER)
-    with ThreadPoolExecutor(5) as pool:
-        answers = collections.Counter(pool.map(_first_clusters, [target] * 5))
-    in_turn(target, [("PUT", "/v1/agent/service/deregister/crowd", b"")], 1, MANAGER)
-    return described(answers)
+def _envoys(proxy: dict[str, object]) -> Send:
+    """Registers the proxy with the leader's agent, and connects five Envoys for it."""
+
+    def send(target: Target) -> str:
+        registration = _put("/v1/agent/service/register", {"Name": "crowd", **proxy})
+        in_turn(target, [registration], 1, MANAGER)
+        with ThreadPoolExecutor(5) as pool:
+            answers = collections.Counter(pool.map(_first_clusters, [target] * 5))
+        in_turn(target, [("PUT", "/v1/agent/service/deregister/crowd", b"")], 1, MANAGER)
+        return described(answers)
+
+    return send
+
+
+def _mesh_gateway(target: Target) -> str:
+    """The gateway needs a cluster for each service that has an instance in the mesh."""
+    node = {"Node": "meshed", "Address": "10.255.0.4"}
+    services = (
+        {"Service": f"service-{n}", "Port": 1, "Connect": {"Native": True}} for n in range(400)
+    )
+    in_turn(
+        target, [_put("/v1/catalog/register", {**node, "Service": s}) for s in services], 4, MANAGER
+    )
+    answers = _envoys({"Kind": "mesh-gateway", "Port": 8443})(target)
+    in_turn(target, [_put("/v1/catalog/deregister", node)], 1, MANAGER)
+    return answers
 
 
 def _heavy_proxies(target: Target) -> str:
@@ -134,6 +153,7 @@ CROWDS = (
     Scenario("crowd: 150 reads of an entry with 1,000 sources", MANAGER, _large_entry),
     Scenario("crowd: 150 blocking reads of a value of 512 KB", READER, _large_value),
     Scenario("crowd: refused long URLs while 150 monitors are open", READER, _monitors),
-    Scenario("crowd: 5 Envoys of a sidecar with 400 upstreams", MANAGER, _sidecar),
+    Scenario("crowd: 5 Envoys of a sidecar with 400 upstreams", MANAGER, _envoys(_upstreams(400))),
+    Scenario("crowd: 5 Envoys of a mesh gateway for 400 services", MANAGER, _mesh_gateway),
     Scenario("crowd: 16 proxies with 1,000 upstreams each", WRITER, _heavy_proxies),
 )

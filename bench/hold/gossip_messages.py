@@ -5,6 +5,8 @@ from __future__ import annotations
 import functools
 import os
 import struct
+import time
+import uuid
 from collections.abc import Callable
 
 from bench.hold.cluster import GOSSIP_PORT
@@ -58,6 +60,21 @@ def _strangers() -> bytes:
     return encode_push_pull(True, rows, b"")
 
 
+def _invented_servers(target: Target) -> str:
+    """Introduces 9,000 servers at addresses where nobody listens, and waits while they are dealt with."""
+    rows = []
+    for number in range(9000):
+        tags = {"role": "consul", "dc": "dc1", "id": str(uuid.uuid4()), "build": "1.8.7", "port": "8300",
+                "vsn": "2", "vsn_min": "2", "vsn_max": "3", "raft_vsn": "3", "acls": "1"}  # fmt: skip
+        address, meta = struct.pack(">I", 0x7F4D0001 + number), serf.encode_tags(tags, 4)
+        rows.append(NodeRow(tags["id"], address, GOSSIP_PORT, meta, 1, NodeState.ALIVE, _VERSIONS))
+    sent = hold(target.leader, [encode_push_pull(False, rows, b"")], GOSSIP_PORT)
+    time.sleep(2 * _SECONDS)
+    return (
+        f"{sent}, {len(target.cluster.ask('GET', '/v1/agent/members', host=target.leader))} members"
+    )
+
+
 def _small_messages(number: int) -> bytes:
     """A datagram of 250 messages of unknown kinds."""
     parts = [b"\xfa" + bytes((number & 255,))] * 250
@@ -90,3 +107,5 @@ GOSSIP_MESSAGES = (
     Scenario("gossip: 4,000 events", NOBODY, _sent(4000, _event)),
     Scenario("gossip: 100,000 strangers on a stream", NOBODY, _streamed(_strangers)),
 )  # fmt: skip
+INVENTED_MEMBERS = (Scenario("gossip: 9,000 invented servers", NOBODY, _invented_servers),)
+"""These come last, because the agents remember such members for days."""

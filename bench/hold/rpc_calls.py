@@ -23,7 +23,8 @@ _LISTS = (
 )  # fmt: skip
 
 
-def _call(method: str, *, token: str = "", **fields: object) -> bytes:
+def call(method: str, *, token: str = "", **fields: object) -> bytes:
+    """The bytes of one call to this datacenter."""
     body = {"Datacenter": "dc1", "Token": token, **fields}
     return encode_request(method, 1, msgpack.packb(body, use_bin_type=False))
 
@@ -35,7 +36,7 @@ def _calls(
     """`count` equal calls in one packet, to the leader or to all servers at once."""
 
     def send(target: Target) -> str:
-        packet = _CONSUL + _call(method, token=target.token(who), **fields) * count
+        packet = _CONSUL + call(method, token=target.token(who), **fields) * count
         hosts = target.cluster.servers if everywhere else (target.leader,)
         return exchange(
             {host: [packet] * connections for host in hosts}, RPC_PORT, RPC_ANSWER, count
@@ -45,7 +46,7 @@ def _calls(
 
 
 def _every_list(target: Target) -> str:
-    packets = [_CONSUL + _call(method) * 50 for method in _LISTS]
+    packets = [_CONSUL + call(method) * 50 for method in _LISTS]
     return exchange({target.leader: packets}, RPC_PORT, RPC_ANSWER, 50)
 
 
@@ -101,7 +102,7 @@ def _multiplexed(frames: bytes) -> Send:
     return send
 
 
-_LIST_KEYS = _call("KVS.List")
+_LIST_KEYS = call("KVS.List")
 _STREAMS = b"".join(
     frame(1, 1, 2 * n + 1, 0) + frame(0, 0, 2 * n + 1, len(_LIST_KEYS), _LIST_KEYS)
     for n in range(500)

@@ -22,6 +22,7 @@ from proconsul.server.catalog.endpoints import catalog
 from proconsul.server.config import ServerConfig
 from proconsul.server.federation_states.endpoints import federation_states
 from proconsul.server.kv.endpoints import key_value_store
+from proconsul.server.large_values import LargeValues
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.sessions.endpoints import sessions
@@ -79,6 +80,7 @@ class ServerInMemory:
     def __init__(self) -> None:
         self.fsm, self.index = Fsm(), 10
         self.metrics, self.rng, self.turns = Metrics(), random.Random(0), Turns()
+        self.large_values = LargeValues()
         address, identity = ("127.0.0.1", 8300), Identity("s1", "i", "dc1", "dc1")
         self.config = ServerConfig(
             identity,

@@ -23,7 +23,6 @@ from proconsul.cluster.tags import client_tags, lan_merge
 from proconsul.core.gossip.serf import MemberEvent, MemberEventKind
 from proconsul.domain import errors
 from proconsul.domain.base import encode
-from proconsul.domain.decode_steps import decode_answer
 from proconsul.domain.definitions import DefinitionError
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
 from proconsul.drivers.gossip.pool import GossipPool, PoolEvent
@@ -31,9 +30,10 @@ from proconsul.drivers.gossip.transport import SocketTransport
 from proconsul.drivers.loops import LoopThread
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.tls_config import TlsConfig, TlsContexts
-from proconsul.drivers.turns import Turns
+from proconsul.drivers.turns import BusyError, Turns
 from proconsul.rpc.dialer import HopError
 from proconsul.rpc.direct_dialer import DirectDialer
+from proconsul.rpc.expansion import decoded_answer
 from proconsul.rpc.forward import CALL_S
 from proconsul.rpc.grounds import Grounds
 from proconsul.rpc.limits import Rates
@@ -184,7 +184,9 @@ class Client:
             if server is not None:
                 try:
                     answer = await self.pool.rpc(server.destination, method, body, deadline)
-                    return await self.turns.run(decode_answer(answer, signature.response))
+                    return await decoded_answer(self.turns, signature, answer)
+                except BusyError:  # this agent is busy, and the server is not to blame
+                    raise
                 except ProconsulError as error:
                     failure = error
                     repeat = may_repeat(signature, error)

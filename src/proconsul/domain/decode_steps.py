@@ -18,7 +18,7 @@ from msgspec import Raw
 from proconsul.domain.base import SelfMarshalled, decode, non_optional
 from proconsul.util.errors import WireError
 from proconsul.util.nesting import is_deeper, items_in
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, Tally
 from proconsul.util.untracked import untracked
 from proconsul.wire.msgpack import unpack
 
@@ -34,6 +34,8 @@ ITEMS_MAX = 8192
 """The limit for each list and map of a request."""
 VALUES_MAX = 100_000
 """The limit for the items of all lists and maps together. They are freed, and often encoded, in one call."""
+ITEM_BYTES = 160
+"""About how much memory a decoded item needs, without its text."""
 TEXT_BYTES_MAX = 64 * 1024
 """The limit for a text in a request. No name or key in the path of an HTTP request can be longer."""
 LONG_TEXT_BYTES_MAX = 1 << 20
@@ -54,14 +56,20 @@ _HEADS = bytes((*_LISTS, *_MAPS))
 _TRUNCATED = "malformed msgpack: truncated"
 
 
-def decode_steps(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
-    """Decodes a request that fills `data`. Raises `WireError`."""
+def decode_steps(data: bytes | memoryview, type_: type[T], tally: Tally | None = None) -> Steps[T]:
+    """Decodes a request that fills `data`. Raises `WireError`.
+
+    The memory that the items of its lists and maps need is estimated, and added to `tally`.
+    """
     if isinstance(type_, type) and issubclass(type_, SelfMarshalled):
+        if tally is not None:  # every byte may be an item
+            tally.size += min(len(data), VALUES_MAX) * ITEM_BYTES
+            yield
         return (yield from type_.wire_steps(data))
     if len(data) <= PIECE_BYTES:
         _check_depth(data, 0)
         return decode(data, type_)
-    return (yield from Reader(data, trusted=False).last(type_))
+    return (yield from Reader(data, trusted=False, tally=tally).last(type_))
 
 
 def decode_answer(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
@@ -84,10 +92,12 @@ class Reader:
     and a larger one is taken apart.
     """
 
-    def __init__(self, data: bytes | memoryview, *, trusted: bool) -> None:
+    def __init__(
+        self, data: bytes | memoryview, *, trusted: bool, tally: Tally | None = None
+    ) -> None:
         self._data, self._at, self._trusted = memoryview(data), 0, trusted
         self._piece_bytes = ANSWER_PIECE_BYTES if trusted else PIECE_BYTES
-        self._values = 0
+        self._values, self._tally = 0, tally or Tally()
 
     def last(self, type_: type[T]) -> Steps[T]:
         """Returns the next value, after which the message must end. Raises `WireError`."""
@@ -180,8 +190,10 @@ class Reader:
         """Decodes a small value at level `depth`, and counts its items."""
         if not self._trusted:
             _check_depth(data, depth)
-            if len(self._data) > VALUES_MAX and not (field in _LONG_LISTS and type_ == list[str]):
-                self._values += items_in(unpack(data, items_max=len(data)))
+            items = items_in(unpack(data, items_max=len(data)))
+            self._tally.size += items * ITEM_BYTES
+            if not (field in _LONG_LISTS and type_ == list[str]):
+                self._values += items
                 if self._values > VALUES_MAX:
                     raise WireError(f"the lists and maps have more than {VALUES_MAX} items in all")
         return decode(data, type_)

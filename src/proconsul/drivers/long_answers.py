@@ -12,12 +12,12 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import Counter
 from collections.abc import Callable, Hashable
 from contextlib import closing
 from contextvars import Context
 from typing import Any, Generic, TypeVar
 
+from proconsul.drivers.quota import Quota
 from proconsul.drivers.turns import BUSY, UNTIMED, BusyError, Turns, budget_s, client
 from proconsul.util.steps import Steps, Tally
 
@@ -90,8 +90,7 @@ class LongAnswers:
     def __init__(self, turns: Turns) -> None:
         self.turns = turns
         self.lanes = [_Lane(*lane) for lane in LANES]
-        self._rows = 0
-        self._rows_of_clients = Counter[Hashable]()
+        self.rows = Quota(ROWS_MAX)
 
     def encoding(self, encode: Callable[[Tally], Steps[T]], rows: int) -> Encoding[T]:
         """Returns the encoding of an answer with this many rows. It begins when its result is requested.
@@ -99,21 +98,6 @@ class LongAnswers:
         `encode` may be called more than once, and adds the bytes that it makes to the tally.
         """
         return Encoding(self, encode, max(rows, MODERATE_ROWS))
-
-    def add_rows(self, owner: Hashable, rows: int) -> None:
-        """Counts the rows of an unfinished answer. Raises `BusyError` if there are too many already."""
-        limit = ROWS_MAX if rows > MODERATE_ROWS else 2 * ROWS_MAX
-        if self._rows >= limit or 2 * self._rows_of_clients[owner] >= limit:
-            raise BusyError(BUSY)
-        self._rows += rows
-        self._rows_of_clients[owner] += rows
-
-    def remove_rows(self, owner: Hashable, rows: int) -> None:
-        """Stops counting the rows of an answer that is finished or abandoned."""
-        self._rows -= rows
-        self._rows_of_clients[owner] -= rows
-        if not self._rows_of_clients[owner]:
-            del self._rows_of_clients[owner]
 
 
 class Encoding(Generic[T]):
@@ -162,7 +146,9 @@ class Encoding(Generic[T]):
 
     def _ask(self, asking: Hashable) -> asyncio.Future[T]:
         if self._result is None:
-            self._answers.add_rows(asking, self._rows)
+            is_moderate = self._rows <= MODERATE_ROWS
+            if not self._answers.rows.take(asking, self._rows, is_moderate=is_moderate):
+                raise BusyError(BUSY)
             self._result = asyncio.get_running_loop().create_future()
         if not self._result.done() and asking not in self._clients:
             self._clients[asking] = None
@@ -245,5 +231,5 @@ class Encoding(Generic[T]):
         self._release()
         for asking in self._clients:
             self._lane.stop_waiting(asking, self)
-        self._answers.remove_rows(next(iter(self._clients)), self._rows)
+        self._answers.rows.give_back(next(iter(self._clients)), self._rows)
         self._clients.clear()

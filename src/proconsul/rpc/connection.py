@@ -8,10 +8,12 @@ from __future__ import annotations
 import asyncio
 from typing import Generic, TypeVar
 
+from proconsul.domain.decode_steps import AT_ONCE_BYTES_MAX
 from proconsul.drivers.buffer import StreamError, joined
 from proconsul.drivers.stream import PushStream
 from proconsul.drivers.time_limit import TimeLimit
 from proconsul.rpc.errors import TransportError
+from proconsul.rpc.expansion import charge_answer
 from proconsul.rpc.yamux_session import YamuxSession
 from proconsul.rpc.yamux_stream import YamuxStream
 from proconsul.util.errors import RemoteError, WireError
@@ -36,9 +38,9 @@ class RpcClientStream(Generic[S]):
     async def call(self, method: str, body: bytes) -> bytes:
         """Returns the body of the answer.
 
-        Raises `RemoteError` or `TransportError`. Do not use the stream again after an error or a
-        cancellation: Consul's server closes it after errors of net/rpc, and Consul's client after
-        every error.
+        Raises `RemoteError`, `TransportError`, or `BusyError` if there is no memory for a long answer. Do not
+        use the stream again after an error or a cancellation: Consul's server closes it after errors of
+        net/rpc, and Consul's client after every error.
         """
         self._seq += 1
         sent = False
@@ -54,11 +56,14 @@ class RpcClientStream(Generic[S]):
                 self.stream.on_end(self.stream.abort)
                 await self.stream.drain()
                 self.stream.on_end(None)
-            decoder = self._decoder
+            decoder, uncounted = self._decoder, 0
             while (response := decoder.next()) is None:
                 data = await self.stream.read()
                 if not data:
                     raise StreamError("EOF")
+                if (uncounted := uncounted + len(data)) > AT_ONCE_BYTES_MAX:
+                    charge_answer(method, uncounted)
+                    uncounted = 0
                 decoder.feed(data)
         except (StreamError, WireError) as error:
             raise TransportError(

@@ -24,10 +24,10 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode
-from proconsul.domain.decode_steps import decode_answer, decode_steps
-from proconsul.domain.loose_fields import check_loose_fields
-from proconsul.drivers.turns import Turns, budget_s, caller, client
+from proconsul.drivers.quota import REQUESTS_BYTES_MAX, Account, Quota
+from proconsul.drivers.turns import BusyError, Turns, budget_s, caller, client
 from proconsul.rpc.dialer import Destination
+from proconsul.rpc.expansion import WAITING_BYTES_MAX, decoded_answer, decoded_request, limited_wait
 from proconsul.rpc.grounds import Grounds, current
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.methods import METHODS
@@ -39,7 +39,6 @@ from proconsul.rpc.table import REQUEST_BYTES_MAX, Call, Endpoint, EndpointTable
 from proconsul.util import defaults
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.errors import ProconsulError, RemoteError
-from proconsul.util.steps import Steps
 from proconsul.util.throttle import News
 
 if TYPE_CHECKING:
@@ -163,6 +162,7 @@ class Forwarder:
         self._failures = News()
         self._encodings = Encodings(server.turns)
         self._shared = SharedCalls()
+        self._memory, self._waiting = Quota(REQUESTS_BYTES_MAX), Quota(WAITING_BYTES_MAX)
         self._changed = asyncio.Event()
         self._under_way: dict[Destination, set[asyncio.Timeout]] = {}
 
@@ -183,16 +183,27 @@ class Forwarder:
     async def dispatch(self, name: str, body: bytes, peer: PeerInfo) -> list[bytes]:
         """Handles a call from the network. Returns the encoded answer in parts."""
         self._metrics.incr("consul.rpc.request", 1)
-        endpoint, host = self._table[name], peer.address[0]
+        endpoint, turns = self._table[name], self._server.turns
         self._server.request_limits.admit(endpoint.method, peer.address)
-        client.set((host,))
-        request = await self._server.turns.run(_decoded_request(body, endpoint.method))
-        if len(body) > REQUEST_BYTES_MAX:  # only such requests can have long lists of IDs
-            self._server.turns.freeing.add_among(msgspec.structs.astuple(request))
+        client.set((peer.address[0],))
+        with Account(self._memory) as account:
+            request = await turns.run(decoded_request(body, endpoint.method, account))
+            if len(body) > REQUEST_BYTES_MAX:  # only such requests can have long lists of IDs
+                turns.freeing.add_among(msgspec.structs.astuple(request))
+            if not account.size or not getattr(request, "min_query_index", 0):
+                return await self._encoded_answer(endpoint, request, body, peer)
+            with limited_wait(self._waiting, request, account.size) as limited:
+                if limited is not request:
+                    body = await turns.run(encode_joined(limited))
+                return await self._encoded_answer(endpoint, limited, body, peer)
+
+    async def _encoded_answer(
+        self, endpoint: Endpoint, request: Any, body: bytes, peer: PeerInfo
+    ) -> list[bytes]:
         acls, token = self._config.acls, getattr(request, "token", "")
         if acls and token and self._rights(request) is None:
             token = ""  # otherwise every invented token would get a share of its own
-        client.set(caller(host, token, acls=acls))
+        client.set(caller(peer.address[0], token, acls=acls))
         if (prepared := self._prepared(endpoint, request)) is not request:
             request, body = prepared, await self._server.turns.run(encode_joined(prepared))
         answer, value = await self._answer(endpoint, request, lambda: body, peer.address)
@@ -206,7 +217,7 @@ class Forwarder:
         if method.route is Route.PRIMARY and request.datacenter != self._config.datacenter:
             body = await self._server.turns.run(encode_joined(request))  # it may list all gateways
         answer, value = await self._answer(endpoint, request, lambda: body or encode(request), None)
-        return value if answer is None else await self._decoded(answer, method)
+        return value if answer is None else await decoded_answer(self._server.turns, method, answer)
 
     def try_call(self, name: str, request: Any) -> Any | None:
         """Returns the answer to a read if this server can give it at once; None if it has to wait.
@@ -262,12 +273,8 @@ class Forwarder:
     async def call_datacenter(self, name: str, datacenter: str, request: Any) -> Any:
         """Sends the request to a server of `datacenter`, regardless of the method's route."""
         method = METHODS[name]
-        return await self._decoded(
-            await self._to_datacenter(method, datacenter, request, encode(request)), method
-        )
-
-    async def _decoded(self, answer: bytes, method: Method) -> Any:
-        return await self._server.turns.run(decode_answer(answer, method.response))
+        answer = await self._to_datacenter(method, datacenter, request, encode(request))
+        return await decoded_answer(self._server.turns, method, answer)
 
     def _prepared(self, endpoint: Endpoint, request: Any) -> Any:
         """Returns the request with the endpoint's changes; the same object if there are none."""
@@ -428,7 +435,7 @@ class Forwarder:
                 async with outages.impatient(to, blocks=blocks) if impatient else nullcontext():
                     return await self._server.send(to, method.name, body, deadline)
             except (ProconsulError, TimeoutError) as error:
-                if isinstance(error, errors.DomainError | RemoteError):
+                if isinstance(error, errors.DomainError | RemoteError | BusyError):
                     raise
                 failure = error_for_caller(method, error)
                 self._server.failed_server(to)
@@ -456,14 +463,6 @@ class Forwarder:
 
     def _is_news(self, what: str) -> bool:
         return self._failures.is_news(what, asyncio.get_running_loop().time())
-
-
-def _decoded_request(body: bytes, method: Method) -> Steps[Any]:
-    """Decodes a request. Raises `WireError` if it is malformed, or would be unreadable in the log."""
-    request = yield from decode_steps(body, method.request)
-    if not method.is_read:
-        yield from check_loose_fields(request)
-    return request
 
 
 def _deadline(request: Any, now: float) -> float:

@@ -17,6 +17,7 @@ from proconsul.cluster.rate import Signal
 from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.rpc.blocking import BlockingLimits
+from proconsul.server.large_values import LargeValues
 from proconsul.server.under_way import WritesUnderWay, rows_of
 from proconsul.state.errors import StateError
 
@@ -64,6 +65,7 @@ class ServerContext:
         """The replicated state. It is the same object for as long as the server lives."""
         self.turns = turns
         """Shares the time of the event loop among answers that take long to compute."""
+        self.large_values = LargeValues()
         self.rng = random.SystemRandom()
         self.blocking_limits = BlockingLimits(config.default_query_s, config.max_query_s)
         self.primary_appeared = Signal()

@@ -22,7 +22,7 @@ AT_ONCE_MAX = 2
 
 
 class LargeValues:
-    """Limits the concurrent writes of more than `LARGE_BYTES`, for the endpoints that share an instance."""
+    """Limits the concurrent writes of more than `LARGE_BYTES` on one server."""
 
     def __init__(self) -> None:
         self._slots = FairSlots(AT_ONCE_MAX)

@@ -59,7 +59,7 @@ class Effort:
 
 
 class Tally:
-    """Counts the bytes that an encoding has made so far, so that they can be limited between its steps."""
+    """Counts the bytes that a computation has made so far, so that they can be limited between its steps."""
 
     __slots__ = ("size",)
 

@@ -117,7 +117,7 @@ def test_abandoned_and_failed_answers_give_their_places_back() -> None:
                 await _ask("one", world.answers.encoding(failing, 0))
         assert await _ask("one", world.encoding("last", 20 * MIB)) == "last"
         assert not any(lane._holders or lane._waiting for lane in world.answers.lanes)
-        assert not world.answers._rows_of_clients
+        assert not world.answers.rows.used
 
     asyncio.run(run())
 

@@ -16,10 +16,11 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.base import decode, encode
+from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.drivers.raft.errors import ApplyTimeout, Halted
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PeerInfo
-from proconsul.drivers.turns import ANONYMOUS, Turns, budget_s, client
+from proconsul.drivers.turns import ANONYMOUS, BusyError, Turns, budget_s, client
 from proconsul.rpc import forward, outages
 from proconsul.rpc.dialer import Destination, Hop, HopError
 from proconsul.rpc.forward import ForwardConfig, Forwarder
@@ -706,3 +707,73 @@ def test_equal_reads_from_another_datacenter_share_the_next_request_and_writes_d
 
     assert virtual_time.run(sent("KVS.Get", THERE, ANSWER)) == 2
     assert virtual_time.run(sent("KVS.Apply", WRITE, True)) == 10
+
+
+def _large_query(items: int) -> bytes:
+    tags = [f"{number:x}" for number in range(items)]
+    return encode(ServiceSpecificRequest(service_tags=tags, min_query_index=1))
+
+
+def _waiting_forwarder(waits_ns: list[int], release: asyncio.Event) -> Forwarder:
+    async def wait(request: Any, _call: Call) -> Any:
+        waits_ns.append(request.max_query_time_ns)
+        await release.wait()
+        return c.IndexedCheckServiceNodes()
+
+    table = EndpointTable([Endpoint(METHODS["Health.ServiceNodes"], Cost.ROWS, wait)])
+    config = ForwardConfig("dc1", "dc1")
+    return Forwarder(config, _Server(is_leader=True), table, Metrics(), random.Random(0))
+
+
+async def _crowd(forwarder: Forwarder, body: bytes, count: int) -> list[asyncio.Task[list[bytes]]]:
+    """Sends `count` calls, each after the one before has been decoded."""
+    calls = []
+    for _ in range(count):
+        calls.append(asyncio.create_task(forwarder.dispatch("Health.ServiceNodes", body, PEER)))
+        await asyncio.sleep(1)
+    return calls
+
+
+def test_what_requests_expand_to_is_limited_over_all_streams(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(forward, "REQUESTS_BYTES_MAX", 8 << 20)
+
+    async def test() -> None:
+        waits_ns, release, body = list[int](), asyncio.Event(), _large_query(8000)
+        assert len(body) < 40_000
+        forwarder = _waiting_forwarder(waits_ns, release)
+        calls = await _crowd(forwarder, body, 6)
+        release.set()
+        results = await asyncio.gather(*calls, return_exceptions=True)
+        assert [isinstance(result, BusyError) for result in results] == [False] * 4 + [True] * 2
+        assert await forwarder.dispatch("Health.ServiceNodes", body, PEER), "there is room again"
+
+    virtual_time.run(test())
+
+
+def test_large_blocking_queries_wait_briefly_once_they_hold_too_much(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(forward, "WAITING_BYTES_MAX", 64 << 10)
+
+    async def test() -> list[int]:
+        waits_ns, release = list[int](), asyncio.Event()
+        forwarder = _waiting_forwarder(waits_ns, release)
+        calls = await _crowd(forwarder, _large_query(1000), 2)
+        calls += await _crowd(forwarder, _large_query(10), 1)
+        release.set()
+        await asyncio.gather(*calls)
+        await asyncio.gather(*await _crowd(forwarder, _large_query(1000), 1))
+        return waits_ns
+
+    first, second, small, later = virtual_time.run(test())
+    assert first == small == later == 0, "they wait for the default time"
+    assert 0 < second < 1e9
+
+
+def test_a_lack_of_memory_here_is_not_blamed_on_another_datacenter() -> None:
+    server = _Server(known={"dc2": [_to("s1", "dc2")]}, outcomes=[BusyError("busy")])
+    with pytest.raises(BusyError):
+        _call(_forwarder(server), "KVS.Get", THERE)
+    assert server.failed == []

@@ -8,7 +8,9 @@ from pathlib import Path
 import pytest
 from rpc_support import NativeDialer, Service, contexts, run, soon
 
+from proconsul.drivers.quota import Account, Quota
 from proconsul.drivers.stream import PushStream, memory_pair
+from proconsul.drivers.turns import BusyError
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.errors import DeadlineError, TransportError
@@ -294,3 +296,21 @@ def test_a_retired_connection_ends_with_its_last_call_while_new_ones_dial() -> N
         await pool.aclose()
 
     virtual_time.run(test())
+
+
+def test_a_long_answer_is_refused_while_it_arrives_unless_it_is_that_of_a_write() -> None:
+    body = b"\xdb" + (1_000_000).to_bytes(4, "big") + bytes(1_000_000)
+
+    async def test() -> None:
+        pool, dialer = build()
+        quota = Quota(1000)
+        quota.take("another client", 2000)
+        with Account(quota):
+            with pytest.raises(BusyError):
+                await pool.rpc(S1, "KVS.List", body, soon())
+            assert await pool.rpc(S1, "Txn.Apply", body, soon()) == body
+        assert await pool.rpc(S1, "KVS.List", body, soon()) == body
+        assert len(dialer.dialled) == 1
+        await pool.aclose()
+
+    run(test)

@@ -52,10 +52,15 @@ def parse_json(body: bytes) -> Any:
     return finished(json_steps(body))
 
 
+def punctuation(body: bytes) -> tuple[int, int]:
+    """Returns upper bounds for the number of lists and maps in a JSON text, and for that of its values."""
+    containers = body.count(b"{") + body.count(b"[")
+    return containers, containers + body.count(b",")  # punctuation in texts counts, too
+
+
 def json_steps(body: bytes) -> Steps[Any]:
     """Does the same as `parse_json`, in steps."""
-    containers = body.count(b"{") + body.count(b"[")
-    values = containers + body.count(b",")  # punctuation in texts counts, too
+    containers, values = punctuation(body)
     if values > VALUES_MAX:
         raise GoDecodeError(f"more than {VALUES_MAX} values in one request")
     if not body.strip():

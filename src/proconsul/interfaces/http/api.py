@@ -16,11 +16,14 @@ from msgspec import Struct
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.cache_types import CacheType
+from proconsul.domain.decode_steps import ITEM_BYTES
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.golang.json import to_json
-from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.domain.golang.parse import VALUES_MAX, GoDecodeError, punctuation
 from proconsul.drivers.fair_slots import FairSlots
 from proconsul.drivers.http import Request, Response
+from proconsul.drivers.http.protocol import COUNTED_BYTES_MIN
+from proconsul.drivers.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
 from proconsul.drivers.turns import budget_s, caller, client
 from proconsul.interfaces.http.answers import (
     JSON_HEAD,
@@ -115,6 +118,7 @@ class HttpApi:
         self.profiler = Profiler()
         self.encodings = SharedEncodings(agent.turns)
         self.estates = FairSlots(ESTATES_MAX)
+        self._memory = Quota(REQUESTS_BYTES_MAX)
         self._exact = {p: r for p, r in routes.items() if not p.endswith("/")}
         self._below = {p: r for p, r in routes.items() if p.endswith("/")}
         self._head = b"".join(
@@ -376,21 +380,24 @@ class HttpApi:
             token = ""  # otherwise every invented token would count as another client
         client.set(caller(request.peer[0], token, acls=acls))
         budget_s.set(route.cost.computing_s)
-        if len(request.body) > VETTED_BYTES_MIN:
-            return self._ask_vetted(route, ask)
+        if len(request.body) > COUNTED_BYTES_MIN:
+            return self._ask_large(route, ask)
         return route.handler(self, ask)
 
-    async def _ask_vetted(self, route: Route, ask: Ask) -> Response:
-        """Answers a request with a large body, unless its token allows no writes at all."""
-        size = len(ask.request.body)
-        if route.pattern not in _OWN_LIMITS and (refusal := _body_too_large(size)) is not None:
+    async def _ask_large(self, route: Route, ask: Ask) -> Response:
+        """Answers a request with a large body, if its token may send it and there is memory to decode it."""
+        body = ask.request.body
+        if route.pattern not in _OWN_LIMITS and (refusal := _body_too_large(len(body))) is not None:
             return refusal
-        authorizer = await self.agent.access.authorizer(self.token(ask))
-        if not authorizer.writes_anything() and not authorizer.acl_read():
-            raise PermissionDeniedError
-        await self.agent.turns.one_by_one()  # merely copying such a body takes a millisecond
-        answer = route.handler(self, ask)
-        return answer if isinstance(answer, Response) else await answer
+        if len(body) > VETTED_BYTES_MIN:
+            authorizer = await self.agent.access.authorizer(self.token(ask))
+            if not authorizer.writes_anything() and not authorizer.acl_read():
+                raise PermissionDeniedError
+            await self.agent.turns.one_by_one()  # merely copying such a body takes a millisecond
+        if route.pattern != "/v1/kv/":
+            _, values = punctuation(body)
+            charge(2 * ITEM_BYTES * min(values, VALUES_MAX))  # once as JSON, and once as structs
+        return await complete(route.handler(self, ask))
 
     def _check(self, route: Route, path: str, request: Request) -> Response | None:
         """Applies the rules that do not need the body, and answers OPTIONS. Raises `HttpError`."""
@@ -425,7 +432,8 @@ class HttpApi:
         started: float,
     ) -> Response:
         try:
-            answer = await coming
+            with Account(self._memory):
+                answer = await coming
         except Exception as error:  # noqa: BLE001 - the edge where all errors become answers
             answer = self._failed(request, error, route)
         if not self._finish(answer, request, route, started):

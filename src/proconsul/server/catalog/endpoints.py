@@ -35,7 +35,6 @@ from proconsul.server.catalog.near import near
 from proconsul.server.catalog.registration import prepared_command, prepared_registration
 from proconsul.server.catalog.write_rights import vet_deregister, vet_register
 from proconsul.server.context import ServerContext
-from proconsul.server.large_values import LargeValues
 from proconsul.server.reads import RequestError, Sharing, count_query, refuse, scan
 from proconsul.server.subject import Subject
 from proconsul.state.catalog_queries import CatalogQueries, has_meta, service_node
@@ -217,7 +216,7 @@ class Catalog:
 
     def endpoints(self) -> list[Endpoint]:
         """All of `Catalog` except for gateways."""
-        register = LargeValues().in_turn(self.register, _text_bytes)
+        register = self._context.large_values.in_turn(self.register, _text_bytes)
         return [
             Endpoint(METHODS["Catalog.Register"], Cost.WRITE, register),
             Endpoint(METHODS["Catalog.Deregister"], Cost.WRITE, self.deregister, _of_node),

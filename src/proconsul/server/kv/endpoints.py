@@ -19,7 +19,6 @@ from proconsul.server.acl.vetting import require
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.leader import LockDelays, reap_forever
 from proconsul.server.kv.txn import Txn
-from proconsul.server.large_values import LargeValues
 from proconsul.server.reads import RequestError, Sharing, read, scan
 from proconsul.server.subject import Subject
 from proconsul.state.watch import Answer
@@ -109,13 +108,13 @@ def key_value_store(context: ServerContext) -> Subject:
     """All of `KVS` and `Txn`. The leader forgets old deletions."""
     lock_delays = LockDelays(time.monotonic)
     context.store.on_lock_delay = lock_delays.begin
-    kvs, large = Kvs(context, lock_delays), LargeValues()
-    apply = large.in_turn(kvs.apply, lambda request: len(request.dir_ent.raw_value))
+    kvs = Kvs(context, lock_delays)
+    apply = context.large_values.in_turn(kvs.apply, lambda request: len(request.dir_ent.raw_value))
     endpoints = [
         Endpoint(METHODS["KVS.Apply"], Cost.WRITE, apply),
         Endpoint(METHODS["KVS.Get"], Cost.POINT, kvs.get),
         Endpoint(METHODS["KVS.List"], Cost.ROWS, kvs.list),
         Endpoint(METHODS["KVS.ListKeys"], Cost.ROWS, kvs.list_keys),
-        *Txn(context, lock_delays).endpoints(large),
+        *Txn(context, lock_delays).endpoints(),
     ]
     return Subject(endpoints, duties={"tombstones": lambda: reap_forever(context)})

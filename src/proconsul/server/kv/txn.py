@@ -37,7 +37,6 @@ from proconsul.server.catalog.registration import prepared_service
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.leader import LockDelays
 from proconsul.server.kv.txn_rights import GET, TxnRights
-from proconsul.server.large_values import LargeValues
 from proconsul.server.reads import RequestError, meta, refuse
 from proconsul.state.txn import Outcome, Results, Tree
 from proconsul.util.goquote import go_quote
@@ -184,10 +183,14 @@ class Txn:
         allowed = _allowed(results, call.authorizer)
         return TxnReadResponse(results=await self._context.turns.run(allowed), **head)
 
-    def endpoints(self, large: LargeValues) -> list[Endpoint]:
+    def endpoints(self) -> list[Endpoint]:
         """All of `Txn`."""
         return [
-            Endpoint(METHODS["Txn.Apply"], Cost.WRITE, large.in_turn(self.apply, _value_bytes)),
+            Endpoint(
+                METHODS["Txn.Apply"],
+                Cost.WRITE,
+                self._context.large_values.in_turn(self.apply, _value_bytes),
+            ),
             Endpoint(METHODS["Txn.Read"], Cost.ROWS, self.read),
         ]
 

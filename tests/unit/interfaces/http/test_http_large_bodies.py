@@ -17,6 +17,7 @@ from proconsul.domain.acl.authorizers import NOBODY
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.golang.parse import VALUES_MAX
 from proconsul.drivers.http import Request
+from proconsul.interfaces.http import api as api_module
 from proconsul.interfaces.http.api import BODY_BYTES_MAX, VETTED_BYTES_MIN, HttpApi
 from proconsul.testing.durations import assert_brief
 
@@ -143,3 +144,20 @@ class Guarded(FakeAgent):
         if isinstance(self.answer, Exception):
             raise self.answer
         return self.answer
+
+
+def test_what_bodies_expand_to_is_limited_over_all_connections(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(api_module, "REQUESTS_BYTES_MAX", 32 << 20)
+    api, _ = make()
+
+    async def statuses(count: int) -> list[int]:
+        asked = (ask(api, "PUT", *BODIES["no routes"]) for _ in range(count))
+        return sorted(answer.status for answer in await asyncio.gather(*asked))
+
+    async def test() -> None:
+        assert await statuses(4) == [400, 400, 503, 503]
+        assert await statuses(1) == [400]
+
+    asyncio.run(test())

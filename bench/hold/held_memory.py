@@ -1,0 +1,70 @@
+"""Many requests at once, each of which needs far more memory than it has bytes. See the column `+MB`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from bench.hold.cluster import RPC_PORT
+from bench.hold.crowds import CROWD
+from bench.hold.rpc_calls import call, frame
+from bench.hold.scenario import Scenario, ask, repeated
+from bench.hold.senders import Send, Target, hold
+from bench.hold.state import NOBODY, READER, WRITER
+
+_MULTIPLEX = b"\x04"
+_DATA, _WINDOW, _SYN = 0, 1, 1
+_CONNECTIONS, _STREAMS = 4, 250
+_NEVER = 1 << 60
+"""An index that no write reaches."""
+
+
+def _on_streams(make: Callable[[Target, int], bytes]) -> Send:
+    """Sends the calls that `make` returns for each number, each on its own stream, and never reads."""
+
+    def send(target: Target) -> str:
+        def connection(first: int) -> bytes:
+            calls = (make(target, first + number) for number in range(_STREAMS))
+            return _MULTIPLEX + b"".join(
+                frame(_WINDOW, _SYN, 2 * n + 1, 0) + frame(_DATA, 0, 2 * n + 1, len(data), data)
+                for n, data in enumerate(calls)
+            )
+
+        payloads = [connection(number * _STREAMS) for number in range(_CONNECTIONS)]
+        return hold(target.leader, payloads, RPC_PORT, seconds=10)
+
+    return send
+
+
+def _large_wait(_target: Target, _number: int) -> bytes:
+    tags = [f"{number:x}" for number in range(8000)]
+    return call("Health.ServiceNodes", ServiceName="web", MinQueryIndex=_NEVER,
+                ServiceTags=tags, NodeMetaFilters=dict.fromkeys(tags, "no"))  # fmt: skip
+
+
+def _empty_structs(_target: Target, _number: int) -> bytes:
+    proxy = {"Config": {str(number): [{}] * 8000 for number in range(9)}, "Upstreams": [{}] * 8000}
+    return call("Catalog.Register", Checks=[{}] * 8000, Service={"Proxy": proxy})
+
+
+def _own_answer(method: str) -> Callable[[Target, int], bytes]:
+    """No two callers can share the answer, because their filters differ."""
+
+    def make(target: Target, number: int) -> bytes:
+        token = target.token(READER)
+        return call(method, token=token, ServiceName="web", Filter=f'Node != "{number}"')
+
+    return make
+
+
+HELD_MEMORY = (
+    Scenario("memory: 1,000 blocking reads with 16,000 items", NOBODY, _on_streams(_large_wait)),
+    Scenario("memory: 1,000 calls with 88,000 empty maps", NOBODY, _on_streams(_empty_structs)),
+    Scenario("memory: 1,000 different lists of instances", READER,
+             _on_streams(_own_answer("Catalog.ServiceNodes"))),
+    Scenario("memory: 1,000 different dumps of all nodes", READER,
+             _on_streams(_own_answer("Internal.NodeDump"))),
+    Scenario("memory: 150 bodies with 35,000 empty maps", WRITER,
+             ask("PUT", "/v1/catalog/register", repeated("Checks", {}, 70_000), count=CROWD, who=WRITER)),
+    Scenario("memory: all keys, 150 times through a client agent", READER,
+             ask("GET", "/v1/kv/?recurse", count=CROWD, who=READER, via_client=True)),
+)  # fmt: skip
