@@ -9,13 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
 from proconsul.drivers.http.limits import Unsent
-from proconsul.drivers.turns import SLICE_S, TurnTime
+from proconsul.drivers.pace import TaskPace
 from proconsul.drivers.unfinished import Holder, Unfinished
 from proconsul.rpc import methods
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
@@ -65,41 +64,6 @@ UNSENT_BYTES_MAX = 256 << 20
 """The limit for the unread answers of all streams together."""
 ENVELOPE_BYTES_MAX = 256 << 10
 """How much larger than its HTTP body a transaction may become, because RPC spells out every field."""
-WAITERS_PER_TURN = 32
-"""How many waiting requests begin in one turn of the event loop."""
-
-
-class Pace:
-    """Limits how many requests begin in one turn of the event loop, whatever their outcome is.
-
-    `drivers.turns` only divides long work. Thousands of requests that fail at once would hold the loop, too.
-    """
-
-    def __init__(self, slice_s: float = SLICE_S) -> None:
-        self.is_left = TurnTime(slice_s).is_left
-        """Returns True if a request may begin without waiting for its `turn`."""
-        self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
-
-    async def turn(self, host: str) -> None:
-        """Waits for a later turn of the loop. The hosts with waiting requests take turns."""
-        loop = asyncio.get_running_loop()
-        if not self._waiting:
-            loop.call_soon(self._continue)
-        mine: asyncio.Future[None] = loop.create_future()
-        self._waiting.setdefault(host, deque()).append(mine)
-        await mine
-
-    def _continue(self) -> None:
-        for _ in range(WAITERS_PER_TURN):
-            host = next(iter(self._waiting))
-            waiters = self._waiting.pop(host)
-            if not (first := waiters.popleft()).done():
-                first.set_result(None)
-            if waiters:
-                self._waiting[host] = waiters
-            elif not self._waiting:
-                return
-        asyncio.get_running_loop().call_soon(self._continue)
 
 
 class SharedLimits:
@@ -109,7 +73,7 @@ class SharedLimits:
         """`value_bytes_max` is the larger of `limits.kv_max_value_size` and `limits.txn_max_req_len`."""
         self.values_bytes_max = max(REQUEST_BYTES_MAX, value_bytes_max + ENVELOPE_BYTES_MAX)
         """The limit for a request with values, and for each text in any request."""
-        self.pace = Pace()
+        self.pace = TaskPace()
         self.unfinished = Unfinished()
         self.unsent: Unsent[Holder] = Unsent()
 

@@ -14,6 +14,7 @@ from typing import TypeAlias
 
 from proconsul.drivers.buffer import StreamError, joined
 from proconsul.drivers.stream import PeerInfo, PushStream
+from proconsul.drivers.turns import client
 from proconsul.rpc import methods
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
@@ -65,13 +66,18 @@ class RpcServerSession:
 
     async def serve(self) -> None:
         """Answers until the peer closes. Raises only if it is cancelled from outside."""
+        client.set((self._stream.peer.address[0],))
+        await self._shared.pace.run(self._serve())
+
+    async def _serve(self) -> None:
         stream = self._stream
         self._task = asyncio.current_task()
         try:
             while await self._receive():
                 stream.on_end(self._peer_gone)
-                while not self._decoder.idle and await self._serve_next():
-                    pass
+                while await self._serve_next() and not self._decoder.idle:
+                    self._hold(self._decoder.held_bytes, 0)
+                    await asyncio.sleep(0)  # a stream gets one request in each turn of the loop
                 stream.on_end(None)
                 self._hold(self._decoder.held_bytes, 0)
         except TooLargeError as error:
@@ -111,10 +117,7 @@ class RpcServerSession:
 
     async def _serve_next(self) -> bool:
         """Answers the next request. Returns False if it has not arrived completely."""
-        decoder, pace = self._decoder, self._shared.pace
-        if not pace.is_left():
-            self._hold(decoder.held_bytes, 0)
-            await pace.turn(self._stream.peer.address[0])
+        decoder = self._decoder
         if (request := decoder.next()) is None:
             return False
         self._deadline = None
@@ -133,7 +136,7 @@ class RpcServerSession:
 
     async def _send_rest(self, parts: list[bytes]) -> None:
         """Writes all parts but the first as the peer reads them, and counts their memory meanwhile."""
-        stream, pace, size = self._stream, self._shared.pace, sum(map(len, parts))
+        stream, size = self._stream, sum(map(len, parts))
         if size >= COUNTED_ANSWER_BYTES:
             # The parts in the middle are rows, which all callers with the same answer share.
             self._shared.hold_answer(stream, parts[len(parts) // 2], size)
@@ -142,8 +145,7 @@ class RpcServerSession:
                 await stream.drain()
                 for part in parts[1:]:
                     for start in range(0, len(part), PART_BYTES):
-                        if not pace.is_left():  # a peer may read as fast as we write
-                            await pace.turn(stream.peer.address[0])
+                        await asyncio.sleep(0)  # a peer may read as fast as we write
                         await stream.write(part[start : start + PART_BYTES])
         except TimeoutError:
             log.error("closing an RPC stream whose answer is not read: conn=%s", _from(stream.peer))
@@ -157,7 +159,7 @@ class RpcServerSession:
 
         Callers read an answer only after they have sent the whole request.
         """
-        stream, pace, left = self._stream, self._shared.pace, REQUEST_BYTES_MAX
+        stream, left = self._stream, REQUEST_BYTES_MAX
         self._metrics.incr("consul.rpc.request_error")
         stream.on_end(None)
         self._decoder = request_decoder()  # frees what has arrived
@@ -168,8 +170,6 @@ class RpcServerSession:
             async with asyncio.timeout(DISCARD_S):
                 while left > 0 and (data := await stream.read()):
                     left -= len(data)
-                    if not pace.is_left():
-                        await pace.turn(stream.peer.address[0])
 
     def _hold(self, unfinished: int, busy: int) -> None:
         """Reports how many bytes this stream keeps, of unfinished messages and of requests in progress."""

@@ -11,12 +11,12 @@ from test_receive_budget import connected
 from test_unfinished import dialled
 from typing_extensions import override
 
+from proconsul.drivers.pace import TaskPace
 from proconsul.drivers.stream import PeerInfo, StreamError
 from proconsul.rpc import limits, server_session
 from proconsul.rpc import listener as listener_module
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.errors import TransportError
-from proconsul.rpc.limits import WAITERS_PER_TURN, Pace
 from proconsul.rpc.yamux_session import Budget, YamuxSession
 from proconsul.rpc.yamux_stream import YamuxStream
 from proconsul.testing.waiting import until
@@ -32,8 +32,8 @@ class Failing(Service):
 
     def __init__(self) -> None:
         super().__init__()
-        self.shared.pace = Pace(slice_s=0.0)
         self.by_turn = Counter[int]()
+        self.shared.pace = TaskPace(lambda: self.by_turn.total() * 0.001)  # 1 ms for each request
         self._turn = 0
         self._tick()
 
@@ -69,7 +69,7 @@ def test_pipelined_requests_that_fail_do_not_hold_the_loop() -> None:
             stream = await dialled(listener)
             stream.write_nowait(b"\x80\x80" * 500)
             await until(lambda: service.by_turn.total() == 500)
-            assert max(service.by_turn.values()) <= 10
+            assert max(service.by_turn.values()) == 1
             stream.abort()
 
     run(test)
@@ -85,22 +85,8 @@ def test_requests_on_many_streams_begin_a_few_at_a_time() -> None:
             for stream in streams:
                 stream.write_nowait(b"\x80\x80")
             await until(lambda: service.by_turn.total() == 400)
-            assert max(service.by_turn.values()) <= 2 * WAITERS_PER_TURN
+            assert max(service.by_turn.values()) <= 8
             session.abort()
-
-    run(test)
-
-
-def test_a_host_with_one_waiting_request_overtakes_a_host_with_many() -> None:
-    async def test() -> None:
-        pace, order = Pace(), list[str]()
-
-        async def wait(host: str) -> None:
-            await pace.turn(host)
-            order.append(host)
-
-        await asyncio.gather(*map(wait, ["greedy"] * 100 + ["modest"]))
-        assert order.index("modest") == 1
 
     run(test)
 

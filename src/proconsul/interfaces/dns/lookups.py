@@ -186,13 +186,14 @@ class Lookups:
             return out
         if self.now:
             raise MustWait
+        was_own, self.is_own = self.is_own, False
         out = await self._calls.call(method, request)
         # The wait may have brought the result into our own state.
         own = self._agent.try_rpc(method, request)
-        if own is not None:
-            return own
-        self.is_own = False
-        return out
+        if own is None:
+            return out
+        self.is_own = was_own
+        return own
 
 
 def rcode_of(error: Exception) -> int:

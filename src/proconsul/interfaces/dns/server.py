@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Hashable
 from typing import Any
+from weakref import WeakValueDictionary
 
 from proconsul.agent.agent import Agent
 from proconsul.interfaces.dns.answer_cache import AnswerCache, question_key
@@ -36,6 +37,19 @@ _SCOPELESS = frozenset({dns.NXDOMAIN, dns.SERVFAIL, dns.REFUSED, dns.NOTIMP})
 Outcome = bytes | None | Coroutine[Any, Any, bytes | None]
 
 
+class _Repeats:
+    """The equal questions of one client that could not be answered at once.
+
+    They are answered one after the other, so that the first answer is soon in the cache for the rest. If they
+    were computed together, none would finish while further ones keep arriving.
+    """
+
+    def __init__(self) -> None:
+        self.lock = asyncio.Lock()
+        self.need_others = False
+        """True if the last answer needed other servers. Such answers are made concurrently."""
+
+
 class DnsServer:
     """Answers messages. `token()` is the agent's token for users, `clock()` is monotonic seconds."""
 
@@ -55,6 +69,7 @@ class DnsServer:
         self._calls = Calls(agent)
         self._in_progress: dict[Hashable, asyncio.Future[None]] = {}
         """Questions whose answers are in progress."""
+        self._repeats = WeakValueDictionary[Hashable, _Repeats]()
         self.reconfigure(settings)
 
     def reconfigure(self, settings: DnsSettings) -> None:
@@ -124,15 +139,28 @@ class DnsServer:
         return None
 
     async def _resolved(self, data: bytes, message: dns.Message, ask: Ask) -> bytes | None:
-        if ask.lookups.now:
+        if ask.lookups.now or self._agent.state_version() is None:
             return await self._made(data, message, ask)
         key = question_key(data), ask.tcp
+        repeats = self._repeats.setdefault((ask.source_ip, key), _Repeats())
+        try:
+            async with repeats.lock:
+                if not repeats.need_others:
+                    return await self._made_once(key, data, message, ask)
+            return await self._made(data, message, ask)
+        finally:
+            repeats.need_others = not ask.lookups.is_own
+
+    async def _made_once(self, key: Hashable, data: bytes, message: dns.Message, ask: Ask) -> bytes:
+        """Makes the answer, unless that of another client's equal question arrives in the cache soon."""
         other = self._in_progress.get(key)
-        if other is not None and self._agent.state_version() is not None:
+        if other is not None:
             await asyncio.wait([other], timeout=EQUAL_WAIT_S)
             await self._agent.turns.one_by_one()
-            kept = self._kept.get(data, ask.tcp) if self._settings.allow_stale else None
-            return kept or await self._made(data, message, ask)
+        if self._settings.allow_stale and (kept := self._kept.get(data, ask.tcp)) is not None:
+            return kept
+        if other is not None:
+            return await self._made(data, message, ask)
         mine = self._in_progress[key] = asyncio.get_running_loop().create_future()
         try:
             return await self._made(data, message, ask)

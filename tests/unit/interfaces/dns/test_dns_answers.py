@@ -222,17 +222,19 @@ def test_equal_questions_that_others_answer_are_one_call(stale: bool, calls: int
     asyncio.run(scene())
 
 
+@pytest.mark.parametrize(("clients", "patience_s"), [(20, 60), (1, 0)])
 def test_an_answer_that_takes_time_is_made_once_for_equal_questions(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, clients: int, patience_s: int
 ) -> None:
-    monkeypatch.setattr(dns_server, "EQUAL_WAIT_S", 60)
+    """The questions of one client wait for each other, however long the first answer takes."""
+    monkeypatch.setattr(dns_server, "EQUAL_WAIT_S", patience_s)
     agent = FakeAgent(web=fleet(3000))
     ask = Asked(agent)
     query = bytes(dnslib.DNSRecord.question("web.service.consul", "SRV").pack())
 
     async def scene() -> None:
         agent.shared_turns = Turns()
-        questions = [ask.server.handle(query, "192.0.2.1", False) for _ in range(20)]
+        questions = [ask.server.handle(query, f"192.0.2.{n % clients}", False) for n in range(20)]
         tried = len(agent.calls)
         await asyncio.gather(*(one for one in questions if asyncio.iscoroutine(one)))
         assert len(agent.calls) == tried + 1
