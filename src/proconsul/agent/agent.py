@@ -115,7 +115,7 @@ class Agent:
             tokens,
             self._rng,
             settings.anti_entropy_s,
-            lambda: len(core.lan.members()),
+            core.lan.member_count,
         )
         self.registrations = Registrations(
             settings,

@@ -134,7 +134,7 @@ class Client:
             await asyncio.sleep(MEASURE_S)
 
     async def _rebalance(self) -> None:
-        await self.router.rebalance_forever(self._ping, lambda: len(self.lan.members()))
+        await self.router.rebalance_forever(self._ping, self.lan.member_count)
 
     async def _ping(self, server: ServerMeta) -> bool:
         deadline = asyncio.get_running_loop().time() + PING_S

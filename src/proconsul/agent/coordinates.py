@@ -53,7 +53,7 @@ class CoordinateSender:
         while True:
             base = settings.coordinate_min_s
             if settings.coordinate_rate > 0:
-                base = max(base, len(self._lan.members()) / settings.coordinate_rate)
+                base = max(base, self._lan.member_count() / settings.coordinate_rate)
             await asyncio.sleep(base + self._rng.uniform(0, base))
             position = self._lan.coordinate()
             if position is None:

@@ -17,7 +17,7 @@ from msgspec import Raw
 
 from proconsul.domain.base import SelfMarshalled, decode, non_optional
 from proconsul.util.errors import WireError
-from proconsul.util.nesting import is_deeper, items_in
+from proconsul.util.nesting import nesting_of
 from proconsul.util.steps import Steps, Tally
 from proconsul.util.untracked import untracked
 from proconsul.wire.msgpack import unpack
@@ -67,7 +67,9 @@ def decode_steps(data: bytes | memoryview, type_: type[T], tally: Tally | None =
             yield
         return (yield from type_.wire_steps(data))
     if len(data) <= PIECE_BYTES:
-        _check_depth(data, 0)
+        # A level needs one byte. Bytes of text may look the same, so this is an upper bound.
+        if len(data) - len(bytes(data).translate(None, _HEADS)) > _NESTING_MAX:
+            _checked_items(data, 0)
         return decode(data, type_)
     return (yield from Reader(data, trusted=False, tally=tally).last(type_))
 
@@ -189,8 +191,7 @@ class Reader:
     def _piece(self, data: bytes | memoryview, type_: Any, field: str, depth: int) -> Any:
         """Decodes a small value at level `depth`, and counts its items."""
         if not self._trusted:
-            _check_depth(data, depth)
-            items = items_in(unpack(data, items_max=len(data)))
+            items = _checked_items(data, depth)
             self._tally.size += items * ITEM_BYTES
             if not (field in _LONG_LISTS and type_ == list[str]):
                 self._values += items
@@ -240,13 +241,12 @@ class Reader:
         return count, piece[:end]
 
 
-def _check_depth(data: bytes | memoryview, depth: int) -> None:
-    """Raises `WireError` if a small value at level `depth` is nested too deeply. A level needs one byte."""
-    levels = _NESTING_MAX - depth
-    # Bytes of text may look like the first bytes of lists and maps, so this is an upper bound.
-    containers = len(data) - len(bytes(data).translate(None, _HEADS))
-    if containers > levels and is_deeper(unpack(data, items_max=len(data)), levels):
+def _checked_items(data: bytes | memoryview, depth: int) -> int:
+    """Returns the items of a small value at level `depth`. Raises `WireError` if it is nested too deeply."""
+    nesting = nesting_of(unpack(data, items_max=len(data)))
+    if depth + nesting.levels > _NESTING_MAX:
         raise WireError("value nested too deeply")
+    return nesting.items
 
 
 @cache

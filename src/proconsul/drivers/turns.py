@@ -29,7 +29,8 @@ from proconsul.util.steps import Steps
 T = TypeVar("T")
 
 SLICE_S = 0.002
-"""How much of one turn of the loop may be spent on waiting work, and as much again on new work."""
+"""How much of one turn of the loop may be spent on waiting work, and as much again on new work. Clients
+that have waiting work already share another half of it for their new work."""
 WAITING_MAX = 4096
 """How much work may wait for its turn."""
 WAITING_OF_CLIENT_MAX = 1024
@@ -221,8 +222,8 @@ class Turns:
         self._slice_s, self._clock = slice_s, clock
         self._clients: dict[Hashable, _Client] = {}
         self._waiting = 0
-        self._left_s = slice_s
-        """The time that remains for new work in this turn of the loop."""
+        self._left_s = [slice_s, slice_s / 2]
+        """The time that remains for new work in this turn, indexed by whether its client has waiting work."""
         self._ticking = False
         self._resting_turns, self._resting_until = 0, 0.0
         self._crowd = Crowd(slice_s=slice_s, clock=clock)
@@ -263,17 +264,18 @@ class Turns:
     def _at_once(self, steps: Steps[Any]) -> float:
         """Runs steps while this turn has time, and returns how long. Raises `StopIteration` at their end."""
         self._tick()
-        if self._left_s <= 0:
+        left_s, is_behind = self._left_s, client.get() in self._clients
+        if left_s[is_behind] <= 0:
             return 0.0
         clock = self._clock
         started = clock()
-        until = started + self._left_s
+        until = started + left_s[is_behind]
         try:
             while clock() < until:
                 next(steps)
         finally:
             used_s = clock() - started
-            self._left_s -= used_s
+            left_s[is_behind] -= used_s
         return used_s
 
     def _postpone(self, steps: Steps[T], used_s: float) -> asyncio.Future[T]:
@@ -324,7 +326,7 @@ class Turns:
 
     def _turn(self) -> None:
         self._ticking = False
-        self._left_s = self._slice_s
+        self._left_s = [self._slice_s, self._slice_s / 2]
         if not self._clients:
             return
         self._tick()

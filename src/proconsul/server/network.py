@@ -82,4 +82,4 @@ class ServerNetwork:
             deadline = asyncio.get_running_loop().time() + PING_S
             return await self.connections.ping(server.destination, deadline)
 
-        await self.router.rebalance_forever(ping, lambda: len(self.gossip.lan.members()))
+        await self.router.rebalance_forever(ping, self.gossip.lan.member_count)

@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
 
-def is_deeper(value: object, levels: int) -> bool:
-    """Returns True if lists and maps are nested in more than `levels` levels."""
-    level = [value]
-    for _ in range(levels):
-        if not level:
-            return False
-        level = [inner for container in level for inner in _items(container)]
-    return any(isinstance(container, (dict, list)) for container in level)
+_CONTAINERS = (dict, list)
 
 
-def items_in(value: object) -> int:
-    """Returns the number of items in lists and maps, at all levels."""
-    count, level = 0, [value]
-    while level := [
-        inner for item in level if isinstance(item, (dict, list)) for inner in _items(item)
-    ]:
-        count += len(level)
-    return count
+class Nesting(NamedTuple):
+    """The levels of lists and maps in a value, and their items at all levels together."""
+
+    levels: int
+    items: int
 
 
-def _items(value: object) -> list[object]:
-    if isinstance(value, dict):
-        return list(value.values())
-    return value if isinstance(value, list) else []
+def nesting_of(value: object) -> Nesting:
+    """Measures a value. One that is neither a list nor a map has no levels."""
+    levels, items, level = 0, 0, [value]
+    while containers := [item for item in level if isinstance(item, _CONTAINERS)]:
+        level = []
+        for container in filter(None, containers):
+            level += container.values() if isinstance(container, dict) else container
+        levels, items = levels + 1, items + len(level)
+    return Nesting(levels, items)

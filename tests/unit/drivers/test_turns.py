@@ -120,6 +120,22 @@ def test_short_work_overtakes_long_work_of_the_same_client() -> None:
     asyncio.run(run())
 
 
+def test_short_work_need_not_wait_although_another_client_begins_work_in_every_turn() -> None:
+    async def run() -> None:
+        clock = Clock()
+        turns = Turns(slice_s=0.002, clock=clock)
+        client.set("greedy")
+        greedy = [turns.begin(work(clock, 100))]
+        await asyncio.sleep(0)
+        greedy += [turns.begin(work(clock, 100)) for _ in range(10)]
+        client.set("modest")
+        assert turns.begin(work(clock, 1)).done()
+        for one in greedy:
+            one.cancel()
+
+    asyncio.run(run())
+
+
 def test_a_request_of_several_turns_waits_for_one_slice_only() -> None:
     async def run() -> None:
         clock = Clock()

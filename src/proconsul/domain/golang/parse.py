@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from proconsul.util.errors import ProconsulError
-from proconsul.util.nesting import is_deeper
+from proconsul.util.nesting import nesting_of
 from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
 
 VALUES_MAX = 50_000
@@ -73,7 +73,7 @@ def json_steps(body: bytes) -> Steps[Any]:
             if "truncated" in str(error):
                 raise GoDecodeError("unexpected EOF") from None
         else:
-            if containers > NESTING_MAX and is_deeper(value, NESTING_MAX):
+            if containers > NESTING_MAX and nesting_of(value).levels > NESTING_MAX:
                 raise GoDecodeError("exceeded max depth")
             return value
         yield

@@ -383,6 +383,10 @@ class GossipPool:
         """Returns all known members with any status, including this node."""
         return self._machine().roster.members()
 
+    def member_count(self) -> int:
+        """Returns the number of `members`, without listing them."""
+        return len(self._machine().roster)
+
     def alive_count(self) -> int:
         """Returns how many nodes memberlist considers alive, including this one."""
         return self._machine().node.alive_count()
