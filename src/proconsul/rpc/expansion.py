@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from proconsul.domain.base import decode
 from proconsul.domain.decode_steps import (
     AT_ONCE_BYTES_MAX,
     PIECE_BYTES,
@@ -22,8 +23,8 @@ from proconsul.domain.loose_fields import check_loose_fields
 from proconsul.drivers.quota import Account, Quota, charge
 from proconsul.drivers.turns import Turns, client
 from proconsul.rpc.methods import METHODS
-from proconsul.rpc.table import Method
-from proconsul.util.steps import Steps, Tally
+from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
+from proconsul.util.steps import Steps, Tally, finished
 
 ANSWER_EXPANSION = 3
 """About how many bytes of objects one byte of an answer becomes."""
@@ -36,16 +37,19 @@ SHORT_WAIT_BYTES = 64 * 1024
 """Above this size, the short wait shrinks in proportion."""
 
 
-def decoded_request(body: bytes, method: Method, account: Account) -> Steps[Any]:
+async def decoded_request(turns: Turns, method: Method, body: bytes, account: Account) -> Any:
     """Decodes a request of the current client.
 
     Raises `BusyError`, and `WireError` if it is malformed or would be unreadable in the log.
     """
-    if len(body) <= PIECE_BYTES:
-        return _checked(body, method, None)
+    if len(body) <= PIECE_BYTES:  # the tasks of streams are paced already
+        return finished(_checked(body, method, None))
     account.add(2 * len(body), client.get())  # the body, and its texts once more
     tally = Tally()
-    return account.charged(_checked(body, method, tally), tally, client.get())
+    request = await turns.run(account.charged(_checked(body, method, tally), tally, client.get()))
+    if len(body) > REQUEST_BYTES_MAX:  # only such requests can have long lists of IDs
+        turns.freeing.add_among(msgspec.structs.astuple(request))
+    return request
 
 
 def _checked(body: bytes, method: Method, tally: Tally | None) -> Steps[Any]:
@@ -81,6 +85,8 @@ def charge_answer(method: str, size: int) -> None:
 
 async def decoded_answer(turns: Turns, method: Method, answer: bytes) -> Any:
     """Decodes the answer of another server. Raises `BusyError` and `WireError`."""
+    if len(answer) <= PIECE_BYTES:
+        return decode(answer, method.response)
     decoded = await turns.run(decode_answer(answer, method.response))
     if len(answer) > AT_ONCE_BYTES_MAX:
         charge_answer(method.name, ANSWER_EXPANSION * len(answer))

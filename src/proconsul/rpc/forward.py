@@ -35,7 +35,7 @@ from proconsul.rpc.outages import SLOW_S, Outages
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.shared_calls import SharedCalls
 from proconsul.rpc.shared_reads import Encodings
-from proconsul.rpc.table import REQUEST_BYTES_MAX, Call, Endpoint, EndpointTable, Method, Route
+from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, Route
 from proconsul.util import defaults
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -187,9 +187,7 @@ class Forwarder:
         self._server.request_limits.admit(endpoint.method, peer.address)
         client.set((peer.address[0],))
         with Account(self._memory) as account:
-            request = await turns.run(decoded_request(body, endpoint.method, account))
-            if len(body) > REQUEST_BYTES_MAX:  # only such requests can have long lists of IDs
-                turns.freeing.add_among(msgspec.structs.astuple(request))
+            request = await decoded_request(turns, endpoint.method, body, account)
             if not account.size or not getattr(request, "min_query_index", 0):
                 return await self._encoded_answer(endpoint, request, body, peer)
             with limited_wait(self._waiting, request, account.size) as limited:
