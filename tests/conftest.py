@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import gc
+import logging
 import os
+from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
@@ -45,6 +47,15 @@ def _short_collections() -> None:
     """Hides older objects from the garbage collector, whose pauses would otherwise outlast timeouts."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def _same_log_level() -> Iterator[None]:
+    """Monitors change the level of our loggers, which would hide lines from the tests that follow."""
+    logger = logging.getLogger("proconsul")
+    level = logger.level
+    yield
+    logger.setLevel(level)
 
 
 @pytest.fixture(scope="session")

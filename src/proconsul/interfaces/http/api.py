@@ -46,13 +46,11 @@ from proconsul.interfaces.http.options import (
     refuse_other_places,
     token_of,
 )
+from proconsul.interfaces.http.paths import Patterns
 from proconsul.interfaces.http.profiler import Profiler
 from proconsul.interfaces.http.query import (
     Ask,
-    clean_path,
     decode_path,
-    is_clean,
-    is_escaped,
     parse_params,
     split_target,
 )
@@ -93,10 +91,6 @@ _QUERIES = frozenset({
     "/v1/query", "/v1/query/", "/v1/session/info/", "/v1/session/list", "/v1/session/node/",
 })  # fmt: skip
 """Reads whose errors have the X-Consul headers, too. Those of keys and config entries do not."""
-_WITH_PARTS = frozenset({"/v1/query/", "/v1/acl/token/"})
-"""Patterns below which a path has an ID and more. Below all others it is one name or key."""
-_PREFIX_SLASHES_MAX = 7
-"""The most slashes of a route's prefix. This one is `/v1/agent/health/service/name/`."""
 
 
 class Route(Struct, frozen=True):
@@ -119,8 +113,7 @@ class HttpApi:
         self.encodings = SharedEncodings(agent.turns)
         self.estates = FairSlots(ESTATES_MAX)
         self._memory = Quota(REQUESTS_BYTES_MAX)
-        self._exact = {p: r for p, r in routes.items() if not p.endswith("/")}
-        self._below = {p: r for p, r in routes.items() if p.endswith("/")}
+        self._routes, self._patterns = routes, Patterns(routes)
         self._head = b"".join(
             f"{name}: {value}\r\n".encode("latin-1")
             for name, value in config.response_headers.items()
@@ -139,11 +132,11 @@ class HttpApi:
         started = time.perf_counter()
         try:
             path, query = self._path(request)
-            route = self._find(path, request)
-            if route is None:
+            if (pattern := self._patterns.find(path, request)) is None:
                 return self._outside(path, query, request)
         except HttpError as error:
             return text_answer(error.status, error.text, error.head)
+        route = self._routes[pattern]
         try:
             answer = self._ask(route, path, query, request)
         except Exception as error:  # noqa: BLE001 - the edge where all errors become answers
@@ -177,7 +170,7 @@ class HttpApi:
         """Refuses snapshots of clients that may not restore them, as there is room for only a few."""
         try:
             path, query = self._path(request)
-            if path in self._exact and (refusal := self._check(self._exact[path], path, request)):
+            if path in self._routes and (refusal := self._check(self._routes[path], path, request)):
                 return refusal
             ask = Ask(request, path, "", parse_params(query))
             if ask.first("dc") in ("", self.config.datacenter):
@@ -330,37 +323,10 @@ class HttpApi:
             raise HttpError(400)
         return path, query
 
-    def _find(self, path: str, request: Request) -> Route | None:
-        """Returns the route of a path. None also means that the client is sent to the clean path."""
-        if is_clean(path):
-            return self._matching(path)
-        route = self._matching(path)
-        if route is None or route.pattern in _WITH_PARTS or not route.pattern.endswith("/"):
-            return None
-        if is_escaped(request) or _is_meant(path, route.pattern):
-            return route
-        return None
-
-    def _matching(self, path: str) -> Route | None:
-        if path.startswith("/v1/kv/"):  # by far the most frequent
-            return self._below["/v1/kv/"]
-        if (route := self._exact.get(path)) is not None:
-            return route
-        slash, cuts = 0, list[int]()
-        while len(cuts) < _PREFIX_SLASHES_MAX and (slash := path.find("/", slash) + 1):
-            cuts.append(slash)
-        for cut in reversed(cuts):
-            if (route := self._below.get(path[:cut])) is not None:
-                return route
-        return None
-
     def _outside(self, path: str, query: bytes, request: Request) -> Response:
         """Answers a path without a route: the index page, a redirect as by Go's ServeMux, or 404."""
-        cleaned = clean_path(path)
-        if cleaned not in self._exact and cleaned + "/" in self._below:
-            cleaned += "/"
-        if cleaned != path:
-            return redirect(cleaned, query, request)
+        if (canonical := self._patterns.canonical(path)) != path:
+            return redirect(canonical, query, request)
         if path == "/" and self.config.console_path:
             return redirect(self.config.console_path, b"", request)
         if path == "/":
@@ -479,15 +445,6 @@ def _removes(method: str, path: str) -> bool:
     return method == "DELETE" or path.startswith(
         ("/v1/agent/service/deregister/", "/v1/agent/check/deregister/")
     )
-
-
-def _is_meant(path: str, pattern: str) -> bool:
-    """Returns True if `//` or `..` are part of the name or key below `pattern`.
-
-    At the beginning of the name they come from URLs that were joined carelessly, or they lead to
-    another endpoint.
-    """
-    return path[len(pattern)] != "/" and clean_path(path).startswith(pattern)
 
 
 def _body_too_large(size: int) -> Response | None:
