@@ -5,13 +5,15 @@
 Three servers of ours and then three of Consul 1.8.7 get the same state and the same hostile requests.
 An honest client asks the leader every 5 ms. Each row shows the longest time that it waited for
 an answer. The exit status is 1 if one of our servers lost its leadership or was declared
-failed, or if a pause is longer than the limit.
+failed, if the honest client got an error, if a pause is longer than the limit, or if an agent's memory
+grew by more than 2 GB.
 """
 
 from __future__ import annotations
 
 import argparse
 import itertools
+import math
 import os
 import signal
 import sys
@@ -46,6 +48,7 @@ from bench.hold.xds_requests import XDS_REQUESTS
 ROOT = Path(__file__).parents[2]
 OURS = (sys.executable, "-m", "proconsul.cli.main")
 CONSUL = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))
+GROWTH_MB_MAX = 2048
 SCENARIOS = (
     *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *RPC_ENDPOINTS, *DNS_QUESTIONS,
     *LARGE_COMMANDS, *AGENT_REQUESTS, *TLS_HANDSHAKES, *XDS_REQUESTS, *HOSTILE_PEERS, *GOSSIP_MESSAGES,
@@ -71,6 +74,8 @@ class Outcome:
     memory_mb: float
     """The most by which the memory of one agent grew at its peak."""
     answers: str
+    is_complete: bool
+    """False if the scenario could not be carried out."""
 
     @property
     def lost(self) -> bool:
@@ -79,12 +84,14 @@ class Outcome:
 
     def holds(self, limit_s: float) -> bool:
         """Whether the cluster went on serving."""
-        return not self.lost and self.waited.seconds <= limit_s
+        is_served = not self.waited.failures and self.waited.seconds <= limit_s
+        return is_served and not self.lost and self.is_complete and self.memory_mb <= GROWTH_MB_MAX
 
     def events(self) -> str:
-        """What the cluster lost: its leadership, or members that it declared failed."""
+        """What the cluster lost: its leadership, members that it declared failed, or honest requests."""
         found = ["leadership"] if self.leadership_lost else []
         found += [f"{self.members_failed} members"] if self.members_failed else []
+        found += [f"{self.waited.failures} requests"] if self.waited.failures else []
         return ", ".join(found) or "-"
 
 
@@ -96,23 +103,28 @@ def measure(cluster: Cluster, target: Target, scenario: Scenario) -> Outcome:
     memory = {host: cluster.peak_memory_mb(host) for host in cluster.processes}
     with witness(before.leader, target.token(READER)) as honest:
         try:
-            answers = scenario.send(Target(cluster, before.leader, target.tokens))
+            answers, is_complete = (
+                scenario.send(Target(cluster, before.leader, target.tokens)),
+                True,
+            )
         except OSError as error:  # an ordinary request of the scenario was refused
-            answers = str(error)
+            answers, is_complete = str(error), False
         waited = honest.longest()
     after = cluster.agreed()
     grown = max(0.0, *(cluster.peak_memory_mb(host) - mb for host, mb in memory.items()))
-    return Outcome(waited, after != before, cluster.failed_members() - failed, grown, answers)
+    failed = cluster.failed_members() - failed
+    return Outcome(waited, after != before, failed, grown, answers, is_complete)
 
 
 def repeated(cluster: Cluster, target: Target, scenario: Scenario, limit: Limit) -> Outcome:
     """The best of some attempts: a pause that does not come again was the machine's."""
     outcome = measure(cluster, target, scenario)
     for _ in range(limit.tries - 1):
-        if outcome.holds(limit.pause_s) or outcome.lost or not cluster.calms_down():
+        is_only_slow = outcome.holds(math.inf) and not outcome.holds(limit.pause_s)
+        if not is_only_slow or not cluster.calms_down():
             break
         again = measure(cluster, target, scenario)
-        if again.lost or again.waited.seconds < outcome.waited.seconds:
+        if not again.holds(math.inf) or again.waited.seconds < outcome.waited.seconds:
             outcome = again
     return outcome
 

@@ -10,7 +10,7 @@ import struct
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from multiprocessing.connection import Connection as Pipe
 
 from bench.hold.cluster import DNS_PORT, HTTP_PORT, prefer
@@ -20,15 +20,17 @@ PATIENCE_S = 30.0
 """A request that takes longer counts as this long."""
 CALM_S = 0.3
 """The witness goes on for so long after a hostile request has ended."""
+_SERVFAIL = 2
 _DNS_NAME = b"\x09service-1\x07service\x06consul\x00"
 
 
 @dataclass(frozen=True, slots=True)
 class Waited:
-    """The longest wait for an answer, and which question it was."""
+    """The longest wait for an answer, which question it was, and how many got an error or no answer."""
 
     seconds: float = 0.0
     question: str = ""
+    failures: int = 0
 
 
 class Witness:
@@ -73,16 +75,18 @@ def _watch(host: str, token: str, pipe: Pipe) -> None:
         with suppress(OSError):  # if it fails again, that is measured
             ask()
     pipe.send(None)
-    longest = Waited()
+    longest, failures = Waited(), 0
     for name, ask in itertools.cycle(questions):
         began = time.monotonic()
-        with suppress(OSError):
+        try:
             ask()
+        except OSError:
+            failures += 1
         took = time.monotonic() - began
         if took > longest.seconds:
             longest = Waited(took, name)
         if pipe.poll():
-            pipe.send(longest)
+            pipe.send(replace(longest, failures=failures))
             return
         time.sleep(max(0.0, BEAT_S - took))
 
@@ -96,7 +100,7 @@ class _HttpClient:
         self._socket: socket.socket | None = None
 
     def get(self, path: str) -> None:
-        """Returns with the whole answer. Raises OSError."""
+        """Returns with the whole answer. Raises OSError, also if its status is not 200."""
         if self._socket is None:
             self._socket = socket.create_connection((self._host, HTTP_PORT), PATIENCE_S)
         try:
@@ -113,6 +117,8 @@ class _HttpClient:
         while True:
             head, found, body = data.partition(b"\r\n\r\n")
             if found:
+                if head.split(maxsplit=2)[1] != b"200":
+                    raise OSError(head[:40])
                 lowered = head.lower()
                 if b"content-length:" in lowered:
                     length = int(lowered.partition(b"content-length:")[2].split()[0])
@@ -127,9 +133,10 @@ class _HttpClient:
 
 
 def _resolve(host: str) -> None:
-    """One DNS question for a small service. Raises OSError if there is no answer."""
+    """One DNS question for a small service. Raises OSError if there is no answer, or a failure."""
     question = struct.pack(">6H", 7, 0x100, 1, 0, 0, 0) + _DNS_NAME + struct.pack(">2H", 1, 1)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         sock.settimeout(PATIENCE_S)
         sock.sendto(question, (host, DNS_PORT))
-        sock.recv(65536)
+        if sock.recv(65536)[3] & 0x0F == _SERVFAIL:
+            raise OSError("SERVFAIL")

@@ -54,6 +54,10 @@ def _may_read_service(rights: Authorizer, request: Any) -> bool:
     return rights.service_read(request.service_name)
 
 
+def _may_read_intentions(rights: Authorizer, request: Any) -> bool:
+    return all(rights.intention_read(entry.name) for entry in request.match.entries or ())
+
+
 _IN_DATACENTER = ("node_meta_filters", "filter")
 _OF_SERVICE = (
     "node_meta_filters", "service_name", "service_tag", "service_tags", "service_address",
@@ -72,7 +76,12 @@ DATACENTERS = CacheType(
     per_token=False,
     depends_on_rights=False,
 )
-LIST_SERVICES = CacheType("catalog-list-services", "Catalog.ListServices", _IN_DATACENTER)
+LIST_SERVICES = CacheType(
+    "catalog-list-services",
+    "Catalog.ListServices",
+    _IN_DATACENTER,
+    may_read=lambda rights, _request: rights.service_read_any(),
+)
 CATALOG_SERVICES = CacheType(
     "catalog-services", "Catalog.ServiceNodes", _OF_SERVICE, may_read=_may_read_service
 )
@@ -92,6 +101,7 @@ DISCOVERY_CHAIN = CacheType(
         "name", "evaluate_in_datacenter", "evaluate_in_namespace", "override_mesh_gateway",
         "override_protocol", "override_connect_timeout_ns",
     ),
+    may_read=lambda rights, request: rights.service_read(request.name),
 )  # fmt: skip
 PREPARED_QUERY = CacheType(
     "prepared-query",
@@ -100,4 +110,10 @@ PREPARED_QUERY = CacheType(
     refresh=False,
     blocking=False,
 )
-INTENTION_MATCH = CacheType("intention-match", "Intention.Match", ("match",), allow_stale=False)
+INTENTION_MATCH = CacheType(
+    "intention-match",
+    "Intention.Match",
+    ("match",),
+    allow_stale=False,
+    may_read=_may_read_intentions,
+)

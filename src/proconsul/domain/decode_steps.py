@@ -15,7 +15,7 @@ import msgpack
 import msgspec
 from msgspec import Raw
 
-from proconsul.domain.base import SelfMarshalled, decode, non_optional
+from proconsul.domain.base import GoStruct, SelfMarshalled, decode, non_optional
 from proconsul.util.errors import WireError
 from proconsul.util.nesting import nesting_of
 from proconsul.util.steps import Steps, Tally
@@ -56,6 +56,14 @@ _HEADS = bytes((*_LISTS, *_MAPS))
 _TRUNCATED = "malformed msgpack: truncated"
 
 
+def is_plain(data: bytes | memoryview) -> bool:
+    """Returns True if a message is short and has only a few dozen lists and maps, as most messages do."""
+    if len(data) > PIECE_BYTES:
+        return False
+    # Bytes of text may look like the first bytes of lists and maps, so this is an upper bound.
+    return len(data) - len(bytes(data).translate(None, _HEADS)) <= _NESTING_MAX
+
+
 def decode_steps(data: bytes | memoryview, type_: type[T], tally: Tally | None = None) -> Steps[T]:
     """Decodes a request that fills `data`. Raises `WireError`.
 
@@ -67,11 +75,21 @@ def decode_steps(data: bytes | memoryview, type_: type[T], tally: Tally | None =
             yield
         return (yield from type_.wire_steps(data))
     if len(data) <= PIECE_BYTES:
-        # A level needs one byte. Bytes of text may look the same, so this is an upper bound.
-        if len(data) - len(bytes(data).translate(None, _HEADS)) > _NESTING_MAX:
+        if not is_plain(data):
             _checked_items(data, 0)
         return decode(data, type_)
     return (yield from Reader(data, trusted=False, tally=tally).last(type_))
+
+
+class _WithToken(GoStruct, frozen=True):
+    token: str = ""
+
+
+def token_in(data: bytes) -> Steps[str]:
+    """Returns the token of a request, and skips all other fields. Raises `WireError`."""
+    reader = Reader(data, trusted=True)
+    reader.piece_bytes = PIECE_BYTES
+    return (yield from reader.last(_WithToken)).token
 
 
 def decode_answer(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
@@ -98,7 +116,7 @@ class Reader:
         self, data: bytes | memoryview, *, trusted: bool, tally: Tally | None = None
     ) -> None:
         self._data, self._at, self._trusted = memoryview(data), 0, trusted
-        self._piece_bytes = ANSWER_PIECE_BYTES if trusted else PIECE_BYTES
+        self.piece_bytes = ANSWER_PIECE_BYTES if trusted else PIECE_BYTES
         self._values, self._tally = 0, tally or Tally()
 
     def last(self, type_: type[T]) -> Steps[T]:
@@ -222,8 +240,8 @@ class Reader:
 
     def _run(self, count_max: int, *, is_map: bool) -> tuple[int, memoryview]:
         """Reads the items that end within the next piece. Returns their number and their bytes."""
-        piece = self._data[self._at : self._at + self._piece_bytes]
-        unpacker = msgpack.Unpacker(max_buffer_size=self._piece_bytes)
+        piece = self._data[self._at : self._at + self.piece_bytes]
+        unpacker = msgpack.Unpacker(max_buffer_size=self.piece_bytes)
         unpacker.feed(piece)
         skip, tell, count, end = unpacker.skip, unpacker.tell, 0, 0
         try:

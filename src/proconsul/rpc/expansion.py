@@ -18,6 +18,7 @@ from proconsul.domain.decode_steps import (
     PIECE_BYTES,
     decode_answer,
     decode_steps,
+    is_plain,
 )
 from proconsul.domain.loose_fields import check_loose_fields
 from proconsul.drivers.quota import Account, Quota, charge
@@ -42,8 +43,10 @@ async def decoded_request(turns: Turns, method: Method, body: bytes, account: Ac
 
     Raises `BusyError`, and `WireError` if it is malformed or would be unreadable in the log.
     """
-    if len(body) <= PIECE_BYTES:  # the tasks of streams are paced already
+    if is_plain(body):  # the tasks of streams are paced already
         return finished(_checked(body, method, None))
+    if len(body) <= PIECE_BYTES:
+        return await turns.run(_checked(body, method, None))
     account.add(2 * len(body), client.get())  # the body, and its texts once more
     tally = Tally()
     request = await turns.run(account.charged(_checked(body, method, tally), tally, client.get()))

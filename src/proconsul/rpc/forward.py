@@ -21,9 +21,10 @@ from msgspec import Struct
 
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
+from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY, require_for_large_request
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode
+from proconsul.domain.decode_steps import token_in
 from proconsul.drivers.quota import REQUESTS_BYTES_MAX, Account, Quota
 from proconsul.drivers.turns import BusyError, Turns, budget_s, caller, client
 from proconsul.rpc.dialer import Destination
@@ -35,7 +36,7 @@ from proconsul.rpc.outages import SLOW_S, Outages
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.shared_calls import SharedCalls
 from proconsul.rpc.shared_reads import Encodings
-from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, Route
+from proconsul.rpc.table import REQUEST_BYTES_MAX, Call, Endpoint, EndpointTable, Method, Route
 from proconsul.util import defaults
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -186,6 +187,9 @@ class Forwarder:
         endpoint, turns = self._table[name], self._server.turns
         self._server.request_limits.admit(endpoint.method, peer.address)
         client.set((peer.address[0],))
+        if len(body) > REQUEST_BYTES_MAX and self._config.acls:
+            token = await turns.run(token_in(body))
+            require_for_large_request(await self._server.resolve_token_later(token))
         with Account(self._memory) as account:
             request = await decoded_request(turns, endpoint.method, body, account)
             if not account.size or not getattr(request, "min_query_index", 0):

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from proconsul.agent import cache as cache_module
-from proconsul.agent import cache_entries
+from proconsul.agent import cache_entries, cache_types
 from proconsul.agent.cache import Cache, CacheMeta, CacheOptions
 from proconsul.agent.cache_types import DATACENTERS, HEALTH_SERVICES
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
@@ -285,6 +286,18 @@ def test_nothing_is_remembered_for_who_may_not_read_it() -> None:
         assert len(cache) == 0
 
     run(test)
+
+
+def test_no_kind_of_answer_is_refreshed_for_a_token_without_rights() -> None:
+    match = SimpleNamespace(entries=[SimpleNamespace(name="web")])
+    request = SimpleNamespace(service_name="web", name="web", node="n1", match=match)
+    kinds = [kind for kind in vars(cache_types).values() if isinstance(kind, cache_types.CacheType)]
+    nothing = PolicyAuthorizer(NO_RULES, default_allow=False)
+    everything = PolicyAuthorizer(NO_RULES, default_allow=True)
+    for kind in kinds:
+        assert kind.may_read(everything, request), kind.name
+        if kind.refresh and kind.depends_on_rights:
+            assert not kind.may_read(nothing, request), kind.name
 
 
 def test_fetches_of_an_entry_are_limited() -> None:

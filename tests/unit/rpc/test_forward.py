@@ -777,3 +777,33 @@ def test_a_lack_of_memory_here_is_not_blamed_on_another_datacenter() -> None:
     with pytest.raises(BusyError):
         _call(_forwarder(server), "KVS.Get", THERE)
     assert server.failed == []
+
+
+def test_a_call_of_megabytes_is_decoded_only_for_a_token_that_may_write() -> None:
+    async def rights(token: str) -> Authorizer:
+        return PolicyAuthorizer(NO_RULES, default_allow=token == "writer")
+
+    server = _Server(is_leader=True)
+    server.resolve_token_later = rights  # type: ignore[method-assign]
+    table = EndpointTable([Endpoint(METHODS["Txn.Apply"], Cost.WRITE, _never)])
+    config = ForwardConfig("dc1", "dc1", acls=True)
+    forwarder = Forwarder(config, server, table, Metrics(), random.Random(0))
+    for token, error in (("", errors.PermissionDeniedError), ("writer", WireError)):
+        body = encode({"Ops": ["x" * 1000] * 2000, "Token": token})  # these are not operations
+        with pytest.raises(error):
+            virtual_time.run(forwarder.dispatch("Txn.Apply", body, PEER))
+
+
+async def _never(_request: Any, _call: Call) -> Any:
+    raise AssertionError("the handler was called")
+
+
+def test_calls_of_other_agents_count_against_the_request_limits(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    limits = RequestLimits(Metrics(), lambda: True, Rates("enforcing", write=0))
+    monkeypatch.setattr(_Server, "request_limits", limits)
+    forwarder = _forwarder(_Server(is_leader=True))
+    assert virtual_time.run(forwarder.dispatch("KVS.Get", encode(HERE), PEER))
+    with pytest.raises(errors.RetryLaterError):
+        virtual_time.run(forwarder.dispatch("KVS.Apply", encode(LOCAL_WRITE), PEER))

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from pathlib import Path
 
+import pytest
 from server_support import running, server_config
 
 from proconsul.core.gossip.serf import MemberStatus
@@ -19,14 +21,20 @@ BUSY_S = 10.0
 """More than followers wait before they elect another leader, and suspected members have."""
 
 
-def compute(seconds: float) -> None:
-    """Python without a pause, as a request that nobody has bounded."""
-    end = time.monotonic() + seconds
+def longest_silence_s(followers: list[Server], seconds: float) -> float:
+    """Computes without a pause, like an unbounded request. Returns the longest time without a heartbeat."""
+    end, longest = time.monotonic() + seconds, 0.0
     while time.monotonic() < end:
         sorted(str(number) for number in range(1000))
+        longest = max(longest, *(server.raft.last_contact_s or 0.0 for server in followers))
+    return longest
 
 
-def test_ten_busy_seconds_cost_neither_leadership_nor_members(tmp_path: Path) -> None:
+def test_ten_busy_seconds_cost_neither_leadership_nor_members(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "proconsul")
+
     async def run() -> None:
         metrics = [Metrics() for _ in range(3)]
         servers = [
@@ -44,13 +52,15 @@ def test_ten_busy_seconds_cost_neither_leadership_nor_members(tmp_path: Path) ->
             await until(lambda: all(len(s.lan.members()) == 3 for s in servers))
             terms = [server.raft.stats()["term"] for server in servers]
 
-            compute(BUSY_S)
+            followers = [server for server in servers if server is not leader]
+            caplog.clear()
+
+            silence_s = longest_silence_s(followers, BUSY_S)
 
             assert [server.raft.stats()["term"] for server in servers] == terms
             assert leader.is_leader
-            followers = [server for server in servers if server is not leader]
-            # A heartbeat is due several times a second
-            assert all((server.raft.last_contact_s or 0.0) < BUSY_S / 2 for server in followers)
+            assert 0 < silence_s < Config.scaled(4).heartbeat_timeout_s
+            assert "no acks received" not in caplog.text, "a probe was not answered in time"
             await asyncio.sleep(0.1)  # what gossip has told meanwhile
             for server, counted in zip(servers, metrics, strict=True):
                 statuses = {member.status for member in server.lan.members()}

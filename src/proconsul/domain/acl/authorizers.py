@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from proconsul.domain.acl.authorizer import AllowAll, Scope
+from proconsul.domain.acl.authorizer import AllowAll, Authorizer, Scope
 from proconsul.domain.acl.names import MAY_LIST, MAY_READ, MAY_WRITE, NO_RULE, Names, level_of
 from proconsul.domain.acl.rules import (
     DENY,
@@ -22,6 +22,7 @@ from proconsul.domain.acl.rules import (
     Rules,
     merged_in_steps,
 )
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.util.steps import Steps, finished
 
 
@@ -189,6 +190,12 @@ class PolicyAuthorizer:
             self._services, self._sessions,
         )  # fmt: skip
         return any(names.any_allow(MAY_WRITE) == MAY_WRITE for names in named)
+
+
+def require_for_large_request(rights: Authorizer) -> None:
+    """Raises `PermissionDeniedError` unless a token may write or replicate, which needs large requests."""
+    if not rights.writes_anything() and not rights.acl_read():
+        raise PermissionDeniedError
 
 
 def authorizer(policies: Iterable[PolicyRules], *, default_allow: bool) -> PolicyAuthorizer:

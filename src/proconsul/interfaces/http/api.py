@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.cache_types import CacheType
+from proconsul.domain.acl.authorizers import require_for_large_request
 from proconsul.domain.decode_steps import ITEM_BYTES
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.golang.json import to_json
@@ -356,9 +357,7 @@ class HttpApi:
         if route.pattern not in _OWN_LIMITS and (refusal := _body_too_large(len(body))) is not None:
             return refusal
         if len(body) > VETTED_BYTES_MIN:
-            authorizer = await self.agent.access.authorizer(self.token(ask))
-            if not authorizer.writes_anything() and not authorizer.acl_read():
-                raise PermissionDeniedError
+            require_for_large_request(await self.agent.access.authorizer(self.token(ask)))
             await self.agent.turns.one_by_one()  # merely copying such a body takes a millisecond
         if route.pattern != "/v1/kv/":
             _, values = punctuation(body)

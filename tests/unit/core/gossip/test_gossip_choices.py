@@ -21,6 +21,7 @@ from proconsul.core.gossip.serf import Serf, SerfConfig
 from proconsul.testing.simnet import RecordingDelegate, SimNet
 from proconsul.util.throttle import LINES, PERIOD_S
 from proconsul.wire import memberlist as ml
+from proconsul.wire.memberlist_packet import make_compound
 
 OTHER = ("10.0.0.9", 7946)
 KEY = bytes(range(16))
@@ -107,6 +108,15 @@ def test_few_lines_tell_of_many_datagrams_that_cannot_be_read(
         machine.handle_packet(b"\xff", OTHER, 101.0 + PERIOD_S)
     assert len(caplog.records) == LINES + 1
     assert "(90 more were not logged)" in caplog.text
+
+
+def test_one_datagram_of_many_bad_messages_writes_few_lines(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    machine, _ = started()
+    with caplog.at_level(logging.DEBUG, "proconsul"):
+        machine.handle_packet(make_compound([bytes((kind,)) for kind in range(250)]), OTHER, 101.0)
+    assert 0 < len(caplog.records) <= LINES
 
 
 def test_a_leave_goes_on_when_its_intent_does_not_spread(caplog: pytest.LogCaptureFixture) -> None:

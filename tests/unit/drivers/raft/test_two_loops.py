@@ -13,7 +13,7 @@ from raft_support import Member, cluster, leader_of, soon
 
 from proconsul.core.raft.types import Config, NotLeader
 from proconsul.drivers.loops import LoopThread
-from proconsul.drivers.raft import applier
+from proconsul.drivers.raft import applier, node
 from proconsul.drivers.raft.errors import Halted
 from proconsul.testing.waiting import until
 
@@ -72,6 +72,23 @@ def test_what_a_slow_state_machine_has_not_applied_stays_in_the_log(
             await asyncio.gather(*writing)
             await until(lambda: follower.fsm.commands == leader.fsm.commands)
             assert len(leader.fsm.commands) == 300
+
+    asyncio.run(run())
+
+
+def test_only_so_many_proposals_cross_to_the_other_loop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(node, "PROPOSALS_MAX", 10)
+
+    async def run() -> None:
+        async with members_apart(tmp_path, "a") as members:
+            leader = await leader_of(members)
+            await leader.node.apply(b"first", soon())
+            writes = (leader.node.apply(b"%d" % i, soon()) for i in range(15))
+            results = await asyncio.gather(*writes, return_exceptions=True)
+            assert sum("too many raft proposals" in str(result) for result in results) == 5
+            await leader.node.apply(b"later", soon())
 
     asyncio.run(run())
 
