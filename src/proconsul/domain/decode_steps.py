@@ -15,12 +15,12 @@ import msgpack
 import msgspec
 from msgspec import Raw
 
-from proconsul.domain.base import GoStruct, SelfMarshalled, decode, non_optional
+from proconsul.domain.base import GoStruct, SelfMarshalled, decode, non_optional, view_of
 from proconsul.util.errors import WireError
 from proconsul.util.nesting import nesting_of
 from proconsul.util.steps import Steps, Tally
 from proconsul.util.untracked import untracked
-from proconsul.wire.msgpack import unpack
+from proconsul.wire.msgpack import size_of_first, unpack
 
 T = TypeVar("T")
 
@@ -75,21 +75,39 @@ def decode_steps(data: bytes | memoryview, type_: type[T], tally: Tally | None =
             yield
         return (yield from type_.wire_steps(data))
     if len(data) <= PIECE_BYTES:
-        if not is_plain(data):
+        if tally is not None:
+            tally.size += _checked_items(data, 0) * ITEM_BYTES
+        elif not is_plain(data):
             _checked_items(data, 0)
         return decode(data, type_)
     return (yield from Reader(data, trusted=False, tally=tally).last(type_))
 
 
 class _WithToken(GoStruct, frozen=True):
-    token: str = ""
+    token: Raw = msgspec.field(default_factory=Raw)
+    """Not a text, because an invalid one would make `decode` unpack all other fields, too."""
+
+    def text(self) -> str:
+        is_text = 1 < len(self.token) <= TEXT_BYTES_MAX  # nil has one byte
+        return decode(self.token, str) if is_text else ""
 
 
-def token_in(data: bytes) -> Steps[str]:
-    """Returns the token of a request, and skips all other fields. Raises `WireError`."""
+def token_in(data: bytes) -> str:
+    """Returns the token of a request, and skips all other fields, which takes up to 7 ms for a megabyte.
+
+    Raises `WireError`.
+    """
+    if data[0] not in _TEXTS:
+        return decode(data, _WithToken).text()
+    values = view_of(data)  # a config entry: its kind, and then the request
+    return decode(values[size_of_first(values) :], _WithToken).text()
+
+
+def token_in_steps(data: bytes) -> Steps[str]:
+    """Does the same in steps, for a request that is a struct."""
     reader = Reader(data, trusted=True)
     reader.piece_bytes = PIECE_BYTES
-    return (yield from reader.last(_WithToken)).token
+    return (yield from reader.last(_WithToken)).text()
 
 
 def decode_answer(data: bytes | memoryview, type_: type[T]) -> Steps[T]:

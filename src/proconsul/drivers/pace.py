@@ -40,21 +40,21 @@ class TaskPace:
         """How many waiting steps are woken in a turn."""
         self._is_scheduled = False
 
-    def run(self, work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
-        """Returns a coroutine that does `work` at this pace, for the current `client`.
+    def run(self, work: Coroutine[Any, Any, T], host: str = "") -> Coroutine[Any, Any, T]:
+        """Returns a coroutine that does `work` at this pace, for the current `client` at `host`.
 
         Errors and cancellations wait like any other step. The first step of `work` runs even if it is
         cancelled earlier, so that it can clean up.
         """
-        return _Paced(self, work)
+        return _Paced(self, work, host)
 
-    def wait(self, *, again: bool) -> asyncio.Future[None]:
+    def wait(self, owner: Hashable, *, again: bool) -> asyncio.Future[None]:
         """Returns a future that is done when a step may run. A step that waits `again` keeps its place."""
         woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        waiting = self._waiting.setdefault(client.get(), deque())
+        waiting = self._waiting.setdefault(owner, deque())
         if again:
             waiting.appendleft(woken)
-            self._waiting.move_to_end(client.get(), last=False)
+            self._waiting.move_to_end(owner, last=False)
             self._few = max(self._few - 1, 1)
         else:
             waiting.append(woken)
@@ -88,10 +88,10 @@ class TaskPace:
 class _Paced(Coroutine[Any, Any, T]):
     """Stands between a task and its coroutine, and passes on each step when there is time for it."""
 
-    __slots__ = ("_error", "_has_begun", "_has_waited", "_pace", "cr_await")
+    __slots__ = ("_error", "_has_begun", "_has_waited", "_host", "_pace", "cr_await")
 
-    def __init__(self, pace: TaskPace, work: Coroutine[Any, Any, T]) -> None:
-        self._pace = pace
+    def __init__(self, pace: TaskPace, work: Coroutine[Any, Any, T], host: str) -> None:
+        self._pace, self._host = pace, host
         self.cr_await = work
         """Has the same name as in Python's coroutines, where lists of tasks look for it."""
         self._error: BaseException | None = None
@@ -104,7 +104,7 @@ class _Paced(Coroutine[Any, Any, T]):
         left_s = pace.left_s
         if left_s[has_waited] <= 0:
             self._has_waited = True
-            return next(pace.wait(again=has_waited).__await__())
+            return next(pace.wait((self._host, client.get()), again=has_waited).__await__())
         self._has_waited = False
         started = pace.clock()
         try:

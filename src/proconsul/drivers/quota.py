@@ -6,11 +6,12 @@ between: its decoded body, and the answers of other servers that it has received
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Hashable
 from contextlib import closing
 from contextvars import ContextVar
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from proconsul.drivers.turns import BUSY, BusyError, client
 from proconsul.util.steps import Steps, Tally
@@ -36,10 +37,12 @@ class Quota:
     ) -> bool:
         """Counts `amount` for a request that has `held` already. Returns False if others use too much.
 
-        For moderate requests the limit is twice as high, so that large ones cannot keep them out.
+        Large requests cannot keep moderate ones out: these are accepted until twice the limit is reached,
+        and until their client has three quarters of the limit.
         """
-        limit = 2 * self._limit if is_moderate else self._limit
-        if self.used - held >= limit or 2 * (self._of_clients[owner] - held) >= limit:
+        total, share = (2, 0.75) if is_moderate else (1, 0.5)
+        used, own = self.used - held, self._of_clients[owner] - held
+        if used >= total * self._limit or own >= share * self._limit:
             return False
         self.used += amount
         self._of_clients[owner] += amount
@@ -54,49 +57,49 @@ class Quota:
 
 
 class Account:
-    """The bytes that one request holds. Use `with`, which makes it the current one and settles it."""
+    """The bytes that one request holds. Use `with` in the request's task, so that `charge` finds it."""
 
-    __slots__ = ("_owner", "_quota", "size")
+    __slots__ = ("_owner", "_quota", "size", "task")
 
     def __init__(self, quota: Quota) -> None:
-        self._quota: Quota | None = quota
-        """None once the request has ended. Tasks that it has started may live longer."""
+        self._quota = quota
+        self.task: asyncio.Task[Any] | None = None
+        """The request's task, until it ends. Tasks that it starts, such as those of the cache, are free."""
         self._owner: Hashable = None
         self.size = 0
 
     def __enter__(self) -> Account:
+        self.task = asyncio.current_task()
         _current.set(self)
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self.size and self._quota is not None:
+        if self.size:
             self._quota.give_back(self._owner, self.size)
-        self._quota = None
+        self.task = None
 
-    def add(self, size: int, owner: Hashable) -> None:
-        """Counts more bytes. All of them count for the first `owner`. Raises `BusyError`."""
-        if self._quota is None or not size:
+    def grow_to(self, size: int, owner: Hashable) -> None:
+        """Counts `size` bytes if that is more than now, always for the first `owner`. Raises `BusyError`."""
+        if size <= self.size:
             return
         if not self.size:
             self._owner = owner
-        is_moderate = self.size + size <= MODERATE_BYTES
-        if not self._quota.take(self._owner, size, is_moderate=is_moderate, held=self.size):
+        more, is_moderate = size - self.size, size <= MODERATE_BYTES
+        if not self._quota.take(self._owner, more, is_moderate=is_moderate, held=self.size):
             raise BusyError(BUSY)
-        self.size += size
+        self.size = size
 
     def charged(self, steps: Steps[T], tally: Tally, owner: Hashable) -> Steps[T]:
-        """Runs `steps`, and counts what each of them adds to `tally`. Raises `BusyError`."""
-        counted = 0
+        """Runs `steps`, and grows to the size of `tally` after each of them. Raises `BusyError`."""
         with closing(steps):
             while True:
                 try:
                     next(steps)
                 except StopIteration as done:
-                    self.add(tally.size - counted, owner)
+                    self.grow_to(tally.size, owner)
                     result: T = done.value
                     return result
-                self.add(tally.size - counted, owner)
-                counted = tally.size
+                self.grow_to(tally.size, owner)
                 yield
 
 
@@ -105,5 +108,6 @@ _current: ContextVar[Account | None] = ContextVar("account", default=None)
 
 def charge(size: int) -> None:
     """Counts bytes until the current request ends. The agent's own work is free. Raises `BusyError`."""
-    if (account := _current.get()) is not None:
-        account.add(size, client.get())
+    account = _current.get()
+    if account is not None and account.task is asyncio.current_task():
+        account.grow_to(account.size + size, client.get())

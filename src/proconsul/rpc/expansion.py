@@ -19,23 +19,47 @@ from proconsul.domain.decode_steps import (
     decode_answer,
     decode_steps,
     is_plain,
+    token_in_steps,
 )
 from proconsul.domain.loose_fields import check_loose_fields
 from proconsul.drivers.quota import Account, Quota, charge
-from proconsul.drivers.turns import Turns, client
+from proconsul.drivers.slices import in_slices
+from proconsul.drivers.turns import BUSY, BusyError, Turns, client
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.util.steps import Steps, Tally, finished
 
+SMALL_READ_BYTES = 512
+"""Reads may wait for minutes, so they are counted from this size on, and writes from `PIECE_BYTES` on."""
+FREE_BYTES = 16 * 1024
+"""How much of a decoded request is not counted."""
 ANSWER_EXPANSION = 3
 """About how many bytes of objects one byte of an answer becomes."""
+UNIDENTIFIED_BYTES_MAX = 256 << 20
+"""The limit for requests above `REQUEST_BYTES_MAX` whose token has not been found yet."""
 WAITING_BYTES_MAX = 128 << 20
 """The limit for large blocking queries that wait for as long as they have asked. Each counts twice its size,
-and one client may have half, so that they never reach the size at which a connection is no longer read."""
+and one address may have half, so that they never reach the size at which a connection is no longer read."""
 SHORT_WAIT_NS = 1_000_000_000
 """How long further ones wait. A blocking query may always return early."""
 SHORT_WAIT_BYTES = 64 * 1024
 """Above this size, the short wait shrinks in proportion."""
+
+
+def is_counted(method: Method, body: bytes) -> bool:
+    """Returns True if the memory of a request may count towards the quota of its client."""
+    return len(body) > (SMALL_READ_BYTES if method.is_read else PIECE_BYTES)
+
+
+async def token_of_large(turns: Turns, unidentified: Quota, body: bytes) -> str:
+    """Returns the token of a request of megabytes. Raises `BusyError` and `WireError`."""
+    owner = client.get()
+    if not unidentified.take(owner, len(body)):
+        raise BusyError(BUSY)
+    try:
+        return await turns.run(token_in_steps(body))
+    finally:
+        unidentified.give_back(owner, len(body))
 
 
 async def decoded_request(turns: Turns, method: Method, body: bytes, account: Account) -> Any:
@@ -43,13 +67,16 @@ async def decoded_request(turns: Turns, method: Method, body: bytes, account: Ac
 
     Raises `BusyError`, and `WireError` if it is malformed or would be unreadable in the log.
     """
+    if is_counted(method, body):
+        tally = Tally()
+        tally.size = 2 * len(body) - FREE_BYTES  # the body, and its texts once more
+        account.grow_to(tally.size, client.get())
+        steps = account.charged(_checked(body, method, tally), tally, client.get())
+    else:
+        steps = _checked(body, method, None)
     if is_plain(body):  # the tasks of streams are paced already
-        return finished(_checked(body, method, None))
-    if len(body) <= PIECE_BYTES:
-        return await turns.run(_checked(body, method, None))
-    account.add(2 * len(body), client.get())  # the body, and its texts once more
-    tally = Tally()
-    request = await turns.run(account.charged(_checked(body, method, tally), tally, client.get()))
+        return finished(steps)
+    request = await turns.run(steps)
     if len(body) > REQUEST_BYTES_MAX:  # only such requests can have long lists of IDs
         turns.freeing.add_among(msgspec.structs.astuple(request))
     return request
@@ -63,34 +90,36 @@ def _checked(body: bytes, method: Method, tally: Tally | None) -> Steps[Any]:
 
 
 @contextmanager
-def limited_wait(waiting: Quota, request: Any, size: int) -> Iterator[Any]:
+def limited_wait(waiting: Quota, host: str, request: Any, size: int) -> Iterator[Any]:
     """Yields a blocking query that holds `size` bytes, with a short wait if `waiting` has no room for it."""
-    owner, short_ns = client.get(), SHORT_WAIT_NS * min(size, SHORT_WAIT_BYTES) // size
+    short_ns = SHORT_WAIT_NS * min(size, SHORT_WAIT_BYTES) // size
     if 0 < request.max_query_time_ns <= short_ns:
         yield request
-    elif not waiting.take(owner, size):
+    elif not waiting.take(host, size):
         yield msgspec.structs.replace(request, max_query_time_ns=short_ns)
     else:
         try:
             yield request
         finally:
-            waiting.give_back(owner, size)
+            waiting.give_back(host, size)
 
 
 def charge_answer(method: str, size: int) -> None:
-    """Counts bytes of a long answer for the current request. Raises `BusyError`.
-
-    The answer to a write is never refused, because the write has happened.
-    """
+    """Counts bytes of the long answer to a read for the current request. Raises `BusyError`."""
     if method in METHODS and METHODS[method].is_read:
         charge(size)
 
 
 async def decoded_answer(turns: Turns, method: Method, answer: bytes) -> Any:
-    """Decodes the answer of another server. Raises `BusyError` and `WireError`."""
+    """Decodes the answer of another server. Raises `WireError`, and `BusyError` if it is that of a read.
+
+    The answer to a write is never refused, because the write has happened.
+    """
     if len(answer) <= PIECE_BYTES:
         return decode(answer, method.response)
+    if not method.is_read:
+        return await in_slices(decode_answer(answer, method.response))
     decoded = await turns.run(decode_answer(answer, method.response))
     if len(answer) > AT_ONCE_BYTES_MAX:
-        charge_answer(method.name, ANSWER_EXPANSION * len(answer))
+        charge(ANSWER_EXPANSION * len(answer))
     return decoded

@@ -28,7 +28,15 @@ from proconsul.domain.decode_steps import token_in
 from proconsul.drivers.quota import REQUESTS_BYTES_MAX, Account, Quota
 from proconsul.drivers.turns import BusyError, Turns, budget_s, caller, client
 from proconsul.rpc.dialer import Destination
-from proconsul.rpc.expansion import WAITING_BYTES_MAX, decoded_answer, decoded_request, limited_wait
+from proconsul.rpc.expansion import (
+    UNIDENTIFIED_BYTES_MAX,
+    WAITING_BYTES_MAX,
+    decoded_answer,
+    decoded_request,
+    is_counted,
+    limited_wait,
+    token_of_large,
+)
 from proconsul.rpc.grounds import Grounds, current
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.methods import METHODS
@@ -164,6 +172,7 @@ class Forwarder:
         self._encodings = Encodings(server.turns)
         self._shared = SharedCalls()
         self._memory, self._waiting = Quota(REQUESTS_BYTES_MAX), Quota(WAITING_BYTES_MAX)
+        self._unidentified = Quota(UNIDENTIFIED_BYTES_MAX)
         self._changed = asyncio.Event()
         self._under_way: dict[Destination, set[asyncio.Timeout]] = {}
 
@@ -184,32 +193,50 @@ class Forwarder:
     async def dispatch(self, name: str, body: bytes, peer: PeerInfo) -> list[bytes]:
         """Handles a call from the network. Returns the encoded answer in parts."""
         self._metrics.incr("consul.rpc.request", 1)
-        endpoint, turns = self._table[name], self._server.turns
+        endpoint, turns, host = self._table[name], self._server.turns, peer.address[0]
         self._server.request_limits.admit(endpoint.method, peer.address)
-        client.set((peer.address[0],))
-        if len(body) > REQUEST_BYTES_MAX and self._config.acls:
-            token = await turns.run(token_in(body))
-            require_for_large_request(await self._server.resolve_token_later(token))
+        client.set((host,))
+        if self._config.acls and is_counted(endpoint.method, body):
+            self._identify(host, await self._token_in(body))
         with Account(self._memory) as account:
             request = await decoded_request(turns, endpoint.method, body, account)
+            self._identify(host, getattr(request, "token", ""))
             if not account.size or not getattr(request, "min_query_index", 0):
                 return await self._encoded_answer(endpoint, request, body, peer)
-            with limited_wait(self._waiting, request, account.size) as limited:
+            with limited_wait(self._waiting, host, request, account.size) as limited:
                 if limited is not request:
                     body = await turns.run(encode_joined(limited))
                 return await self._encoded_answer(endpoint, limited, body, peer)
 
+    async def _token_in(self, body: bytes) -> str:
+        """Returns the token of an undecoded request. Raises `DomainError` if it may not be so large."""
+        if len(body) <= REQUEST_BYTES_MAX:
+            return token_in(body)
+        token = await token_of_large(self._server.turns, self._unidentified, body)
+        require_for_large_request(await self._server.resolve_token_later(token))
+        return token
+
+    def _identify(self, host: str, token: str) -> None:
+        """Sets the current `client`. Unknown tokens count as none, or each would get a share of its own."""
+        acls = self._config.acls
+        if acls and token and self._rights(token) is None:
+            token = ""
+        client.set(caller(host, token, acls=acls))
+
     async def _encoded_answer(
         self, endpoint: Endpoint, request: Any, body: bytes, peer: PeerInfo
     ) -> list[bytes]:
-        acls, token = self._config.acls, getattr(request, "token", "")
-        if acls and token and self._rights(request) is None:
-            token = ""  # otherwise every invented token would get a share of its own
-        client.set(caller(peer.address[0], token, acls=acls))
         if (prepared := self._prepared(endpoint, request)) is not request:
             request, body = prepared, await self._server.turns.run(encode_joined(prepared))
         answer, value = await self._answer(endpoint, request, lambda: body, peer.address)
-        return await self._encodings.encoded(value) if answer is None else [answer]
+        if answer is not None:
+            return [answer]
+        try:
+            return await self._encodings.encoded(value)
+        except BusyError as error:
+            if endpoint.method.is_read:
+                raise
+            raise errors.OutcomeUnknownError(str(error)) from error
 
     async def call(self, name: str, request: Any) -> Any:
         """Handles a call from this process. Returns the decoded answer. Raises `ProconsulError`."""
@@ -240,7 +267,9 @@ class Forwarder:
         answer = run_at_once(self._here(endpoint, request, None))
         if answer is WOULD_WAIT:
             return None
-        if (grounds := current()) is not None and (rights := self._rights(request)) is not None:
+        if (grounds := current()) is not None and (
+            rights := self._rights(request.token)
+        ) is not None:
             grounds.called(method, request, rights)
         return answer
 
@@ -248,13 +277,13 @@ class Forwarder:
         """Returns True if `try_call` would give the same answer again, provided that its watch is current."""
         return (
             self._answers(grounds.method, grounds.request)
-            and self._rights(grounds.request) is grounds.authorizer
+            and self._rights(grounds.request.token) is grounds.authorizer
         )
 
-    def _rights(self, request: Any) -> Authorizer | None:
-        """Returns what the request's token may do, or None if that is not known here and now."""
+    def _rights(self, token: str) -> Authorizer | None:
+        """Returns what the token may do, or None if that is not known here and now."""
         try:
-            return self._server.resolve_token(request.token)
+            return self._server.resolve_token(token)
         except ProconsulError:
             return None
 

@@ -14,7 +14,6 @@ from typing import TypeAlias
 
 from proconsul.drivers.buffer import StreamError, joined
 from proconsul.drivers.stream import PeerInfo, PushStream
-from proconsul.drivers.turns import client
 from proconsul.rpc import methods
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
@@ -66,8 +65,8 @@ class RpcServerSession:
 
     async def serve(self) -> None:
         """Answers until the peer closes. Raises only if it is cancelled from outside."""
-        client.set((self._stream.peer.address[0],))
-        await self._shared.pace.run(self._serve())
+        # Between two requests, `client` is still that of the last one, which may have had no token.
+        await self._shared.pace.run(self._serve(), self._stream.peer.address[0])
 
     async def _serve(self) -> None:
         stream = self._stream

@@ -14,8 +14,15 @@ from proconsul.domain import catalog as c
 from proconsul.domain import txn
 from proconsul.domain.base import decode, encode, raw_bytes
 from proconsul.domain.config_entries import kinds as ce
+from proconsul.domain.config_entries.kinds import ServiceConfigEntry
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.decode_steps import ITEMS_MAX, PIECE_BYTES, decode_steps
+from proconsul.domain.decode_steps import (
+    ITEMS_MAX,
+    PIECE_BYTES,
+    decode_steps,
+    token_in,
+    token_in_steps,
+)
 from proconsul.domain.kv import DirEntry
 from proconsul.testing.durations import assert_brief
 from proconsul.util.errors import WireError
@@ -156,3 +163,11 @@ def test_the_output_of_a_check_may_be_longer_than_a_name() -> None:
     assert finished(decode_steps(encode(request), c.RegisterRequest)) == request
     with pytest.raises(WireError, match="Node: a text of 500000 bytes, at most 65536"):
         finished(decode_steps(encode({"Node": text}), c.RegisterRequest))
+
+
+def test_the_token_of_a_request_is_found_without_decoding_the_rest() -> None:
+    broken = encode({"Checks": "not a list", "Rest": [None] * 5000, "Token": "secret"})
+    assert token_in(broken) == finished(token_in_steps(broken)) == "secret"
+    entry = ConfigEntryRequest("upsert", "dc1", ServiceConfigEntry(name="web"), "secret")
+    assert token_in(encode(entry)) == "secret"
+    assert token_in(encode({"Token": None})) == token_in(encode({"Other": 1})) == ""

@@ -70,6 +70,17 @@ def test_tasks_that_begin_and_end_together_run_a_few_in_each_turn(is_cancelled: 
     asyncio.run(run())
 
 
+def test_a_host_does_not_wait_behind_another_one_although_both_are_one_client() -> None:
+    async def run() -> None:
+        tasks = Tasks()
+        tasks.gate.set()
+        hosts = ["greedy"] * 100 + ["modest"]
+        await asyncio.gather(*(tasks.pace.run(tasks._work(host, STEP_S), host) for host in hosts))
+        assert [name for name, _ in tasks.steps].index("modest") < 20
+
+    asyncio.run(run())
+
+
 def test_short_steps_do_not_wait() -> None:
     async def run() -> None:
         tasks = Tasks()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextvars import Context
+import asyncio
 
 import pytest
 
@@ -25,29 +25,41 @@ def test_one_client_gets_half_and_all_clients_get_the_limit() -> None:
 def test_large_requests_cannot_keep_moderate_ones_out() -> None:
     quota = Quota(4 * LARGE)
     for owner in "aabb":
-        Account(quota).add(LARGE, owner)
+        Account(quota).grow_to(LARGE, owner)
     with pytest.raises(BusyError):
-        Account(quota).add(LARGE, "c")
-    Account(quota).add(MODERATE_BYTES, "a")
+        Account(quota).grow_to(LARGE, "c")
+    Account(quota).grow_to(MODERATE_BYTES, "a")
+
+
+def test_moderate_requests_of_one_client_leave_room_for_large_ones_of_others() -> None:
+    quota = Quota(100)
+    while quota.take("a", 1, is_moderate=True):
+        pass
+    assert quota.used == 75
+    assert quota.take("b", 50)
 
 
 def test_a_request_is_not_refused_for_its_own_size() -> None:
     account = Account(Quota(LARGE))
-    for _ in range(10):
-        account.add(LARGE, "a")
+    for size in (LARGE, 5 * LARGE, 10 * LARGE):
+        account.grow_to(size, "a")
     assert account.size == 10 * LARGE
 
 
-def test_a_task_that_outlives_its_request_is_not_charged() -> None:
-    def request() -> None:
+def test_a_request_pays_only_for_its_own_task_and_only_until_it_ends() -> None:
+    async def refresh() -> None:
+        charge(LARGE)
+
+    async def request() -> None:
         quota = Quota(LARGE)
         with Account(quota):
             charge(LARGE)
+            await asyncio.create_task(refresh())
             assert quota.used == LARGE
         charge(LARGE)
         assert quota.used == 0
 
-    Context().run(request)
+    asyncio.run(request())
 
 
 def test_a_computation_is_stopped_in_the_step_that_finds_no_room() -> None:
@@ -57,7 +69,7 @@ def test_a_computation_is_stopped_in_the_step_that_finds_no_room() -> None:
         for _ in range(100):
             tally.size += LARGE
             yield
-            quota.take("a", LARGE, is_moderate=True)  # other requests of this client
+            quota.take("a", LARGE, held=tally.size)  # other requests of this client
 
     with pytest.raises(BusyError):
         finished(Account(quota).charged(growing(), tally, "a"))

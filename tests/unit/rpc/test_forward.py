@@ -11,18 +11,20 @@ import pytest
 
 from proconsul.core.raft.types import LeadershipLost, NotLeader, TransferInProgress
 from proconsul.domain import catalog as c
-from proconsul.domain import errors, federation, kv
+from proconsul.domain import errors, federation, kv, txn
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.base import decode, encode
 from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.drivers import turns as turns_module
 from proconsul.drivers.raft.errors import ApplyTimeout, Halted
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PeerInfo
 from proconsul.drivers.turns import ANONYMOUS, BusyError, Turns, budget_s, client
 from proconsul.rpc import forward, outages
 from proconsul.rpc.dialer import Destination, Hop, HopError
+from proconsul.rpc.expansion import decoded_answer
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.rpc.methods import METHODS, Empty
@@ -709,19 +711,21 @@ def test_equal_reads_from_another_datacenter_share_the_next_request_and_writes_d
     assert virtual_time.run(sent("KVS.Apply", WRITE, True)) == 10
 
 
-def _large_query(items: int) -> bytes:
+def _large_query(items: int, token: str = "") -> bytes:
     tags = [f"{number:x}" for number in range(items)]
-    return encode(ServiceSpecificRequest(service_tags=tags, min_query_index=1))
+    return encode(ServiceSpecificRequest(service_tags=tags, min_query_index=1, token=token))
 
 
-def _waiting_forwarder(waits_ns: list[int], release: asyncio.Event) -> Forwarder:
+def _waiting_forwarder(
+    waits_ns: list[int], release: asyncio.Event, *, acls: bool = False
+) -> Forwarder:
     async def wait(request: Any, _call: Call) -> Any:
         waits_ns.append(request.max_query_time_ns)
         await release.wait()
         return c.IndexedCheckServiceNodes()
 
     table = EndpointTable([Endpoint(METHODS["Health.ServiceNodes"], Cost.ROWS, wait)])
-    config = ForwardConfig("dc1", "dc1")
+    config = ForwardConfig("dc1", "dc1", acls=acls)
     return Forwarder(config, _Server(is_leader=True), table, Metrics(), random.Random(0))
 
 
@@ -752,24 +756,53 @@ def test_what_requests_expand_to_is_limited_over_all_streams(
     virtual_time.run(test())
 
 
+@pytest.mark.parametrize("items", [400, 1000], ids=["below 2 KiB", "above"])
 def test_large_blocking_queries_wait_briefly_once_they_hold_too_much(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, items: int
 ) -> None:
     monkeypatch.setattr(forward, "WAITING_BYTES_MAX", 64 << 10)
 
     async def test() -> list[int]:
         waits_ns, release = list[int](), asyncio.Event()
         forwarder = _waiting_forwarder(waits_ns, release)
-        calls = await _crowd(forwarder, _large_query(1000), 2)
+        calls = await _crowd(forwarder, _large_query(items), 2)
         calls += await _crowd(forwarder, _large_query(10), 1)
         release.set()
         await asyncio.gather(*calls)
-        await asyncio.gather(*await _crowd(forwarder, _large_query(1000), 1))
+        await asyncio.gather(*await _crowd(forwarder, _large_query(items), 1))
         return waits_ns
 
     first, second, small, later = virtual_time.run(test())
     assert first == small == later == 0, "they wait for the default time"
-    assert 0 < second < 1e9
+    assert 0 < second <= 1e9
+
+
+def test_callers_without_a_token_share_one_part_of_the_memory_whatever_their_addresses(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(forward, "REQUESTS_BYTES_MAX", 8 << 20)
+
+    async def test() -> list[bool]:
+        release, calls = asyncio.Event(), list[asyncio.Task[list[bytes]]]()
+        forwarder = _waiting_forwarder([], release, acls=True)
+        for number, token in enumerate([""] * 8 + ["real"]):
+            body, peer = _large_query(8000, token), PeerInfo((f"192.0.2.{number}", 99))
+            calls.append(asyncio.create_task(forwarder.dispatch("Health.ServiceNodes", body, peer)))
+            await asyncio.sleep(1)
+        release.set()
+        results = await asyncio.gather(*calls, return_exceptions=True)
+        return [isinstance(result, BusyError) for result in results]
+
+    assert virtual_time.run(test()) == [False] * 4 + [True] * 4 + [False]
+
+
+def test_the_answer_to_a_write_is_decoded_however_busy_the_agent_is(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(turns_module, "WAITING_MAX", 0)
+    answer = txn.TxnResponse(errors=[txn.TxnError(what="x" * 100)] * 1000)
+    decoding = decoded_answer(Turns(slice_s=0), METHODS["Txn.Apply"], encode(answer))
+    assert virtual_time.run(decoding) == answer
 
 
 def test_a_lack_of_memory_here_is_not_blamed_on_another_datacenter() -> None:

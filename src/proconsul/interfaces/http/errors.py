@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from proconsul.domain.errors import RETRY_ELSEWHERE, RETRY_LATER
+from proconsul.domain.errors import RETRY_ELSEWHERE, RETRY_LATER, is_outcome_unknown
 from proconsul.drivers.turns import BUSY, OVER_BUDGET
 from proconsul.util.errors import ProconsulError
 
@@ -59,6 +59,6 @@ def translate(error: Exception) -> HttpError:
         return HttpError(429, text)
     if RETRY_ELSEWHERE in text or OVER_BUDGET in text:
         return HttpError(429, text)
-    if BUSY in text or RETRY_LATER in text:
+    if (BUSY in text or RETRY_LATER in text) and not is_outcome_unknown(error):
         return HttpError(503, text)
     return HttpError(500, text)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct, Uint64, raw_bytes
 from proconsul.domain.catalog import HealthCheck, Node, NodeService, Weights
+from proconsul.domain.errors import OutcomeUnknownError
 from proconsul.domain.golang.decode import struct_steps
 from proconsul.domain.golang.parse import GoDecodeError, json_steps, kind_of
 from proconsul.domain.kv import DirEntry
@@ -29,6 +30,7 @@ from proconsul.domain.txn import (
     writes,
 )
 from proconsul.drivers.http import Response
+from proconsul.drivers.turns import BusyError
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
@@ -88,7 +90,10 @@ async def txn(api: HttpApi, ask: Ask) -> Response:
             datacenter=ask.first("dc") or api.config.datacenter, ops=ops, token=api.token(ask)
         )
         out: TxnResponse = await api.agent.rpc("Txn.Apply", request)
-        return await api.long_json(ask, _view(out), status=409 if out.errors else 200)
+        try:
+            return await api.long_json(ask, _view(out), status=409 if out.errors else 200)
+        except BusyError as error:  # the client must not simply repeat the transaction
+            raise OutcomeUnknownError(str(error)) from error
     read = TxnReadRequest(ops=ops, **query_options(ask, api.config))
     found: TxnReadResponse = await api.agent.rpc("Txn.Read", read)
     view = _view(found) | {
