@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import collections
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import grpc
 from bench.hold.cluster import GRPC_PORT, SERVER_NAME
 from bench.hold.scenario import Scenario
-from bench.hold.senders import SECONDS_MAX, Send, Target, described
+from bench.hold.senders import SECONDS_MAX, Send, Target, connect, described
 from bench.hold.state import NOBODY
 from envoy.service.discovery.v3 import discovery_pb2
 
@@ -21,8 +22,16 @@ _GATEWAY = {"ID": "gateway", "Name": "gateway", "Kind": "mesh-gateway", "Port": 
 
 
 def open_grpc_port(target: Target) -> None:
-    """Registers a gateway with the leader, since an agent opens the port for its first proxy."""
+    """Registers a gateway with the leader, because only then is the port opened. Raises OSError."""
     target.cluster.ask("PUT", _REGISTER, _GATEWAY, host=target.leader)
+    deadline = time.monotonic() + SECONDS_MAX
+    while True:
+        try:
+            return connect(target.leader, GRPC_PORT).close()
+        except ConnectionRefusedError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.05)
 
 
 def _subscription(names: int) -> bytes:

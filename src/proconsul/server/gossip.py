@@ -30,6 +30,9 @@ log = logging.getLogger("proconsul.server")
 
 LAN_SNAPSHOT, WAN_SNAPSHOT = "serf/local.snapshot", "serf/remote.snapshot"
 
+_REST_PER_MEMBER_S = 0.0002
+"""About ten times what the search for missing servers costs."""
+
 
 class ServerGossip:
     """The pool of all agents of the datacenter, and the pool of the servers of all datacenters.
@@ -170,6 +173,8 @@ class ServerGossip:
         while True:
             self._lan_changed.clear()
             await flood_join(await in_slices(self._missing_in(wan)), wan.join)
+            # If thousands of servers join, one search would otherwise follow the other.
+            await asyncio.sleep(self.lan.member_count() * _REST_PER_MEMBER_S)
             try:
                 async with asyncio.timeout(FLOOD_S):
                     await self._lan_changed.wait()

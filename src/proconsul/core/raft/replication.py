@@ -211,9 +211,8 @@ class Replication:
 
     def deadline(self) -> float:
         """Returns when `tick` must be called; infinity if never."""
-        at, inflight_max = inf, self._state.config.inflight_max
-        for progress in self.progress.values():
-            at = min(at, progress.heartbeat_at)
+        inflight_max = self._state.config.inflight_max
+        at = min([progress.heartbeat_at for progress in self.progress.values()], default=inf)
         for progress in self._everyone:
             # Ignore what `tick` cannot act on: while requests await answers, those come first.
             if progress.flow is Flow.PIPELINE:
