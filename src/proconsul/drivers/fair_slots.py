@@ -13,8 +13,9 @@ from proconsul.drivers.turns import client
 class FairSlots:
     """`count` slots. A client's first request waits for at most `count` requests of each other client."""
 
-    def __init__(self, count: int) -> None:
-        self._count, self._shared = count, asyncio.Semaphore(count)
+    def __init__(self, count: int, *, of_client: int | None = None) -> None:
+        """One client may hold `of_client` slots, and by default all."""
+        self._count, self._shared = of_client or count, asyncio.Semaphore(count)
         self._of_clients = WeakValueDictionary[Hashable, asyncio.Semaphore]()
         """An entry lasts as long as a request of its client waits or runs."""
 

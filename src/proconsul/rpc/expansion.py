@@ -7,7 +7,7 @@ Small messages are not counted. They need less memory than their streams, which 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 import msgspec
@@ -22,6 +22,7 @@ from proconsul.domain.decode_steps import (
     token_in_steps,
 )
 from proconsul.domain.loose_fields import check_loose_fields
+from proconsul.drivers.fair_slots import FairSlots
 from proconsul.drivers.quota import Account, Quota, charge
 from proconsul.drivers.slices import in_slices
 from proconsul.drivers.turns import BUSY, BusyError, Turns, client
@@ -33,6 +34,10 @@ SMALL_READ_BYTES = 512
 """Reads may wait for minutes, so they are counted from this size on, and writes from `PIECE_BYTES` on."""
 FREE_BYTES = 16 * 1024
 """How much of a decoded request is not counted."""
+QUEUED_BYTES_MIN = 16 * 1024
+"""Larger requests wait for a slot before they are decoded, because bytes need less memory than objects."""
+DECODED_MAX, DECODED_OF_CLIENT_MAX = 32, 2
+"""The number of these slots, and of those for one client."""
 ANSWER_EXPANSION = 3
 """About how many bytes of objects one byte of an answer becomes."""
 UNIDENTIFIED_BYTES_MAX = 256 << 20
@@ -62,7 +67,9 @@ async def token_of_large(turns: Turns, unidentified: Quota, body: bytes) -> str:
         unidentified.give_back(owner, len(body))
 
 
-async def decoded_request(turns: Turns, method: Method, body: bytes, account: Account) -> Any:
+async def decoded_request(
+    turns: Turns, slots: FairSlots, method: Method, body: bytes, account: Account
+) -> Any:
     """Decodes a request of the current client.
 
     Raises `BusyError`, and `WireError` if it is malformed or would be unreadable in the log.
@@ -76,7 +83,8 @@ async def decoded_request(turns: Turns, method: Method, body: bytes, account: Ac
         steps = _checked(body, method, None)
     if is_plain(body):  # the tasks of streams are paced already
         return finished(steps)
-    request = await turns.run(steps)
+    async with slots.slot() if len(body) > QUEUED_BYTES_MIN else nullcontext():
+        request = await turns.run(steps)
     if len(body) > REQUEST_BYTES_MAX:  # only such requests can have long lists of IDs
         turns.freeing.add_among(msgspec.structs.astuple(request))
     return request

@@ -25,10 +25,13 @@ from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY, require_for_lar
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode
 from proconsul.domain.decode_steps import token_in
+from proconsul.drivers.fair_slots import FairSlots
 from proconsul.drivers.quota import REQUESTS_BYTES_MAX, Account, Quota
 from proconsul.drivers.turns import BusyError, Turns, budget_s, caller, client
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.expansion import (
+    DECODED_MAX,
+    DECODED_OF_CLIENT_MAX,
     UNIDENTIFIED_BYTES_MAX,
     WAITING_BYTES_MAX,
     decoded_answer,
@@ -173,6 +176,7 @@ class Forwarder:
         self._shared = SharedCalls()
         self._memory, self._waiting = Quota(REQUESTS_BYTES_MAX), Quota(WAITING_BYTES_MAX)
         self._unidentified = Quota(UNIDENTIFIED_BYTES_MAX)
+        self._decoding = FairSlots(DECODED_MAX, of_client=DECODED_OF_CLIENT_MAX)
         self._changed = asyncio.Event()
         self._under_way: dict[Destination, set[asyncio.Timeout]] = {}
 
@@ -199,7 +203,7 @@ class Forwarder:
         if self._config.acls and is_counted(endpoint.method, body):
             self._identify(host, await self._token_in(body))
         with Account(self._memory) as account:
-            request = await decoded_request(turns, endpoint.method, body, account)
+            request = await decoded_request(turns, self._decoding, endpoint.method, body, account)
             self._identify(host, getattr(request, "token", ""))
             if not account.size or not getattr(request, "min_query_index", 0):
                 return await self._encoded_answer(endpoint, request, body, peer)

@@ -796,6 +796,23 @@ def test_callers_without_a_token_share_one_part_of_the_memory_whatever_their_add
     assert virtual_time.run(test()) == [False] * 4 + [True] * 4 + [False]
 
 
+def test_large_requests_of_one_client_are_decoded_two_at_a_time() -> None:
+    async def test() -> int:
+        release, most = asyncio.Event(), 0
+        release.set()
+        forwarder = _waiting_forwarder([], release)
+        calls = (
+            forwarder.dispatch("Health.ServiceNodes", _large_query(8000), PEER) for _ in range(20)
+        )
+        together = asyncio.gather(*calls)
+        while not together.done():
+            await asyncio.sleep(0)
+            most = max(most, len(forwarder._server.turns))
+        return most
+
+    assert asyncio.run(test()) <= 2
+
+
 def test_the_answer_to_a_write_is_decoded_however_busy_the_agent_is(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
