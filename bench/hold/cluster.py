@@ -149,8 +149,8 @@ class Cluster:
                 self.processes[host] = subprocess.Popen(
                     [*self.command, "agent", "-config-file", str(path)], stdout=log, stderr=log
                 )
-            prefer(self.processes[host].pid)
-        self.standing()
+        # In production, the other agents have machines of their own and take no time from the leader.
+        prefer(self.processes[self.standing().leader].pid)
 
     def stop(self) -> None:
         """Kills all agents."""
@@ -176,8 +176,9 @@ class Cluster:
 
 def prefer(pid: int) -> None:
     """Lets other programs of the machine disturb this process less, where that is allowed."""
-    with suppress(PermissionError):
-        os.setpriority(os.PRIO_PROCESS, pid, -10)
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(PermissionError, ProcessLookupError):
+            os.setpriority(os.PRIO_PROCESS, int(thread.name), -10)
 
 
 def _free_network() -> str:

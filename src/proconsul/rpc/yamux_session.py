@@ -37,6 +37,8 @@ log = logging.getLogger("proconsul.rpc")
 
 CONTROL_BACKLOG_BYTES = 4 * 1024 * 1024
 """If a peer reads nothing but makes us answer (pings, resets), it is disconnected beyond this."""
+LARGE_READ_BYTES = 128 * 1024
+"""After such a read, the session waits for its turn in the crowd, since a hundred others may get as much."""
 ENDED_AT_ONCE = 16
 """How many streams of a closed session are ended in one call."""
 
@@ -153,7 +155,8 @@ class YamuxSession:
             self._handle(events)
         if self.core.has_output:
             self.flush()
-        if self.core.behind and not self._catching_up:
+        is_flooded = self._crowd is not None and len(data) >= LARGE_READ_BYTES
+        if (self.core.behind or is_flooded) and not self._catching_up:
             self._catching_up = True
             self._pace()
             if self._crowd is not None:

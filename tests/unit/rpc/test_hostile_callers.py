@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import struct
 from collections import Counter
+from collections.abc import Callable
 
 import pytest
 from rpc_support import Service, run
@@ -12,12 +14,13 @@ from test_unfinished import dialled
 from typing_extensions import override
 
 from proconsul.drivers.pace import TaskPace
-from proconsul.drivers.stream import PeerInfo, StreamError
+from proconsul.drivers.stream import PeerInfo, StreamError, memory_pair
+from proconsul.drivers.turns import Crowd
 from proconsul.rpc import limits, server_session
 from proconsul.rpc import listener as listener_module
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.errors import TransportError
-from proconsul.rpc.yamux_session import Budget, YamuxSession
+from proconsul.rpc.yamux_session import LARGE_READ_BYTES, Budget, YamuxSession
 from proconsul.rpc.yamux_stream import YamuxStream
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError, WireError
@@ -175,5 +178,28 @@ def test_the_streams_of_a_client_are_limited_over_all_its_connections(
             await RpcClientStream(await second.open_stream()).call("Test.Echo", b"\x05")
             first.abort()
             second.abort()
+
+    run(test)
+
+
+def test_after_a_large_read_a_session_reads_on_only_when_it_has_its_turn() -> None:
+    class Watched(Crowd):
+        def __init__(self) -> None:
+            super().__init__()
+            self.waiting: list[Callable[[], None]] = []
+
+        @override
+        def later(self, call: Callable[[], None]) -> None:
+            self.waiting.append(call)
+
+    async def test() -> None:
+        crowd, (near, _far) = Watched(), memory_pair()
+        session = YamuxSession(near, client=False, on_stream=lambda _: None, crowd=crowd)
+        opening = struct.pack(">BBHII", 0, 0, 1, 1, LARGE_READ_BYTES)  # data that opens stream 1
+        session.data_received(opening + bytes(LARGE_READ_BYTES))
+        paused = [session._reading_paused]
+        crowd.waiting.pop()()
+        assert [*paused, session._reading_paused] == [True, False]
+        session.abort()
 
     run(test)
