@@ -35,6 +35,8 @@ ROWS_MAX = 250_000
 """The limit for all answers together. Some are built for each question, at half a kilobyte per row."""
 QUESTION_BYTES_MAX = 4096
 """Larger questions are not kept, since anybody may ask them. This is their encoded size."""
+QUESTION_ITEMS_MAX = 512
+"""Neither are questions with more items in their lists and maps, which would take long to measure."""
 _NOT_PART_OF_QUESTION = frozenset({"token", "min_query_index", "max_query_time_ns"})
 
 
@@ -97,6 +99,8 @@ class SharedReads:
         try:
             reading = self._readings.get(key)
         except TypeError:  # few questions have lists or maps, and converting them is slow
+            if sum(map(_rows_in, question)) > QUESTION_ITEMS_MAX:
+                return Reading(self._store, self._turns, evaluate)
             key = (method, identity, tuple(map(_hashable, question)))
             reading = self._readings.get(key)
         if reading is None or not reading.is_current:

@@ -12,7 +12,7 @@ from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import QuerySource, ServiceSpecificRequest
 from proconsul.drivers import joint
 from proconsul.drivers.turns import Turns
-from proconsul.rpc.shared_reads import ENTRIES_MAX, ROWS_MAX, SharedReads
+from proconsul.rpc.shared_reads import ENTRIES_MAX, QUESTION_ITEMS_MAX, ROWS_MAX, SharedReads
 from proconsul.state.fsm import Fsm
 from proconsul.state.watch import Answer
 from proconsul.util.steps import Steps
@@ -154,5 +154,16 @@ def test_answers_with_many_rows_are_not_all_kept() -> None:
         for number in range(20):
             await world.ask(service_name=str(number))
             assert len(world.reads) <= 5
+
+    asyncio.run(run())
+
+
+def test_a_question_with_very_many_items_is_neither_compared_nor_kept() -> None:
+    async def run() -> None:
+        world = World()
+        await world.ask(service_tags=["a"] * (QUESTION_ITEMS_MAX + 1))
+        assert len(world.reads) == 0
+        await world.ask(service_tags=["a"] * QUESTION_ITEMS_MAX)
+        assert len(world.reads) == 1
 
     asyncio.run(run())
