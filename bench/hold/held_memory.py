@@ -63,7 +63,7 @@ HELD_MEMORY = (
              _on_streams(_own_answer("Catalog.ServiceNodes"))),
     Scenario("memory: 1,000 different dumps of all nodes", READER,
              _on_streams(_own_answer("Internal.NodeDump"))),
-    Scenario("memory: 150 bodies with 35,000 empty maps", WRITER,
+    Scenario("memory: 150 bodies with 23,000 empty maps", WRITER,
              ask("PUT", "/v1/catalog/register", repeated("Checks", {}, 70_000), count=CROWD, who=WRITER)),
     Scenario("memory: all keys, 150 times through a client agent", READER,
              ask("GET", "/v1/kv/?recurse", count=CROWD, who=READER, via_client=True)),

@@ -24,7 +24,8 @@ class RunningCommand:
     """A running command, whose stdout and stderr are one stream.
 
     Use `async with`. At the end, it kills a command that still runs, together with its children, and closes
-    the pipes. Children of a command that has ended by itself keep running.
+    the pipes. Children of a command that has ended by itself are not killed, but get SIGPIPE if they
+    write to its output.
     """
 
     def __init__(

@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 SLICE_S = 0.002
 """How much of one turn of the loop may be spent on waiting work, and as much again on new work. Clients
-that have waiting work already share another half of it for their new work."""
+with waiting work share a further half slice for their new work."""
 WAITING_MAX = 4096
 """How much work may wait for its turn."""
 WAITING_OF_CLIENT_MAX = 1024

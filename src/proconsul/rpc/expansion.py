@@ -19,13 +19,12 @@ from proconsul.domain.decode_steps import (
     decode_answer,
     decode_steps,
     is_plain,
-    token_in_steps,
 )
 from proconsul.domain.loose_fields import check_loose_fields
 from proconsul.drivers.fair_slots import FairSlots
 from proconsul.drivers.quota import Account, Quota, charge
 from proconsul.drivers.slices import in_slices
-from proconsul.drivers.turns import BUSY, BusyError, Turns, client
+from proconsul.drivers.turns import Turns, client
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.util.steps import Steps, Tally, finished
@@ -41,10 +40,11 @@ DECODED_MAX, DECODED_OF_CLIENT_MAX = 32, 2
 ANSWER_EXPANSION = 3
 """About how many bytes of objects one byte of an answer becomes."""
 UNIDENTIFIED_BYTES_MAX = 256 << 20
-"""The limit for requests above `REQUEST_BYTES_MAX` whose token has not been found yet."""
+"""The limit for requests above `REQUEST_BYTES_MAX` whose token has not been checked yet."""
 WAITING_BYTES_MAX = 128 << 20
-"""The limit for large blocking queries that wait for as long as they have asked. Each counts twice its size,
-and one address may have half, so that they never reach the size at which a connection is no longer read."""
+"""The limit for large blocking queries that wait for as long as they have asked. A query counts at about
+twice its encoded size, and one address may use half of the limit. The queries of one connection therefore
+stay below the size at which it is no longer read."""
 SHORT_WAIT_NS = 1_000_000_000
 """How long further ones wait. A blocking query may always return early."""
 SHORT_WAIT_BYTES = 64 * 1024
@@ -54,17 +54,6 @@ SHORT_WAIT_BYTES = 64 * 1024
 def is_counted(method: Method, body: bytes) -> bool:
     """Returns True if the memory of a request may count towards the quota of its client."""
     return len(body) > (SMALL_READ_BYTES if method.is_read else PIECE_BYTES)
-
-
-async def token_of_large(turns: Turns, unidentified: Quota, body: bytes) -> str:
-    """Returns the token of a request of megabytes. Raises `BusyError` and `WireError`."""
-    owner = client.get()
-    if not unidentified.take(owner, len(body)):
-        raise BusyError(BUSY)
-    try:
-        return await turns.run(token_in_steps(body))
-    finally:
-        unidentified.give_back(owner, len(body))
 
 
 async def decoded_request(

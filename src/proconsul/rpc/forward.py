@@ -3,7 +3,8 @@
 Follows `ForwardRPC` in agent/consul/rpc.go. While there is no leader, a call waits for up to
 `rpc_hold_timeout`, so that an election does not cause errors. It continues as soon as there is a leader
 that has applied all earlier commits. If another leader appears, calls to the old one are given up.
-A forwarded body is passed on unchanged, without decoding it. `rpc.outcome` decides what may be repeated.
+A body is forwarded unchanged, unless this server has changed the request. `rpc.outcome` decides what may be
+repeated.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY, require_for_large_request
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode
-from proconsul.domain.decode_steps import token_in
+from proconsul.domain.decode_steps import token_in, token_in_steps
 from proconsul.drivers.fair_slots import FairSlots
 from proconsul.drivers.quota import REQUESTS_BYTES_MAX, Account, Quota
 from proconsul.drivers.turns import BusyError, Turns, budget_s, caller, client
@@ -38,7 +39,6 @@ from proconsul.rpc.expansion import (
     decoded_request,
     is_counted,
     limited_wait,
-    token_of_large,
 )
 from proconsul.rpc.grounds import Grounds, current
 from proconsul.rpc.limits import RequestLimits
@@ -213,11 +213,16 @@ class Forwarder:
                 return await self._encoded_answer(endpoint, limited, body, peer)
 
     async def _token_in(self, body: bytes) -> str:
-        """Returns the token of an undecoded request. Raises `DomainError` if it may not be so large."""
+        """Returns the token of an undecoded request.
+
+        Raises `BusyError`, and `DomainError` if the token may not send a request of this size.
+        """
         if len(body) <= REQUEST_BYTES_MAX:
             return token_in(body)
-        token = await token_of_large(self._server.turns, self._unidentified, body)
-        require_for_large_request(await self._server.resolve_token_later(token))
+        with Account(self._unidentified) as account:
+            account.grow_to(len(body), client.get())
+            token = await self._server.turns.run(token_in_steps(body))
+            require_for_large_request(await self._server.resolve_token_later(token))
         return token
 
     def _identify(self, host: str, token: str) -> None:

@@ -66,7 +66,8 @@ class ConnectionPool:
         """Returns the body of the answer to `method`. `deadline` is a time on the event loop's clock.
 
         Raises `RemoteError` if the server answered with an error, `HopError` if it could not be
-        dialled, and `TransportError` if no answer came (`DeadlineError` if none came in time).
+        dialled, `TransportError` if no answer came (`DeadlineError` if none came in time), and `BusyError`
+        if there is no memory for a long answer.
         """
         if len(body) > (size_max := request_bytes_max(method)):  # our servers would refuse it
             raise RemoteError(str(TooLargeError(method, 0, size_max)))

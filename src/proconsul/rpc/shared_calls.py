@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
+from proconsul.drivers.turns import BusyError
 from proconsul.util.errors import ProconsulError
 
 PATIENCE_S = 0.01
@@ -54,6 +55,8 @@ class SharedCalls:
             self._under_way[key] = over
             answer = await send()
             return answer
+        except BusyError:  # the sender's client has no room for the answer, but the others may have
+            raise
         except (ProconsulError, TimeoutError) as error:
             failure = error
             raise
@@ -86,7 +89,7 @@ def _end(over: asyncio.Future[None]) -> None:
 def _settle(
     callers: list[asyncio.Future[bytes | None]], answer: bytes | None, failure: Exception | None
 ) -> None:
-    """Gives all callers the result. If there is none, the sender was cancelled, and they try again."""
+    """Gives all callers the result. If there is none, the sender gave up, and they try again."""
     for caller in callers:
         if caller.done():
             continue

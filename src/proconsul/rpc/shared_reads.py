@@ -36,7 +36,7 @@ ROWS_MAX = 250_000
 QUESTION_BYTES_MAX = 4096
 """Larger questions are not kept, since anybody may ask them. This is their encoded size."""
 QUESTION_ITEMS_MAX = 512
-"""Neither are questions with more items in their lists and maps, which would take long to measure."""
+"""Questions with more items in their lists and maps are not kept, because hashing them takes too long."""
 _NOT_PART_OF_QUESTION = frozenset({"token", "min_query_index", "max_query_time_ns"})
 
 

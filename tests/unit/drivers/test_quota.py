@@ -1,4 +1,4 @@
-"""The memory of unfinished requests: who is refused, and when it is given back."""
+"""Tests which requests the memory quota refuses, and when their memory is released."""
 
 from __future__ import annotations
 

@@ -857,3 +857,15 @@ def test_calls_of_other_agents_count_against_the_request_limits(
     assert virtual_time.run(forwarder.dispatch("KVS.Get", encode(HERE), PEER))
     with pytest.raises(errors.RetryLaterError):
         virtual_time.run(forwarder.dispatch("KVS.Apply", encode(LOCAL_WRITE), PEER))
+
+
+def test_equal_reads_are_not_refused_because_their_sender_has_no_room_for_the_answer() -> None:
+    async def test() -> list[bool]:
+        outcomes: list[bytes | Exception] = [encode(ANSWER), BusyError("busy"), encode(ANSWER)]
+        server = _Server(known={"dc2": [_to("s1", "dc2")]}, outcomes=outcomes)
+        server.before_send = lambda _: asyncio.sleep(0.001)
+        forwarder = _forwarder(server)
+        calls = (forwarder.call("KVS.Get", THERE) for _ in range(4))
+        return [result == ANSWER for result in await asyncio.gather(*calls, return_exceptions=True)]
+
+    assert virtual_time.run(test()) == [True, False, True, True]

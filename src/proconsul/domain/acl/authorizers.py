@@ -193,7 +193,10 @@ class PolicyAuthorizer:
 
 
 def require_for_large_request(rights: Authorizer) -> None:
-    """Raises `PermissionDeniedError` unless a token may write or replicate, which needs large requests."""
+    """Raises `PermissionDeniedError` unless the token may write something or read ACLs.
+
+    Only such tokens need large requests.
+    """
     if not rights.writes_anything() and not rights.acl_read():
         raise PermissionDeniedError
 
