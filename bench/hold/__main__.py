@@ -6,7 +6,7 @@ Three servers of ours and then three of Consul 1.8.7 get the same state and the 
 An honest client asks the leader every 5 ms. Each row shows the longest time that it waited for
 an answer. The exit status is 1 if one of our servers lost its leadership or was declared
 failed, if the honest client got an error, if a pause is longer than the limit, or if an agent's memory
-grew by more than 2 GB.
+grew by more than 2 GiB.
 """
 
 from __future__ import annotations
