@@ -103,10 +103,8 @@ def measure(cluster: Cluster, target: Target, scenario: Scenario) -> Outcome:
     memory = {host: cluster.peak_memory_mb(host) for host in cluster.processes}
     with witness(before.leader, target.token(READER)) as honest:
         try:
-            answers, is_complete = (
-                scenario.send(Target(cluster, before.leader, target.tokens)),
-                True,
-            )
+            answers = scenario.send(Target(cluster, before.leader, target.tokens))
+            is_complete = True
         except OSError as error:  # an ordinary request of the scenario was refused
             answers, is_complete = str(error), False
         waited = honest.longest()

@@ -22,7 +22,7 @@ _GATEWAY = {"ID": "gateway", "Name": "gateway", "Kind": "mesh-gateway", "Port": 
 
 
 def open_grpc_port(target: Target) -> None:
-    """Registers a gateway with the leader, because only then is the port opened. Raises OSError."""
+    """Registers a gateway with the leader, which then opens its gRPC port. Raises OSError."""
     target.cluster.ask("PUT", _REGISTER, _GATEWAY, host=target.leader)
     deadline = time.monotonic() + SECONDS_MAX
     while True:

@@ -85,7 +85,7 @@ def decode_steps(data: bytes | memoryview, type_: type[T], tally: Tally | None =
 
 class _WithToken(GoStruct, frozen=True):
     token: Raw = msgspec.field(default_factory=Raw)
-    """Not a text, because an invalid one would make `decode` unpack all other fields, too."""
+    """It stays encoded, because an invalid text would make `decode` unpack all other fields, too."""
 
     def text(self) -> str:
         is_text = 1 < len(self.token) <= TEXT_BYTES_MAX  # nil has one byte
@@ -104,7 +104,7 @@ def token_in(data: bytes) -> str:
 
 
 def token_in_steps(data: bytes) -> Steps[str]:
-    """Does the same in steps, for a request that is a struct."""
+    """Returns the token of a request that is a struct, in steps. Raises `WireError`."""
     reader = Reader(data, trusted=True)
     reader.piece_bytes = PIECE_BYTES
     return (yield from reader.last(_WithToken)).text()

@@ -11,10 +11,10 @@ from proconsul.drivers.turns import client
 
 
 class FairSlots:
-    """`count` slots. A client's first request waits for at most `count` requests of each other client."""
+    """`count` slots. A client's first request waits for at most `of_client` requests of each other one."""
 
     def __init__(self, count: int, *, of_client: int | None = None) -> None:
-        """One client may hold `of_client` slots, and by default all."""
+        """`of_client` is how many slots one client may hold. By default it may hold all."""
         self._count, self._shared = of_client or count, asyncio.Semaphore(count)
         self._of_clients = WeakValueDictionary[Hashable, asyncio.Semaphore]()
         """An entry lasts as long as a request of its client waits or runs."""

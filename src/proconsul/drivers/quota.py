@@ -64,7 +64,7 @@ class Account:
     def __init__(self, quota: Quota) -> None:
         self._quota = quota
         self.task: asyncio.Task[Any] | None = None
-        """The request's task, until it ends. Tasks that it starts, such as those of the cache, are free."""
+        """The request's task, until it ends. The tasks that it starts are not charged."""
         self._owner: Hashable = None
         self.size = 0
 
@@ -107,7 +107,7 @@ _current: ContextVar[Account | None] = ContextVar("account", default=None)
 
 
 def charge(size: int) -> None:
-    """Counts bytes until the current request ends. The agent's own work is free. Raises `BusyError`."""
+    """Counts bytes until the current request ends. Outside of one, it does nothing. Raises `BusyError`."""
     account = _current.get()
     if account is not None and account.task is asyncio.current_task():
         account.grow_to(account.size + size, client.get())

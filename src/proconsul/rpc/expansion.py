@@ -46,7 +46,7 @@ WAITING_BYTES_MAX = 128 << 20
 twice its encoded size, and one address may use half of the limit. The queries of one connection therefore
 stay below the size at which it is no longer read."""
 SHORT_WAIT_NS = 1_000_000_000
-"""How long further ones wait. A blocking query may always return early."""
+"""How long large queries wait beyond that limit. A blocking query may always return early."""
 SHORT_WAIT_BYTES = 64 * 1024
 """Above this size, the short wait shrinks in proportion."""
 

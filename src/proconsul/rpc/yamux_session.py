@@ -38,7 +38,7 @@ log = logging.getLogger("proconsul.rpc")
 CONTROL_BACKLOG_BYTES = 4 * 1024 * 1024
 """If a peer reads nothing but makes us answer (pings, resets), it is disconnected beyond this."""
 LARGE_READ_BYTES = 128 * 1024
-"""After such a read, the session waits for its turn in the crowd, since a hundred others may get as much."""
+"""After a read of this size, a session waits for its turn, so that few such reads happen in one turn."""
 ENDED_AT_ONCE = 16
 """How many streams of a closed session are ended in one call."""
 

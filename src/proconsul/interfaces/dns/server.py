@@ -124,11 +124,11 @@ class DnsServer:
                 return dns.encode(message.id, flags, question, compress=False)
             return self._recursed(data, message, question, tcp)
         work = self._pointed if is_reverse and not is_ours else self._resolved
-        for now in (True, False):
-            lookups = Lookups(self._calls, settings, self._token(), now=now)
+        for at_once in (True, False):
+            lookups = Lookups(self._calls, settings, self._token(), now=at_once)
             ask = Ask(question, message.edns, tcp, source, lookups)
             running = work(data, message, ask)
-            if not now:
+            if not at_once:
                 return running
             try:
                 answer = run_at_once(running)
