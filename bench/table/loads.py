@@ -91,8 +91,9 @@ LOADS = (
     Load("KV PUT, 1 connection", 1.3, connections=1, script=PUT),
     Load("KV PUT", 2, script=PUT, shows_p99=True),
     Load("KV PUT, 128 connections", 2, connections=128, script=PUT),
-    Load("KV PUT at a follower", 1.5, script=PUT, at_follower=True),
-    Load("registrations", None, script=REGISTER),
+    Load("KV PUT at a follower", 1.5, script=PUT, at_follower=True, shows_p99=True),
+    Load("registrations", None, script=REGISTER, shows_p99=True),
+    Load("registrations at a follower", None, script=REGISTER, at_follower=True, shows_p99=True),
 )  # fmt: skip
 
 

@@ -6,12 +6,15 @@ Small messages are not counted. They need less memory than their streams, which 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, nullcontext
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.authorizers import require_for_large_request
+from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import decode
 from proconsul.domain.decode_steps import (
     AT_ONCE_BYTES_MAX,
@@ -19,15 +22,19 @@ from proconsul.domain.decode_steps import (
     decode_answer,
     decode_steps,
     is_plain,
+    token_in,
+    token_in_steps,
 )
 from proconsul.domain.loose_fields import check_loose_fields
 from proconsul.drivers.fair_slots import FairSlots
-from proconsul.drivers.quota import Account, Quota, charge
+from proconsul.drivers.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
 from proconsul.drivers.slices import in_slices
-from proconsul.drivers.turns import Turns, client
+from proconsul.drivers.turns import Turns, caller, client
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.util.steps import Steps, Tally, finished
+
+T = TypeVar("T")
 
 SMALL_READ_BYTES = 512
 """Reads may wait for minutes, so they are counted from this size on, and writes from `PIECE_BYTES` on."""
@@ -51,32 +58,80 @@ SHORT_WAIT_BYTES = 64 * 1024
 """Above this size, the short wait shrinks in proportion."""
 
 
-def is_counted(method: Method, body: bytes) -> bool:
+class Admission:
+    """Identifies the callers of one server, and decodes their requests within the limits of memory."""
+
+    def __init__(
+        self,
+        turns: Turns,
+        known_rights: Callable[[str], Authorizer | None],
+        resolved_rights: Callable[[str], Awaitable[Authorizer]],
+        *,
+        acls: bool,
+    ) -> None:
+        """Both functions take a token. Only `resolved_rights` may ask other servers, or raise."""
+        self._turns, self._acls = turns, acls
+        self._known_rights, self._resolved_rights = known_rights, resolved_rights
+        self._memory, self._waiting = Quota(REQUESTS_BYTES_MAX), Quota(WAITING_BYTES_MAX)
+        self._unidentified = Quota(UNIDENTIFIED_BYTES_MAX)
+        self._decoding = FairSlots(DECODED_MAX, of_client=DECODED_OF_CLIENT_MAX)
+
+    async def answered(
+        self, method: Method, body: bytes, host: str, answer: Callable[[Any, bytes], Awaitable[T]]
+    ) -> T:
+        """Returns `answer(request, body)`, and counts the request's memory until then.
+
+        Sets the current `client`. Raises `BusyError`, `DomainError` if the token may not send a request of
+        this size, and `WireError` if the request is malformed or would be unreadable in the log.
+        """
+        client.set((host,))
+        if self._acls and _is_counted(method, body):
+            self._identify(host, await self._token_in(body))
+        with Account(self._memory) as account:
+            request = await self._decoded(method, body, account)
+            self._identify(host, getattr(request, "token", ""))
+            if not account.size or not getattr(request, "min_query_index", 0):
+                return await answer(request, body)
+            with _limited_wait(self._waiting, host, request, account.size) as limited:
+                if limited is not request:
+                    body = await self._turns.run(encode_joined(limited))
+                return await answer(limited, body)
+
+    async def _token_in(self, body: bytes) -> str:
+        if len(body) <= REQUEST_BYTES_MAX:
+            return token_in(body)
+        with Account(self._unidentified) as account:
+            account.grow_to(len(body), client.get())
+            token = await self._turns.run(token_in_steps(body))
+            require_for_large_request(await self._resolved_rights(token))
+        return token
+
+    def _identify(self, host: str, token: str) -> None:
+        """Sets the current `client`. Unknown tokens count as none, or each would get a share of its own."""
+        if self._acls and token and self._known_rights(token) is None:
+            token = ""
+        client.set(caller(host, token, acls=self._acls))
+
+    async def _decoded(self, method: Method, body: bytes, account: Account) -> Any:
+        if _is_counted(method, body):
+            tally = Tally()
+            tally.size = 2 * len(body) - FREE_BYTES  # the body, and its texts once more
+            account.grow_to(tally.size, client.get())
+            steps = account.charged(_checked(body, method, tally), tally, client.get())
+        else:
+            steps = _checked(body, method, None)
+        if is_plain(body):  # the tasks of streams are paced already
+            return finished(steps)
+        async with self._decoding.slot() if len(body) > QUEUED_BYTES_MIN else nullcontext():
+            request = await self._turns.run(steps)
+        if len(body) > REQUEST_BYTES_MAX:  # only such requests can have long lists of IDs
+            self._turns.freeing.add_among(msgspec.structs.astuple(request))
+        return request
+
+
+def _is_counted(method: Method, body: bytes) -> bool:
     """Returns True if the memory of a request may count towards the quota of its client."""
     return len(body) > (SMALL_READ_BYTES if method.is_read else PIECE_BYTES)
-
-
-async def decoded_request(
-    turns: Turns, slots: FairSlots, method: Method, body: bytes, account: Account
-) -> Any:
-    """Decodes a request of the current client.
-
-    Raises `BusyError`, and `WireError` if it is malformed or would be unreadable in the log.
-    """
-    if is_counted(method, body):
-        tally = Tally()
-        tally.size = 2 * len(body) - FREE_BYTES  # the body, and its texts once more
-        account.grow_to(tally.size, client.get())
-        steps = account.charged(_checked(body, method, tally), tally, client.get())
-    else:
-        steps = _checked(body, method, None)
-    if is_plain(body):  # the tasks of streams are paced already
-        return finished(steps)
-    async with slots.slot() if len(body) > QUEUED_BYTES_MIN else nullcontext():
-        request = await turns.run(steps)
-    if len(body) > REQUEST_BYTES_MAX:  # only such requests can have long lists of IDs
-        turns.freeing.add_among(msgspec.structs.astuple(request))
-    return request
 
 
 def _checked(body: bytes, method: Method, tally: Tally | None) -> Steps[Any]:
@@ -87,7 +142,7 @@ def _checked(body: bytes, method: Method, tally: Tally | None) -> Steps[Any]:
 
 
 @contextmanager
-def limited_wait(waiting: Quota, host: str, request: Any, size: int) -> Iterator[Any]:
+def _limited_wait(waiting: Quota, host: str, request: Any, size: int) -> Iterator[Any]:
     """Yields a blocking query that holds `size` bytes, with a short wait if `waiting` has no room for it."""
     short_ns = SHORT_WAIT_NS * min(size, SHORT_WAIT_BYTES) // size
     if 0 < request.max_query_time_ns <= short_ns:

@@ -22,24 +22,12 @@ from msgspec import Struct
 
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY, require_for_large_request
+from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode
-from proconsul.domain.decode_steps import token_in, token_in_steps
-from proconsul.drivers.fair_slots import FairSlots
-from proconsul.drivers.quota import REQUESTS_BYTES_MAX, Account, Quota
-from proconsul.drivers.turns import BusyError, Turns, budget_s, caller, client
+from proconsul.drivers.turns import BusyError, Turns, budget_s, client
 from proconsul.rpc.dialer import Destination
-from proconsul.rpc.expansion import (
-    DECODED_MAX,
-    DECODED_OF_CLIENT_MAX,
-    UNIDENTIFIED_BYTES_MAX,
-    WAITING_BYTES_MAX,
-    decoded_answer,
-    decoded_request,
-    is_counted,
-    limited_wait,
-)
+from proconsul.rpc.expansion import Admission, decoded_answer
 from proconsul.rpc.grounds import Grounds, current
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.methods import METHODS
@@ -47,7 +35,7 @@ from proconsul.rpc.outages import SLOW_S, Outages
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.shared_calls import SharedCalls
 from proconsul.rpc.shared_reads import Encodings
-from proconsul.rpc.table import REQUEST_BYTES_MAX, Call, Endpoint, EndpointTable, Method, Route
+from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, Route
 from proconsul.util import defaults
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -174,9 +162,9 @@ class Forwarder:
         self._failures = News()
         self._encodings = Encodings(server.turns)
         self._shared = SharedCalls()
-        self._memory, self._waiting = Quota(REQUESTS_BYTES_MAX), Quota(WAITING_BYTES_MAX)
-        self._unidentified = Quota(UNIDENTIFIED_BYTES_MAX)
-        self._decoding = FairSlots(DECODED_MAX, of_client=DECODED_OF_CLIENT_MAX)
+        self._admission = Admission(
+            server.turns, self._rights, server.resolve_token_later, acls=config.acls
+        )
         self._changed = asyncio.Event()
         self._under_way: dict[Destination, set[asyncio.Timeout]] = {}
 
@@ -197,43 +185,13 @@ class Forwarder:
     async def dispatch(self, name: str, body: bytes, peer: PeerInfo) -> list[bytes]:
         """Handles a call from the network. Returns the encoded answer in parts."""
         self._metrics.incr("consul.rpc.request", 1)
-        endpoint, turns, host = self._table[name], self._server.turns, peer.address[0]
+        endpoint = self._table[name]
         self._server.request_limits.admit(endpoint.method, peer.address)
-        client.set((host,))
-        if self._config.acls and is_counted(endpoint.method, body):
-            self._identify(host, await self._token_in(body))
-        with Account(self._memory) as account:
-            request = await decoded_request(turns, self._decoding, endpoint.method, body, account)
-            self._identify(host, getattr(request, "token", ""))
-            if not account.size or not getattr(request, "min_query_index", 0):
-                return await self._encoded_answer(endpoint, request, body, peer)
-            with limited_wait(self._waiting, host, request, account.size) as limited:
-                if limited is not request:
-                    body = await turns.run(encode_joined(limited))
-                return await self._encoded_answer(endpoint, limited, body, peer)
-
-    async def _token_in(self, body: bytes) -> str:
-        """Returns the token of an undecoded request.
-
-        Raises `BusyError`, and `DomainError` if the token may not send a request of this size.
-        """
-        if len(body) <= REQUEST_BYTES_MAX:
-            return token_in(body)
-        with Account(self._unidentified) as account:
-            account.grow_to(len(body), client.get())
-            token = await self._server.turns.run(token_in_steps(body))
-            require_for_large_request(await self._server.resolve_token_later(token))
-        return token
-
-    def _identify(self, host: str, token: str) -> None:
-        """Sets the current `client`. Unknown tokens count as none, or each would get a share of its own."""
-        acls = self._config.acls
-        if acls and token and self._rights(token) is None:
-            token = ""
-        client.set(caller(host, token, acls=acls))
+        answer = partial(self._encoded_answer, endpoint, peer)
+        return await self._admission.answered(endpoint.method, body, peer.address[0], answer)
 
     async def _encoded_answer(
-        self, endpoint: Endpoint, request: Any, body: bytes, peer: PeerInfo
+        self, endpoint: Endpoint, peer: PeerInfo, request: Any, body: bytes
     ) -> list[bytes]:
         if (prepared := self._prepared(endpoint, request)) is not request:
             request, body = prepared, await self._server.turns.run(encode_joined(prepared))

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from io import BytesIO
 
 import msgspec
 
 from proconsul.util.errors import WireError
+from proconsul.util.pieces import Pieces
 from proconsul.util.steps import Steps, finished
 from proconsul.wire import lzw
 from proconsul.wire.memberlist import (
@@ -32,7 +32,7 @@ from proconsul.wire.memberlist import (
 )
 from proconsul.wire.memberlist_crypto import Keyring, sealed_bytes
 from proconsul.wire.memberlist_packet import COMPRESSED_HEAD
-from proconsul.wire.msgpack import as_text, as_uint, pack, raw
+from proconsul.wire.msgpack import FIXED_TEXTS, LENGTH_BYTES, as_text, as_uint, pack, raw
 from proconsul.wire.msgpack_stream import StreamDecoder
 
 STATE_BYTES_MAX = 20 << 20
@@ -250,12 +250,12 @@ class StreamReader:
         if not self._buffer.startswith(COMPRESSED_HEAD):
             raise WireError("Cannot decompress unknown algorithm")
         first = self._buffer[size]
-        length_bytes = {0xD9: 1, 0xC4: 1, 0xDA: 2, 0xC5: 2, 0xDB: 4, 0xC6: 4}.get(first, 0)
+        length_bytes = LENGTH_BYTES.get(first, 0)
         size += 1 + length_bytes
         if length_bytes:
             self._left = int.from_bytes(self._buffer[size - length_bytes : size], "big")
-        elif 0xA0 <= first <= 0xBF:
-            self._left = first & 0x1F
+        elif first in FIXED_TEXTS:
+            self._left = first - FIXED_TEXTS.start
         else:
             raise WireError("compressed message holds no bytes")
         del self._buffer[:size]
@@ -309,12 +309,10 @@ class StreamReader:
             yield from self._refill()
 
     def _raw(self, size: int) -> Steps[bytes]:
-        blob, decoder = BytesIO(), self._decoder
-        while True:
-            size -= blob.write(decoder.next_raw(min(size, decoder.buffered)) or b"")
-            if not size:
-                return blob.getvalue()
+        blob, decoder = Pieces(), self._decoder
+        while size := size - blob.add(decoder.next_raw(min(size, decoder.buffered)) or b""):
             yield from self._refill()
+        return blob.joined()
 
     def _push_pull(self, head: dict[bytes, object]) -> Steps[PushPull]:
         nodes = as_uint(head.get(b"Nodes"), 32)

@@ -23,6 +23,10 @@ _HARMLESS_BYTES = 512
 """A shorter value is decoded quickly, whatever it contains."""
 _CONTAINER_ITEMS = 8
 """A list or map needs as much memory as this many of its items."""
+FIXED_TEXTS = range(0xA0, 0xC0)
+"""The first bytes of texts that contain their length, which is 0 to 31."""
+LENGTH_BYTES = {0xD9: 1, 0xC4: 1, 0xDA: 2, 0xC5: 2, 0xDB: 4, 0xC6: 4}
+"""How many bytes of length follow the first byte of all other texts (str and bin)."""
 _FIRST_BUFFER_BYTES = 512
 """The buffer grows as needed. Allocating the default of 256 KB costs more than encoding a small value."""
 
@@ -135,9 +139,10 @@ class ItemCounter:
 
     def hooks(self) -> dict[str, Any]:
         """Returns the options for the unpacker."""
-        return {"list_hook": self._count, "object_hook": self._count, **_NO_EXTENSIONS}
+        return {"list_hook": self.count, "object_hook": self.count, **_NO_EXTENSIONS}
 
-    def _count(self, container: Any) -> Any:
+    def count(self, container: Any) -> Any:
+        """Counts a list or map, and returns it. Raises ValueError beyond the limit."""
         self.items += _CONTAINER_ITEMS + len(container)
         if self.items > self._most:
             raise ValueError("too many lists, maps and items in them")

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 
 import msgpack
@@ -11,10 +9,10 @@ import msgpack
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps
 from proconsul.wire.msgpack import ItemCounter, reason_of
+from proconsul.wire.msgpack_long import FIELDS_MAX, LongList, LongMaps
 
 _READ_BYTES = 8192
 _VALUE_BYTES_MAX = 32 << 20
-_FIELDS_MAX = 64
 _LEVELS_MAX = 1024
 """The unpacker's own limit for nested lists and maps."""
 
@@ -25,8 +23,7 @@ class StreamDecoder:
     Between values, the owner may take raw bytes (`next_raw`), because in Go's protocols a header may announce
     a blob. `value_bytes_max` limits a value together with the bytes that are fed after it, and
     `text_bytes_max` each text in it. Keep `items_max` small, because three bytes can announce a list that
-    is allocated at once, at each of 1,024 levels. `long_list` is a key and a number of items: in `next_map`,
-    the list at this key may have that many.
+    is allocated at once, at each of 1,024 levels. In `next_map`, `long_list` has its own limits.
     """
 
     __slots__ = (
@@ -35,7 +32,7 @@ class StreamDecoder:
         "_fed",
         "_items_max",
         "_limit",
-        "_long_list",
+        "_long_maps",
         "_steps",
         "_unpacker",
     )
@@ -43,17 +40,16 @@ class StreamDecoder:
     def __init__(
         self,
         value_bytes_max: int = _VALUE_BYTES_MAX,
-        items_max: int = _FIELDS_MAX,
+        items_max: int = FIELDS_MAX,
         text_bytes_max: int = _VALUE_BYTES_MAX,
-        long_list: tuple[bytes, int] = (b"", 0),
+        long_list: LongList | None = None,
     ) -> None:
         self._limit, self._items_max = value_bytes_max, items_max
         self._fed = self._begin = 0
         """The offsets in the stream at which the fed bytes end and the present value begins."""
-        self._long_list = long_list
         self._steps: Steps[Any] | None = None
         """The decoding of the present value by `next_map`."""
-        self._counter = ItemCounter(max(items_max, long_list[1]))
+        self._counter = ItemCounter(max(items_max, long_list.items_max if long_list else 0))
         self._unpacker = msgpack.Unpacker(
             raw=True,
             strict_map_key=False,
@@ -64,6 +60,7 @@ class StreamDecoder:
             max_map_len=items_max,
             **self._counter.hooks(),
         )
+        self._long_maps = LongMaps(self._unpacker, self._counter, long_list) if long_list else None
 
     @property
     def held(self) -> int:
@@ -89,6 +86,8 @@ class StreamDecoder:
             self._unpacker.feed(data)
         except msgpack.BufferFull as error:
             raise WireError("a text in a msgpack value is too long") from error
+        if self._long_maps is not None:
+            self._long_maps.fed(data, self._fed)
         self._fed += len(data)
 
     def next(self) -> tuple[bool, Any]:
@@ -102,9 +101,10 @@ class StreamDecoder:
         return self._found(value)
 
     def next_map(self) -> tuple[bool, Any]:
-        """Does the same as `next` for a value that must be a map, and may have the long list."""
+        """Does the same as `next` for a value that must be a map. It needs `long_list`."""
         if self._steps is None:
-            self._steps = _map_with_list(self._unpacker, *self._long_list)
+            assert self._long_maps is not None
+            self._steps = self._long_maps.read()
         try:
             next(self._steps)
         except StopIteration as done:
@@ -127,36 +127,6 @@ class StreamDecoder:
         data: bytes = self._unpacker.read_bytes(size)
         self._begin += size
         return data
-
-
-def _map_with_list(unpacker: msgpack.Unpacker, long_key: bytes, items_max: int) -> Steps[Any]:
-    """Decodes a map, and the list at `long_key` item by item. Yields whenever more bytes are needed."""
-    fields: dict[Any, Any] = {}
-    if (count := (yield from _arrived(unpacker.read_map_header))) > _FIELDS_MAX:
-        raise ValueError(f"a map of {count} fields")
-    for _ in range(count):
-        key, length = (yield from _arrived(unpacker.unpack)), None
-        if key == long_key:
-            with suppress(ValueError):  # It is not a list, and probably nil.
-                length = yield from _arrived(unpacker.read_array_header)
-        if length is None:
-            fields[key] = yield from _arrived(unpacker.unpack)
-            continue
-        if length > items_max or key in fields:
-            raise ValueError(f"the list {key!r} is too long, or appears twice")
-        fields[key] = items = list[Any]()
-        while len(items) < length:
-            items.append((yield from _arrived(unpacker.unpack)))
-    return fields
-
-
-def _arrived(read: Callable[[], Any]) -> Steps[Any]:
-    while True:
-        try:
-            return read()
-        except msgpack.OutOfData:
-            pass
-        yield
 
 
 class StreamSplitter:

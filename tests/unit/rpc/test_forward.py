@@ -1,34 +1,40 @@
+"""Where a call is answered, and when it is repeated."""
+
 from __future__ import annotations
 
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
+from forward_support import (
+    ANSWER,
+    HERE,
+    LOCAL_WRITE,
+    PEER,
+    THERE,
+    WRITE,
+    FakeServer,
+    LostError,
+    called,
+    new_forwarder,
+    server_at,
+)
 
 from proconsul.core.raft.types import LeadershipLost, NotLeader, TransferInProgress
 from proconsul.domain import catalog as c
-from proconsul.domain import errors, federation, kv, txn
-from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain import errors, federation, kv
 from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.base import decode, encode
-from proconsul.domain.options import ServiceSpecificRequest
-from proconsul.drivers import turns as turns_module
 from proconsul.drivers.raft.errors import ApplyTimeout, Halted
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.stream import PeerInfo
-from proconsul.drivers.turns import ANONYMOUS, BusyError, Turns, budget_s, client
+from proconsul.drivers.turns import BusyError, budget_s, client
 from proconsul.rpc import forward, outages
 from proconsul.rpc.dialer import Destination, Hop, HopError
-from proconsul.rpc.expansion import decoded_answer
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
-from proconsul.rpc.methods import METHODS, Empty
-from proconsul.rpc.outages import Outages
+from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import (
     Call,
     Cost,
@@ -42,135 +48,6 @@ from proconsul.util import throttle
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
 from proconsul.util.metrics import Metrics
 
-HERE = kv.KeyRequest(datacenter="dc1", key="a")
-THERE = kv.KeyRequest(datacenter="dc2", key="a")
-WRITE = kv.KVSRequest(datacenter="dc2", op=kv.KV_SET, dir_ent=kv.DirEntry.of("a"))
-LOCAL_WRITE = kv.KVSRequest(datacenter="dc1", op=kv.KV_SET, dir_ent=kv.DirEntry.of("a"))
-ANSWER = kv.IndexedDirEntries(index=7, entries=[kv.DirEntry.of("a")])
-PEER = PeerInfo(("192.0.2.1", 99))
-
-
-class _LostError(ProconsulError):
-    """The connection broke; `safe` if before anything was sent."""
-
-    def __init__(self, *, safe: bool) -> None:
-        super().__init__("EOF")
-        self.safe_to_retry = safe
-
-
-@dataclass
-class _Server:
-    """`Forwarding` by hand. `outcomes` are what `send` does, in turn; the last one repeats."""
-
-    is_leader: bool = False
-    is_leaving: bool = False
-    heard: bool = True
-    whole: bool = True
-    led_by: Destination | None = None
-    known: dict[str, list[Destination]] = field(default_factory=dict)
-    names: set[str] = field(default_factory=set)
-    outcomes: list[bytes | Exception] = field(default_factory=list)
-    sent: list[tuple[Destination, str, bytes]] = field(default_factory=list)
-    deadlines: list[float] = field(default_factory=list)
-    rights: dict[str, Authorizer] = field(default_factory=dict)
-    """By token, where that is not the same for all."""
-    failed: list[Destination] = field(default_factory=list)
-    on_send: Callable[[], None] = lambda: None
-    before_send: Callable[[Destination], Awaitable[object]] | None = None
-    turns: Turns = field(default_factory=Turns)
-    answers_pings: bool = True
-    hung: str = ""
-    """The node that answers no ping although others do."""
-    answering_again: list[str] = field(default_factory=list)
-
-    def __post_init__(self) -> None:
-        self.outages = Outages(
-            TaskScope("test"), self.servers, self._ping, self.answering_again.append
-        )
-
-    async def _ping(self, to: Destination, _deadline: float) -> bool:
-        return self.answers_pings and to.node != self.hung
-
-    def is_whole(self) -> bool:
-        return self.whole
-
-    @property
-    def request_limits(self) -> RequestLimits:
-        return RequestLimits(Metrics(), lambda: self.is_leader, Rates())
-
-    def heard_from_leader(self) -> bool:
-        return self.heard
-
-    def leader(self) -> Destination | None:
-        return self.led_by
-
-    def servers(self, datacenter: str) -> list[Destination]:
-        return self.known.get(datacenter, [])
-
-    def knows_datacenter(self, datacenter: str) -> bool:
-        return datacenter in self.names
-
-    def failed_server(self, to: Destination) -> None:
-        self.failed.append(to)
-
-    async def send(self, to: Destination, method: str, body: bytes, deadline: float) -> bytes:
-        assert deadline > asyncio.get_running_loop().time()
-        outcome = self.outcomes[min(len(self.sent), len(self.outcomes) - 1)]
-        self.sent.append((to, method, body))
-        self.deadlines.append(deadline)
-        self.on_send()
-        if self.before_send is not None:
-            await self.before_send(to)
-        if isinstance(outcome, Exception):
-            raise outcome
-        return outcome
-
-    def resolve_token(self, token: str) -> Authorizer | None:
-        if not self.rights:
-            return EVERYTHING
-        return self.rights.get(token)
-
-    async def resolve_token_later(self, token: str) -> Authorizer:
-        raise errors.AclNotFoundError
-
-
-def _to(node: str, datacenter: str = "dc1") -> Destination:
-    return Destination(datacenter, node, ("127.0.0.1", 8300))
-
-
-def _forwarder(
-    server: _Server,
-    *,
-    hold_s: float = 0.1,
-    datacenter: str = "dc1",
-    on_apply: Callable[[], None] = lambda: None,
-) -> Forwarder:
-    async def get(_request: Any, call: Call) -> Any:
-        return ANSWER
-
-    async def apply(_request: Any, call: Call) -> Any:
-        on_apply()
-        return True
-
-    async def roots(_request: Any, call: Call) -> Any:
-        await asyncio.sleep(0)
-        return Empty()
-
-    table = EndpointTable(
-        [
-            Endpoint(METHODS["KVS.Get"], Cost.POINT, get),
-            Endpoint(METHODS["KVS.Apply"], Cost.WRITE, apply),
-            Endpoint(METHODS["FederationState.Apply"], Cost.WRITE, apply),
-            Endpoint(METHODS["Status.Ping"], Cost.POINT, roots, needs_token=False),
-        ]
-    )
-    config = ForwardConfig(datacenter, "dc1", hold_s)
-    return Forwarder(config, server, table, Metrics(), random.Random(0))
-
-
-def _call(forwarder: Forwarder, name: str, request: Any) -> Any:
-    return virtual_time.run(forwarder.call(name, request))
-
 
 def test_computations_are_held_to_the_time_of_the_endpoints_cost() -> None:
     budgets: list[float] = []
@@ -178,29 +55,16 @@ def test_computations_are_held_to_the_time_of_the_endpoints_cost() -> None:
     def on_apply() -> None:
         budgets.append(budget_s.get())
 
-    _call(_forwarder(_Server(is_leader=True), on_apply=on_apply), "KVS.Apply", kv.KVSRequest())
+    called(
+        new_forwarder(FakeServer(is_leader=True), on_apply=on_apply), "KVS.Apply", kv.KVSRequest()
+    )
     assert budgets == [Cost.WRITE.computing_s]
 
 
-def test_invented_tokens_share_the_time_of_callers_without_a_token() -> None:
-    async def get(_request: Any, _call: Call) -> Any:
-        clients.append(client.get())
-        return ANSWER
-
-    clients: list[object] = []
-    table = EndpointTable([Endpoint(METHODS["KVS.Get"], Cost.POINT, get, needs_token=False)])
-    server = _Server(is_leader=True, rights={"real": EVERYTHING})
-    config = ForwardConfig("dc1", "dc1", acls=True)
-    forwarder = Forwarder(config, server, table, Metrics(), random.Random(0))
-    for token in ("real", "invented"):
-        virtual_time.run(forwarder.dispatch("KVS.Get", encode(kv.KeyRequest(token=token)), PEER))
-    assert clients == [("192.0.2.1", "real"), ANONYMOUS]
-
-
 def test_the_leader_answers_itself_from_process_and_network() -> None:
-    server = _Server(is_leader=True)
-    forwarder = _forwarder(server)
-    assert _call(forwarder, "KVS.Get", HERE) == ANSWER
+    server = FakeServer(is_leader=True)
+    forwarder = new_forwarder(server)
+    assert called(forwarder, "KVS.Get", HERE) == ANSWER
     assert forwarder.try_call("KVS.Get", HERE) == ANSWER
     body = virtual_time.run(forwarder.dispatch("KVS.Get", encode(HERE), PEER))
     assert decode(b"".join(body), kv.IndexedDirEntries) == ANSWER
@@ -208,7 +72,7 @@ def test_the_leader_answers_itself_from_process_and_network() -> None:
 
 
 def test_malformed_calls_are_the_callers_fault() -> None:
-    forwarder = _forwarder(_Server(is_leader=True))
+    forwarder = new_forwarder(FakeServer(is_leader=True))
     for name, text in (
         ("KVS.Nothing", "rpc: can't find method KVS.Nothing"),
         ("Nothing.Get", "rpc: can't find service Nothing.Get"),
@@ -221,7 +85,7 @@ def test_malformed_calls_are_the_callers_fault() -> None:
 
 
 def test_what_has_to_wait_is_not_tried() -> None:
-    forwarder = _forwarder(_Server(is_leader=True))
+    forwarder = new_forwarder(FakeServer(is_leader=True))
     assert forwarder.try_call("KVS.Apply", WRITE) is None
     assert forwarder.try_call("Status.Ping", None) is None
     assert forwarder.try_call("KVS.Get", THERE) is None
@@ -231,10 +95,10 @@ def test_what_has_to_wait_is_not_tried() -> None:
 
 
 def test_followers_forward_and_answer_stale_reads_once_in_step() -> None:
-    server = _Server(led_by=_to("s1"), outcomes=[encode(ANSWER)])
-    forwarder = _forwarder(server)
-    assert _call(forwarder, "KVS.Get", HERE) == ANSWER
-    assert server.sent == [(_to("s1"), "KVS.Get", encode(HERE))]
+    server = FakeServer(led_by=server_at("s1"), outcomes=[encode(ANSWER)])
+    forwarder = new_forwarder(server)
+    assert called(forwarder, "KVS.Get", HERE) == ANSWER
+    assert server.sent == [(server_at("s1"), "KVS.Get", encode(HERE))]
     stale = kv.KeyRequest(datacenter="dc1", key="a", allow_stale=True)
     assert forwarder.try_call("KVS.Get", stale) == ANSWER
     server.heard = False
@@ -254,9 +118,11 @@ def test_only_reads_that_do_not_block_share_a_request(
     method: str, request_: Any, sent: int
 ) -> None:
     async def main() -> None:
-        server = _Server(led_by=_to("s1"), outcomes=[encode(ANSWER if "Get" in method else True)])
+        server = FakeServer(
+            led_by=server_at("s1"), outcomes=[encode(ANSWER if "Get" in method else True)]
+        )
         server.before_send = lambda _: asyncio.sleep(0.001)
-        forwarder = _forwarder(server)
+        forwarder = new_forwarder(server)
         await asyncio.gather(*(forwarder.call(method, request_) for _ in range(5)))
         assert len(server.sent) == sent
 
@@ -264,27 +130,27 @@ def test_only_reads_that_do_not_block_share_a_request(
 
 
 def test_without_a_leader_calls_are_held_and_then_refused() -> None:
-    server = _Server()
-    forwarder = _forwarder(server, hold_s=0.05)
+    server = FakeServer()
+    forwarder = new_forwarder(server, hold_s=0.05)
     with pytest.raises(errors.NoLeaderError):
-        _call(forwarder, "KVS.Get", HERE)
+        called(forwarder, "KVS.Get", HERE)
 
     async def elected() -> Any:
         asyncio.get_running_loop().call_later(0.02, setattr, server, "is_leader", True)
-        return await _forwarder(server, hold_s=5.0).call("KVS.Get", HERE)
+        return await new_forwarder(server, hold_s=5.0).call("KVS.Get", HERE)
 
     assert virtual_time.run(elected()) == ANSWER
     server.is_leaving = True
     with pytest.raises(errors.NoLeaderError):
-        _call(forwarder, "KVS.Get", HERE)
+        called(forwarder, "KVS.Get", HERE)
 
 
 @pytest.mark.parametrize(("method", "answer"), [("KVS.Get", ANSWER), ("KVS.Apply", True)])
 def test_a_leader_answers_once_it_has_applied_what_others_committed(
     method: str, answer: Any
 ) -> None:
-    server = _Server(is_leader=True, whole=False, led_by=_to("s1"))
-    forwarder = _forwarder(server, hold_s=30.0)
+    server = FakeServer(is_leader=True, whole=False, led_by=server_at("s1"))
+    forwarder = new_forwarder(server, hold_s=30.0)
     request = HERE if method == "KVS.Get" else LOCAL_WRITE
 
     async def main() -> None:
@@ -311,8 +177,8 @@ def test_a_leader_answers_once_it_has_applied_what_others_committed(
         (RemoteError("rpc error making call: EOF"), False, True),
         (RemoteError("rpc error getting client: failed to get conn: EOF"), True, True),
         (RemoteError("rpc error: something else"), False, False),
-        (_LostError(safe=True), True, True),
-        (_LostError(safe=False), False, True),
+        (LostError(safe=True), True, True),
+        (LostError(safe=False), False, True),
         (TimeoutError(), False, True),
     ],
 )
@@ -323,12 +189,12 @@ def test_only_what_cannot_happen_twice_is_repeated(
         ("KVS.Apply", LOCAL_WRITE, True, write_again),
         ("KVS.Get", HERE, ANSWER, read_again),
     ):
-        server = _Server(led_by=_to("s1"), outcomes=[failure, encode(answer)])
+        server = FakeServer(led_by=server_at("s1"), outcomes=[failure, encode(answer)])
         if again:
-            assert _call(_forwarder(server), name, request) == answer
+            assert called(new_forwarder(server), name, request) == answer
         else:
             with pytest.raises(ProconsulError) as raised:
-                _call(_forwarder(server), name, request)
+                called(new_forwarder(server), name, request)
             answered = str(failure) == "rpc error: something else"
             assert errors.is_outcome_unknown(raised.value) is (name == "KVS.Apply" and not answered)
             assert str(failure) in str(raised.value)
@@ -337,19 +203,19 @@ def test_only_what_cannot_happen_twice_is_repeated(
 
 @pytest.mark.parametrize("refusal", [NotLeader(), TransferInProgress()])
 def test_a_leader_that_lost_the_lead_meanwhile_passes_the_call_on(refusal: Exception) -> None:
-    server = _Server(is_leader=True, outcomes=[encode(True)])
+    server = FakeServer(is_leader=True, outcomes=[encode(True)])
 
     def refuse() -> None:
-        server.is_leader, server.led_by = False, _to("s2")
+        server.is_leader, server.led_by = False, server_at("s2")
         raise refusal
 
-    assert _call(_forwarder(server, on_apply=refuse), "KVS.Apply", LOCAL_WRITE) is True
+    assert called(new_forwarder(server, on_apply=refuse), "KVS.Apply", LOCAL_WRITE) is True
     assert [to.node for to, _, _ in server.sent] == ["s2"]
 
 
 @pytest.mark.parametrize("loss", [LeadershipLost(), ApplyTimeout("apply"), Halted("raft halted")])
 def test_a_write_that_may_have_happened_is_not_repeated_and_says_so(loss: Exception) -> None:
-    server = _Server(is_leader=True)
+    server = FakeServer(is_leader=True)
     calls = 0
 
     def lose() -> None:
@@ -358,19 +224,19 @@ def test_a_write_that_may_have_happened_is_not_repeated_and_says_so(loss: Except
         raise loss
 
     with pytest.raises(errors.OutcomeUnknownError, match=f"{loss}; the write may or may not"):
-        _call(_forwarder(server, on_apply=lose), "KVS.Apply", LOCAL_WRITE)
+        called(new_forwarder(server, on_apply=lose), "KVS.Apply", LOCAL_WRITE)
     assert calls == 1
 
 
 def test_calls_go_on_as_soon_as_a_leader_is_known() -> None:
     async def main() -> float:
-        server = _Server(outcomes=[encode(True)])
-        forwarder = _forwarder(server, hold_s=600.0)
+        server = FakeServer(outcomes=[encode(True)])
+        forwarder = new_forwarder(server, hold_s=600.0)
         loop = asyncio.get_running_loop()
         started = loop.time()
 
         def elected() -> None:
-            server.led_by = _to("s1")
+            server.led_by = server_at("s1")
             forwarder.leader_changed()
 
         loop.call_later(0.01, elected)
@@ -381,18 +247,20 @@ def test_calls_go_on_as_soon_as_a_leader_is_known() -> None:
 
 
 def test_a_query_is_held_anew_at_each_change_of_leaders_however_old_it_is() -> None:
-    server = _Server(led_by=_to("s1"), outcomes=[_LostError(safe=False)] * 2 + [encode(ANSWER)])
+    server = FakeServer(
+        led_by=server_at("s1"), outcomes=[LostError(safe=False)] * 2 + [encode(ANSWER)]
+    )
     server.before_send = lambda _: asyncio.sleep(0.15)
-    assert _call(_forwarder(server, hold_s=0.1), "KVS.Get", HERE) == ANSWER
+    assert called(new_forwarder(server, hold_s=0.1), "KVS.Get", HERE) == ANSWER
     assert len(server.sent) == 3
 
 
 def test_a_call_that_ran_into_its_deadline_is_over(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forward, "CALL_S", 0.05)
-    server = _Server(led_by=_to("s1"), outcomes=[TimeoutError()])
+    server = FakeServer(led_by=server_at("s1"), outcomes=[TimeoutError()])
     server.before_send = lambda _: asyncio.sleep(0.06)
     with pytest.raises(ProconsulError, match="deadline exceeded"):
-        _call(_forwarder(server, hold_s=5.0), "KVS.Get", HERE)
+        called(new_forwarder(server, hold_s=5.0), "KVS.Get", HERE)
     assert len(server.sent) == 1
 
 
@@ -403,8 +271,8 @@ def test_a_silent_leader_is_not_waited_for_once_another_leads(
     monkeypatch.setattr(forward, "SUPERSEDED_S", 0.01)
 
     async def main() -> tuple[list[str], Any]:
-        server = _Server(led_by=_to("s1"), outcomes=[encode(ANSWER)])
-        forwarder = _forwarder(server)
+        server = FakeServer(led_by=server_at("s1"), outcomes=[encode(ANSWER)])
+        forwarder = new_forwarder(server)
         silence = asyncio.Event()
         server.before_send = lambda to: silence.wait() if to.node == "s1" else asyncio.sleep(0)
 
@@ -431,47 +299,47 @@ def test_a_silent_leader_is_not_waited_for_once_another_leads(
 
 
 def test_other_datacenters_servers_are_tried_in_turn() -> None:
-    servers = [_to(f"s{i}", "dc2") for i in range(5)]
+    servers = [server_at(f"s{i}", "dc2") for i in range(5)]
     failure = HopError(Hop.DIAL, "dc2", "refused")
-    server = _Server(known={"dc2": servers}, outcomes=[failure, encode(ANSWER)])
-    assert _call(_forwarder(server), "KVS.Get", THERE) == ANSWER
+    server = FakeServer(known={"dc2": servers}, outcomes=[failure, encode(ANSWER)])
+    assert called(new_forwarder(server), "KVS.Get", THERE) == ANSWER
     assert [to for to, _, _ in server.sent] == servers[:2]
     assert server.failed == servers[:1]
 
-    server = _Server(known={"dc2": servers}, outcomes=[failure])
+    server = FakeServer(known={"dc2": servers}, outcomes=[failure])
     with pytest.raises(HopError):
-        _call(_forwarder(server), "KVS.Get", THERE)
+        called(new_forwarder(server), "KVS.Get", THERE)
     assert len(server.sent) == forward.CROSS_DC_SERVERS_MAX
 
-    server = _Server(known={"dc2": servers}, outcomes=[TimeoutError()])
+    server = FakeServer(known={"dc2": servers}, outcomes=[TimeoutError()])
     with pytest.raises(ProconsulError, match="RPC deadline exceeded"):
-        _call(_forwarder(server), "KVS.Apply", WRITE)
+        called(new_forwarder(server), "KVS.Apply", WRITE)
     assert len(server.sent) == 1
 
-    server = _Server(known={"dc2": servers}, outcomes=[RemoteError("Permission denied")])
+    server = FakeServer(known={"dc2": servers}, outcomes=[RemoteError("Permission denied")])
     with pytest.raises(RemoteError):
-        _call(_forwarder(server), "KVS.Get", THERE)
+        called(new_forwarder(server), "KVS.Get", THERE)
     assert not server.failed
 
 
 def test_datacenters_without_servers_are_told_apart() -> None:
-    server = _Server(names={"dc2"})
-    forwarder = _forwarder(server)
+    server = FakeServer(names={"dc2"})
+    forwarder = new_forwarder(server)
     with pytest.raises(errors.DatacenterNotAvailableError):
-        _call(forwarder, "KVS.Get", THERE)
+        called(forwarder, "KVS.Get", THERE)
     with pytest.raises(errors.NoPathToDatacenterError):
-        _call(forwarder, "KVS.Get", kv.KeyRequest(datacenter="dc9"))
+        called(forwarder, "KVS.Get", kv.KeyRequest(datacenter="dc9"))
 
 
 def test_a_way_that_is_missing_is_complained_of_once_in_a_while(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     failure = HopError(Hop.DIAL, "dc2", "refused")
-    server = _Server(known={"dc2": [_to("s1", "dc2")]}, outcomes=[failure])
+    server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[failure])
     elsewhere = kv.KeyRequest(datacenter="dc3", key="a")
 
     async def main() -> None:
-        forwarder = _forwarder(server)
+        forwarder = new_forwarder(server)
         for _ in range(3):
             with pytest.raises(errors.NoPathToDatacenterError):
                 await forwarder.call("KVS.Get", elsewhere)
@@ -494,11 +362,11 @@ def test_nobody_waits_for_a_datacenter_that_is_known_to_be_silent(
 ) -> None:
     monkeypatch.setattr(forward, "SLOW_S", 0.0)
     monkeypatch.setattr(outages, "PAUSE_S", 0.01)
-    server = _Server(known={"dc2": [_to("s1", "dc2")]}, outcomes=[TimeoutError()])
+    server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[TimeoutError()])
     server.answers_pings = False
 
     async def main() -> None:
-        forwarder = _forwarder(server)
+        forwarder = new_forwarder(server)
 
         async def calls() -> int:
             """How many of two calls reach the other datacenter: a client's and one of our own."""
@@ -523,14 +391,14 @@ def test_a_read_ends_when_its_datacenter_turns_out_to_be_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(outages, "SLOW_S", 0.01)
-    servers = [_to("s1", "dc2"), _to("s2", "dc2")]
-    server = _Server(known={"dc2": servers}, outcomes=[encode(ANSWER), encode(True)])
+    servers = [server_at("s1", "dc2"), server_at("s2", "dc2")]
+    server = FakeServer(known={"dc2": servers}, outcomes=[encode(ANSWER), encode(True)])
 
     async def main() -> None:
         client.set("a client")
         answered = asyncio.Event()
         server.before_send = lambda _to: answered.wait()
-        forwarder = _forwarder(server)
+        forwarder = new_forwarder(server)
         read = asyncio.ensure_future(forwarder.call("KVS.Get", THERE))
         write = asyncio.ensure_future(forwarder.call("KVS.Apply", WRITE))
         await asyncio.sleep(0.05)
@@ -552,14 +420,14 @@ def test_only_our_own_blocking_queries_are_given_up_with_their_datacenter(
 ) -> None:
     """Replication asks again as soon as it answers; a client is spared an error."""
     monkeypatch.setattr(outages, "PROBE_S", 0.01)
-    server = _Server(known={"dc2": [_to("s1", "dc2")]}, outcomes=[encode(ANSWER)])
+    server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[encode(ANSWER)])
     server.answers_pings = False
     query = kv.KeyRequest(datacenter="dc2", key="a", min_query_index=5)
 
     async def main() -> None:
         answered = asyncio.Event()
         server.before_send = lambda _to: answered.wait()
-        forwarder = _forwarder(server)
+        forwarder = new_forwarder(server)
         replication = asyncio.ensure_future(forwarder.call("KVS.Get", query))
         client.set("a client")
         reader = asyncio.ensure_future(forwarder.call("KVS.Get", query))
@@ -578,15 +446,15 @@ def test_a_read_goes_on_with_the_next_server_if_one_of_several_is_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(outages, "SLOW_S", 0.01)
-    servers = [_to("s1", "dc2"), _to("s2", "dc2")]
-    server = _Server(known={"dc2": servers}, outcomes=[encode(ANSWER)], hung="s1")
+    servers = [server_at("s1", "dc2"), server_at("s2", "dc2")]
+    server = FakeServer(known={"dc2": servers}, outcomes=[encode(ANSWER)], hung="s1")
 
     async def main() -> None:
         client.set("a client")
         never = asyncio.Event()
         server.before_send = lambda to: never.wait() if to.node == "s1" else asyncio.sleep(0)
         async with asyncio.timeout(30):
-            assert await _forwarder(server).call("KVS.Get", THERE) == ANSWER
+            assert await new_forwarder(server).call("KVS.Get", THERE) == ANSWER
         assert server.failed == servers[:1]
         assert server.outages.error("dc2") is None
         assert not server.outages._awaited
@@ -595,7 +463,7 @@ def test_a_read_goes_on_with_the_next_server_if_one_of_several_is_silent(
 
 
 def test_calls_to_other_datacenters_end() -> None:
-    server = _Server(known={"dc2": [_to("s1", "dc2")]}, outcomes=[encode(ANSWER)])
+    server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[encode(ANSWER)])
     query = kv.KeyRequest(
         datacenter="dc2", key="a", min_query_index=5, max_query_time_ns=60 * 10**9
     )
@@ -603,7 +471,7 @@ def test_calls_to_other_datacenters_end() -> None:
 
         async def main(request: kv.KeyRequest = request) -> float:
             started = asyncio.get_running_loop().time()
-            await _forwarder(server).call("KVS.Get", request)
+            await new_forwarder(server).call("KVS.Get", request)
             return server.deadlines[-1] - started
 
         assert at_most <= virtual_time.run(main()) < at_most + 5
@@ -613,9 +481,9 @@ def test_federation_states_are_written_in_the_primary() -> None:
     request = federation.FederationStateRequest(
         datacenter="dc2", state=federation.FederationState(datacenter="dc2")
     )
-    server = _Server(is_leader=True, known={"dc1": [_to("p")]}, outcomes=[encode(True)])
-    secondary = _forwarder(server, datacenter="dc2")
-    assert _call(secondary, "FederationState.Apply", request) is True
+    server = FakeServer(is_leader=True, known={"dc1": [server_at("p")]}, outcomes=[encode(True)])
+    secondary = new_forwarder(server, datacenter="dc2")
+    assert called(secondary, "FederationState.Apply", request) is True
     virtual_time.run(secondary.dispatch("FederationState.Apply", encode(request), PEER))
     for _, _, body in server.sent:
         assert decode(body, federation.FederationStateRequest).datacenter == "dc1"
@@ -627,8 +495,8 @@ def test_a_long_request_for_the_primary_is_encoded_in_steps(
 ) -> None:
     state = federation.FederationState("dc2", [c.CheckServiceNode()] * 200)
     request = federation.FederationStateRequest(datacenter="dc2", state=state)
-    server = _Server(is_leader=True, known={"dc1": [_to("p")]}, outcomes=[encode(True)])
-    secondary = _forwarder(server, datacenter="dc2")
+    server = FakeServer(is_leader=True, known={"dc1": [server_at("p")]}, outcomes=[encode(True)])
+    secondary = new_forwarder(server, datacenter="dc2")
     monkeypatch.setattr(forward, "encode", lambda _: pytest.fail("it is encoded in one call"))
 
     async def main() -> None:
@@ -651,7 +519,9 @@ def test_an_endpoint_is_defined_once() -> None:
 
 
 def test_rights_that_changed_while_a_query_waited_count() -> None:
-    server = _Server(is_leader=True, rights={"t": PolicyAuthorizer(NO_RULES, default_allow=True)})
+    server = FakeServer(
+        is_leader=True, rights={"t": PolicyAuthorizer(NO_RULES, default_allow=True)}
+    )
     asked: list[tuple[int, bool]] = []
 
     async def get(request: Any, call: Call) -> Any:
@@ -668,15 +538,15 @@ def test_rights_that_changed_while_a_query_waited_count() -> None:
         ForwardConfig("dc1", "dc1", 0.1), server, table, Metrics(), random.Random(0)
     )
     request = kv.KeyRequest(datacenter="dc1", key="k", token="t", min_query_index=1)
-    assert _call(forwarder, "KVS.Get", request) == ANSWER
+    assert called(forwarder, "KVS.Get", request) == ANSWER
     assert asked == [(1, True), (0, False)]
     request = kv.KeyRequest(datacenter="dc1", key="k", token="t", min_query_index=2)
     with pytest.raises(errors.AclNotFoundError):
-        _call(forwarder, "KVS.Get", request)
+        called(forwarder, "KVS.Get", request)
 
 
 def test_what_else_is_wrong_may_come_before_that_there_is_no_such_token() -> None:
-    server = _Server(is_leader=True, rights={"other": EVERYTHING})
+    server = FakeServer(is_leader=True, rights={"other": EVERYTHING})
 
     async def get(request: Any, call: Call) -> Any:
         assert request.min_query_index == 0
@@ -696,14 +566,14 @@ def test_what_else_is_wrong_may_come_before_that_there_is_no_such_token() -> Non
     ):
         request = kv.KeyRequest(datacenter="dc1", key=key, token="t", min_query_index=1)
         with pytest.raises(errors.DomainError, match=error):
-            _call(forwarder, "KVS.Get", request)
+            called(forwarder, "KVS.Get", request)
 
 
 def test_equal_reads_from_another_datacenter_share_the_next_request_and_writes_do_not() -> None:
     async def sent(method: str, request: Any, answer: Any) -> int:
-        server = _Server(known={"dc2": [_to("s1", "dc2")]}, outcomes=[encode(answer)])
+        server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[encode(answer)])
         server.before_send = lambda _: asyncio.sleep(0.001)
-        forwarder = _forwarder(server)
+        forwarder = new_forwarder(server)
         await asyncio.gather(*(forwarder.call(method, request) for _ in range(10)))
         return len(server.sent)
 
@@ -711,149 +581,19 @@ def test_equal_reads_from_another_datacenter_share_the_next_request_and_writes_d
     assert virtual_time.run(sent("KVS.Apply", WRITE, True)) == 10
 
 
-def _large_query(items: int, token: str = "") -> bytes:
-    tags = [f"{number:x}" for number in range(items)]
-    return encode(ServiceSpecificRequest(service_tags=tags, min_query_index=1, token=token))
-
-
-def _waiting_forwarder(
-    waits_ns: list[int], release: asyncio.Event, *, acls: bool = False
-) -> Forwarder:
-    async def wait(request: Any, _call: Call) -> Any:
-        waits_ns.append(request.max_query_time_ns)
-        await release.wait()
-        return c.IndexedCheckServiceNodes()
-
-    table = EndpointTable([Endpoint(METHODS["Health.ServiceNodes"], Cost.ROWS, wait)])
-    config = ForwardConfig("dc1", "dc1", acls=acls)
-    return Forwarder(config, _Server(is_leader=True), table, Metrics(), random.Random(0))
-
-
-async def _crowd(forwarder: Forwarder, body: bytes, count: int) -> list[asyncio.Task[list[bytes]]]:
-    """Sends `count` calls, each after the one before has been decoded."""
-    calls = []
-    for _ in range(count):
-        calls.append(asyncio.create_task(forwarder.dispatch("Health.ServiceNodes", body, PEER)))
-        await asyncio.sleep(1)
-    return calls
-
-
-def test_what_requests_expand_to_is_limited_over_all_streams(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(forward, "REQUESTS_BYTES_MAX", 8 << 20)
-
-    async def test() -> None:
-        waits_ns, release, body = list[int](), asyncio.Event(), _large_query(8000)
-        assert len(body) < 40_000
-        forwarder = _waiting_forwarder(waits_ns, release)
-        calls = await _crowd(forwarder, body, 6)
-        release.set()
-        results = await asyncio.gather(*calls, return_exceptions=True)
-        assert [isinstance(result, BusyError) for result in results] == [False] * 4 + [True] * 2
-        assert await forwarder.dispatch("Health.ServiceNodes", body, PEER), "there is room again"
-
-    virtual_time.run(test())
-
-
-@pytest.mark.parametrize("items", [400, 1000], ids=["below 2 KiB", "above"])
-def test_large_blocking_queries_wait_briefly_once_they_hold_too_much(
-    monkeypatch: pytest.MonkeyPatch, items: int
-) -> None:
-    monkeypatch.setattr(forward, "WAITING_BYTES_MAX", 64 << 10)
-
-    async def test() -> list[int]:
-        waits_ns, release = list[int](), asyncio.Event()
-        forwarder = _waiting_forwarder(waits_ns, release)
-        calls = await _crowd(forwarder, _large_query(items), 2)
-        calls += await _crowd(forwarder, _large_query(10), 1)
-        release.set()
-        await asyncio.gather(*calls)
-        await asyncio.gather(*await _crowd(forwarder, _large_query(items), 1))
-        return waits_ns
-
-    first, second, small, later = virtual_time.run(test())
-    assert first == small == later == 0, "they wait for the default time"
-    assert 0 < second <= 1e9
-
-
-def test_callers_without_a_token_share_one_part_of_the_memory_whatever_their_addresses(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(forward, "REQUESTS_BYTES_MAX", 8 << 20)
-
-    async def test() -> list[bool]:
-        release, calls = asyncio.Event(), list[asyncio.Task[list[bytes]]]()
-        forwarder = _waiting_forwarder([], release, acls=True)
-        for number, token in enumerate([""] * 8 + ["real"]):
-            body, peer = _large_query(8000, token), PeerInfo((f"192.0.2.{number}", 99))
-            calls.append(asyncio.create_task(forwarder.dispatch("Health.ServiceNodes", body, peer)))
-            await asyncio.sleep(1)
-        release.set()
-        results = await asyncio.gather(*calls, return_exceptions=True)
-        return [isinstance(result, BusyError) for result in results]
-
-    assert virtual_time.run(test()) == [False] * 4 + [True] * 4 + [False]
-
-
-def test_large_requests_of_one_client_are_decoded_two_at_a_time() -> None:
-    async def test() -> int:
-        release, most = asyncio.Event(), 0
-        release.set()
-        forwarder = _waiting_forwarder([], release)
-        calls = (
-            forwarder.dispatch("Health.ServiceNodes", _large_query(8000), PEER) for _ in range(20)
-        )
-        together = asyncio.gather(*calls)
-        while not together.done():
-            await asyncio.sleep(0)
-            most = max(most, len(forwarder._server.turns))
-        return most
-
-    assert asyncio.run(test()) <= 2
-
-
-def test_the_answer_to_a_write_is_decoded_however_busy_the_agent_is(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(turns_module, "WAITING_MAX", 0)
-    answer = txn.TxnResponse(errors=[txn.TxnError(what="x" * 100)] * 1000)
-    decoding = decoded_answer(Turns(slice_s=0), METHODS["Txn.Apply"], encode(answer))
-    assert virtual_time.run(decoding) == answer
-
-
 def test_a_lack_of_memory_here_is_not_blamed_on_another_datacenter() -> None:
-    server = _Server(known={"dc2": [_to("s1", "dc2")]}, outcomes=[BusyError("busy")])
+    server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[BusyError("busy")])
     with pytest.raises(BusyError):
-        _call(_forwarder(server), "KVS.Get", THERE)
+        called(new_forwarder(server), "KVS.Get", THERE)
     assert server.failed == []
-
-
-def test_a_call_of_megabytes_is_decoded_only_for_a_token_that_may_write() -> None:
-    async def rights(token: str) -> Authorizer:
-        return PolicyAuthorizer(NO_RULES, default_allow=token == "writer")
-
-    server = _Server(is_leader=True)
-    server.resolve_token_later = rights  # type: ignore[method-assign]
-    table = EndpointTable([Endpoint(METHODS["Txn.Apply"], Cost.WRITE, _never)])
-    config = ForwardConfig("dc1", "dc1", acls=True)
-    forwarder = Forwarder(config, server, table, Metrics(), random.Random(0))
-    for token, error in (("", errors.PermissionDeniedError), ("writer", WireError)):
-        body = encode({"Ops": ["x" * 1000] * 2000, "Token": token})  # these are not operations
-        with pytest.raises(error):
-            virtual_time.run(forwarder.dispatch("Txn.Apply", body, PEER))
-
-
-async def _never(_request: Any, _call: Call) -> Any:
-    raise AssertionError("the handler was called")
 
 
 def test_calls_of_other_agents_count_against_the_request_limits(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     limits = RequestLimits(Metrics(), lambda: True, Rates("enforcing", write=0))
-    monkeypatch.setattr(_Server, "request_limits", limits)
-    forwarder = _forwarder(_Server(is_leader=True))
+    monkeypatch.setattr(FakeServer, "request_limits", limits)
+    forwarder = new_forwarder(FakeServer(is_leader=True))
     assert virtual_time.run(forwarder.dispatch("KVS.Get", encode(HERE), PEER))
     with pytest.raises(errors.RetryLaterError):
         virtual_time.run(forwarder.dispatch("KVS.Apply", encode(LOCAL_WRITE), PEER))
@@ -862,9 +602,9 @@ def test_calls_of_other_agents_count_against_the_request_limits(
 def test_equal_reads_are_not_refused_because_their_sender_has_no_room_for_the_answer() -> None:
     async def test() -> list[bool]:
         outcomes: list[bytes | Exception] = [encode(ANSWER), BusyError("busy"), encode(ANSWER)]
-        server = _Server(known={"dc2": [_to("s1", "dc2")]}, outcomes=outcomes)
+        server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=outcomes)
         server.before_send = lambda _: asyncio.sleep(0.001)
-        forwarder = _forwarder(server)
+        forwarder = new_forwarder(server)
         calls = (forwarder.call("KVS.Get", THERE) for _ in range(4))
         return [result == ANSWER for result in await asyncio.gather(*calls, return_exceptions=True)]
 

@@ -88,24 +88,3 @@ def test_a_message_has_few_items_and_no_extensions(value: bytes) -> None:
 def test_a_time_in_a_field_of_a_newer_peer_is_accepted() -> None:
     value = b"\x81\xaaAppendedAt\xd6\xff\x00\x00\x00\x07"
     assert msgpack.unpack_small(value, 64) == {b"AppendedAt": 7.0}
-
-
-@pytest.mark.parametrize("entries", [None, [], [{b"Index": 1}] * 100])
-def test_a_map_with_its_long_list_may_arrive_byte_by_byte(entries: object) -> None:
-    value = {b"A": [1], b"Entries": entries, b"Term": 300}
-    decoder = StreamDecoder(items_max=4, long_list=(b"Entries", 100))
-    results = []
-    for byte in msgpack.pack(value) * 2:
-        decoder.feed(bytes((byte,)))
-        results.append(decoder.next_map())
-    assert [found for is_found, found in results if is_found] == [value, value]
-
-
-@pytest.mark.parametrize(
-    "start", [b"\xa7Entries\xdc\x00\x65", b"\xa7Entries\x91\x95", b"\xa1A\x95"]
-)
-def test_no_other_list_may_be_announced_as_long(start: bytes) -> None:
-    decoder = StreamDecoder(items_max=4, long_list=(b"Entries", 100))
-    decoder.feed(b"\x81" + start)
-    with pytest.raises(WireError):
-        decoder.next_map()

@@ -55,6 +55,11 @@ class Progress(Struct):
     stop_at: int | None = None
     """The follower was removed. It gets entries up to this index and is then forgotten."""
 
+    @property
+    def is_unreached(self) -> bool:
+        """True if requests have failed, and the follower has neither accepted nor refused an append."""
+        return self.failures > 0 and not self.match and not self.refusals
+
     def restart(self, next_index: int) -> None:
         """Starts probing again from `next_index`."""
         self.epoch += 1

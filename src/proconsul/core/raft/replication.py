@@ -259,11 +259,11 @@ class Replication:
         state = self._state
         log, config = state.log, state.config
         prev = min(progress.next, log.last_index + 1) - 1
+        # Reading a whole batch for every attempt would be costly if a hundred servers do not exist.
+        count_max = 1 if progress.is_unreached else config.append_entries_max
         try:
             prev_term = log.term(prev)
-            entries = log.slice(
-                prev + 1, log.last_index, config.append_entries_max, config.append_bytes_max
-            )
+            entries = log.slice(prev + 1, log.last_index, count_max, config.append_bytes_max)
         except Compacted:
             self._send_snapshot(progress)
             return False

@@ -35,6 +35,9 @@ log = logging.getLogger("proconsul.memberlist")
 
 STREAM_GRACE_S = 5.0
 """The machine has time limits for its streams. This much later, the driver closes those that did not end."""
+REST_S_MAX = 0.01
+"""After its timer, the machine rests for as long as it has worked, up to this time. Timers drive the merging
+of large tables, and a thread that never rests delays every system call of the main thread."""
 WAITING_PACKET_BYTES_MAX = 2048
 """Members send at most 1,400 bytes. Larger datagrams are dropped while others wait for their turn."""
 
@@ -59,6 +62,7 @@ class Pump:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         """Kept here, because uvloop returns no `when()` for a timer that is already due."""
+        self._resting_until = 0.0
         self._streams: dict[int, GossipStream] = {}
         self._accepted_sid = 1
         self._turns = Turns()
@@ -85,8 +89,10 @@ class Pump:
             except Exception:
                 log.exception("gossip failed to execute %s", type(output).__name__)
         at = self.serf.get_timer()
-        timer = self._timer
-        if at is None or self.closed or (timer is not None and self._timer_at == at):
+        if at is None or self.closed:
+            return
+        at, timer = max(at, self._resting_until), self._timer
+        if timer is not None and self._timer_at == at:
             return
         if timer is not None:
             timer.cancel()
@@ -97,10 +103,13 @@ class Pump:
         self._timer = None
         if self.closed:
             return
+        began = self._loop.time()
         try:
-            self.serf.handle_timer(self._loop.time())  # does nothing if its timer is now later
+            self.serf.handle_timer(began)  # does nothing if its timer is now later
         except Exception:
             log.exception("a timer of gossip failed")
+        ended = self._loop.time()
+        self._resting_until = ended + min(ended - began, REST_S_MAX)
         self.run()  # also after an error, because gossip would stop without its timer
 
     def _do(self, output: Output) -> None:

@@ -16,7 +16,7 @@ from itertools import count
 
 from proconsul.core.gossip.serf import MemberEvent, QueryEvent, UserEvent
 from proconsul.drivers.loops import EventLoop
-from proconsul.drivers.turns import SLICE_S
+from proconsul.drivers.slices import SLICE_S
 
 PoolEvent = MemberEvent | UserEvent | QueryEvent
 """The events for `on_event`, which is called synchronously and in order, and must not block."""

@@ -13,6 +13,7 @@ from proconsul.drivers.stream import EndOfStream, PushStream, StreamError
 from proconsul.drivers.unfinished import Unfinished
 from proconsul.util.errors import RemoteError
 from proconsul.wire.msgpack import as_text
+from proconsul.wire.msgpack_long import LongList
 from proconsul.wire.msgpack_stream import StreamDecoder
 from proconsul.wire.raft import (
     ENTRIES_MAX,
@@ -30,6 +31,9 @@ UNANSWERED_MAX = 128
 _ITEMS_MAX = 32
 """The limit for all maps and lists except the entries. Messages have about ten fields."""
 _READ_BYTES = 256 * 1024
+_TEXT_BYTES_MAX = 2 * _READ_BYTES
+"""The limit for all texts except the data of entries, together with the bytes of one read."""
+_ENTRIES = LongList(b"Entries", ENTRIES_MAX, b"Data", ENTRY_BYTES_MAX)
 _REPEATED_BYTES_MAX = 512
 """Messages up to this size, such as heartbeats, are remembered in case they are repeated."""
 _REQUESTS_PER_TURN = 16
@@ -42,9 +46,7 @@ class Connection:
     def __init__(self, stream: PushStream, unfinished: Unfinished | None = None) -> None:
         """`unfinished` counts the bytes of values that arrive in several pieces."""
         self.stream, self._unfinished = stream, unfinished
-        self._decoder = StreamDecoder(
-            MESSAGE_BYTES_MAX, _ITEMS_MAX, ENTRY_BYTES_MAX, (b"Entries", ENTRIES_MAX)
-        )
+        self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, _ITEMS_MAX, _TEXT_BYTES_MAX, _ENTRIES)
         self._last_request: tuple[bytes, Request] | None = None
         self._last_answer: tuple[bytes, type[Request], Response | None] | None = None
 

@@ -133,7 +133,7 @@ class StateMachine:
                 elif self._apply(work):
                     applied += 1
                     waiting.popleft()
-                if waiting and loop.time() > until:
+                if loop.time() > until:  # also if nothing waits: `take` may follow in the same turn
                     self._scheduled = True
                     loop.call_soon(self._run)
                     return

@@ -250,9 +250,12 @@ class Membership:
         if node.state is _LEFT and m.node != self._config.name:
             self.on_left(node, rumour)
 
-    def merge(self, rows: Iterable[NodeRow], now: float, *, asked: bool = True) -> None:
-        """Merges a peer's table. `asked`: we requested it. Nodes that are dead there become suspect here."""
-        me, nodes = self._config.name, self.nodes
+    def merge(self, rows: Iterable[NodeRow], now: float, *, asked: bool = True) -> int:
+        """Merges a peer's table. Returns how many rows may have had news.
+
+        `asked` is True if we requested the table. Nodes that are dead there become suspect here.
+        """
+        me, nodes, news = self._config.name, self.nodes, 0
         self._asked = asked
         for row in rows:
             if row.state is _ALIVE:
@@ -274,7 +277,9 @@ class Membership:
                 self.dead(Dead(row.incarnation, row.name, row.name), now)
             else:
                 self.suspect(Suspect(row.incarnation, row.name, me), now)
+            news += 1
         self._asked = False
+        return news
 
     def _has_room(self, now: float) -> bool:
         """Returns True if an unsolicited message may introduce another unknown node.

@@ -14,8 +14,10 @@ from proconsul.util.steps import Steps
 from proconsul.wire.memberlist import NodeRow, NodeState, encode_row
 from proconsul.wire.memberlist_stream import PushPull, join_push_pull
 
-_ENCODED_AT_ONCE, _COMPARED_AT_ONCE, _JUDGED_AT_ONCE, _MERGED_AT_ONCE = 250, 5000, 250, 50
-"""How many rows are handled in one step. Merging a new node takes 0.1 ms."""
+_ENCODED_AT_ONCE, _COMPARED_AT_ONCE, _JUDGED_AT_ONCE = 250, 2000, 50
+"""How many rows are handled in one step, which should take less than half of the pause between steps."""
+_MERGED_AT_ONCE, _NEWS_FACTOR = 500, 25
+"""How many known rows are merged in one step. A row with news takes 0.1 ms, and counts as 25 of them."""
 _VERSIONS_MAX = 1000
 """How many different versions the nodes of a table may have. Real clusters have two or three."""
 
@@ -44,9 +46,13 @@ class Tables:
             error = yield from self._refusal(message.rows)
         if error is not None:
             return error
-        for portion in _portions(message.rows, _MERGED_AT_ONCE):
-            self._membership.merge(portion, self.now, asked=asked)
-            if len(portion) == _MERGED_AT_ONCE:
+        cost = 0
+        for portion in _portions(message.rows, _MERGED_AT_ONCE // _NEWS_FACTOR // 2):
+            cost += len(portion) + _NEWS_FACTOR * self._membership.merge(
+                portion, self.now, asked=asked
+            )
+            if cost >= _MERGED_AT_ONCE:
+                cost = 0
                 yield
         if message.user_state is not None:
             yield from self._delegate.merge_remote_state(message.user_state, join)

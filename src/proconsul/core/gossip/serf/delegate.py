@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import functools
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from proconsul.core.gossip.memberlist.types import Node
@@ -22,16 +23,20 @@ if TYPE_CHECKING:
     from proconsul.core.gossip.serf.node import SerfNode
 
 
+@functools.lru_cache(maxsize=1)  # a new node is judged, and then joins
+def _tags_of(meta: bytes) -> Mapping[str, str]:
+    try:
+        return decode.decode_tags(meta)
+    except WireError:
+        return {}
+
+
 def member_of(node: Node, status: MemberStatus) -> Member:
     """Returns `node` as a member. Malformed tags count as no tags, as in Serf."""
-    try:
-        tags = decode.decode_tags(node.meta)
-    except WireError:
-        tags = {}
     return Member(
         name=node.name,
         address=node.address,
-        tags=tags,
+        tags=_tags_of(node.meta),
         status=status,
         protocol_min=node.versions[0],
         protocol_max=node.versions[1],

@@ -1,0 +1,197 @@
+"""Who a call counts for, and the limits for the memory that requests expand to."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from typing import Any
+
+import pytest
+from forward_support import (
+    ANSWER,
+    PEER,
+    FakeServer,
+)
+
+from proconsul.domain import catalog as c
+from proconsul.domain import errors, kv, txn
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
+from proconsul.domain.acl.rules import NO_RULES
+from proconsul.domain.base import encode
+from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.drivers import turns as turns_module
+from proconsul.drivers.stream import PeerInfo
+from proconsul.drivers.turns import ANONYMOUS, BusyError, Turns, client
+from proconsul.rpc import expansion
+from proconsul.rpc.expansion import decoded_answer
+from proconsul.rpc.forward import ForwardConfig, Forwarder
+from proconsul.rpc.methods import METHODS
+from proconsul.rpc.table import (
+    Call,
+    Cost,
+    Endpoint,
+    EndpointTable,
+)
+from proconsul.testing import virtual_time
+from proconsul.util.errors import WireError
+from proconsul.util.metrics import Metrics
+
+
+def test_invented_tokens_share_the_time_of_callers_without_a_token() -> None:
+    async def get(_request: Any, _call: Call) -> Any:
+        clients.append(client.get())
+        return ANSWER
+
+    clients: list[object] = []
+    table = EndpointTable([Endpoint(METHODS["KVS.Get"], Cost.POINT, get, needs_token=False)])
+    server = FakeServer(is_leader=True, rights={"real": EVERYTHING})
+    config = ForwardConfig("dc1", "dc1", acls=True)
+    forwarder = Forwarder(config, server, table, Metrics(), random.Random(0))
+    for token in ("real", "invented"):
+        virtual_time.run(forwarder.dispatch("KVS.Get", encode(kv.KeyRequest(token=token)), PEER))
+    assert clients == [("192.0.2.1", "real"), ANONYMOUS]
+
+
+def _large_query(items: int, token: str = "") -> bytes:
+    tags = [f"{number:x}" for number in range(items)]
+    return encode(ServiceSpecificRequest(service_tags=tags, min_query_index=1, token=token))
+
+
+def _waiting_forwarder(
+    waits_ns: list[int], release: asyncio.Event, *, acls: bool = False
+) -> Forwarder:
+    async def wait(request: Any, _call: Call) -> Any:
+        waits_ns.append(request.max_query_time_ns)
+        await release.wait()
+        return c.IndexedCheckServiceNodes()
+
+    table = EndpointTable([Endpoint(METHODS["Health.ServiceNodes"], Cost.ROWS, wait)])
+    config = ForwardConfig("dc1", "dc1", acls=acls)
+    return Forwarder(config, FakeServer(is_leader=True), table, Metrics(), random.Random(0))
+
+
+async def _crowd(forwarder: Forwarder, body: bytes, count: int) -> list[asyncio.Task[list[bytes]]]:
+    """Sends `count` calls, each after the one before has been decoded."""
+    calls = []
+    for _ in range(count):
+        calls.append(asyncio.create_task(forwarder.dispatch("Health.ServiceNodes", body, PEER)))
+        await asyncio.sleep(1)
+    return calls
+
+
+def test_what_requests_expand_to_is_limited_over_all_streams(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(expansion, "REQUESTS_BYTES_MAX", 8 << 20)
+
+    async def test() -> None:
+        waits_ns, release, body = list[int](), asyncio.Event(), _large_query(8000)
+        assert len(body) < 40_000
+        forwarder = _waiting_forwarder(waits_ns, release)
+        calls = await _crowd(forwarder, body, 6)
+        release.set()
+        results = await asyncio.gather(*calls, return_exceptions=True)
+        assert [isinstance(result, BusyError) for result in results] == [False] * 4 + [True] * 2
+        assert await forwarder.dispatch("Health.ServiceNodes", body, PEER), "there is room again"
+
+    virtual_time.run(test())
+
+
+@pytest.mark.parametrize("items", [400, 1000], ids=["below 2 KiB", "above"])
+def test_large_blocking_queries_wait_briefly_once_they_hold_too_much(
+    monkeypatch: pytest.MonkeyPatch, items: int
+) -> None:
+    monkeypatch.setattr(expansion, "WAITING_BYTES_MAX", 64 << 10)
+
+    async def test() -> list[int]:
+        waits_ns, release = list[int](), asyncio.Event()
+        forwarder = _waiting_forwarder(waits_ns, release)
+        calls = await _crowd(forwarder, _large_query(items), 2)
+        calls += await _crowd(forwarder, _large_query(10), 1)
+        release.set()
+        await asyncio.gather(*calls)
+        await asyncio.gather(*await _crowd(forwarder, _large_query(items), 1))
+        return waits_ns
+
+    first, second, small, later = virtual_time.run(test())
+    assert first == small == later == 0, "they wait for the default time"
+    assert 0 < second <= 1e9
+
+
+def test_callers_without_a_token_share_one_part_of_the_memory_whatever_their_addresses(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(expansion, "REQUESTS_BYTES_MAX", 8 << 20)
+
+    async def test() -> list[bool]:
+        release, calls = asyncio.Event(), list[asyncio.Task[list[bytes]]]()
+        forwarder = _waiting_forwarder([], release, acls=True)
+        for number, token in enumerate([""] * 8 + ["real"]):
+            body, peer = _large_query(8000, token), PeerInfo((f"192.0.2.{number}", 99))
+            calls.append(asyncio.create_task(forwarder.dispatch("Health.ServiceNodes", body, peer)))
+            await asyncio.sleep(1)
+        release.set()
+        results = await asyncio.gather(*calls, return_exceptions=True)
+        return [isinstance(result, BusyError) for result in results]
+
+    assert virtual_time.run(test()) == [False] * 4 + [True] * 4 + [False]
+
+
+def test_large_requests_of_one_client_are_decoded_two_at_a_time() -> None:
+    async def test() -> int:
+        release, most = asyncio.Event(), 0
+        release.set()
+        forwarder = _waiting_forwarder([], release)
+        calls = (
+            forwarder.dispatch("Health.ServiceNodes", _large_query(8000), PEER) for _ in range(20)
+        )
+        together = asyncio.gather(*calls)
+        while not together.done():
+            await asyncio.sleep(0)
+            most = max(most, len(forwarder._server.turns))
+        return most
+
+    assert asyncio.run(test()) <= 2
+
+
+def test_the_answer_to_a_write_is_decoded_however_busy_the_agent_is(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(turns_module, "WAITING_MAX", 0)
+    answer = txn.TxnResponse(errors=[txn.TxnError(what="x" * 100)] * 1000)
+    decoding = decoded_answer(Turns(slice_s=0), METHODS["Txn.Apply"], encode(answer))
+    assert virtual_time.run(decoding) == answer
+
+
+def test_a_call_of_megabytes_is_decoded_only_for_a_token_that_may_write() -> None:
+    async def rights(token: str) -> Authorizer:
+        return PolicyAuthorizer(NO_RULES, default_allow=token == "writer")
+
+    server = FakeServer(is_leader=True)
+    server.resolve_token_later = rights  # type: ignore[method-assign]
+    table = EndpointTable([Endpoint(METHODS["Txn.Apply"], Cost.WRITE, _never)])
+    config = ForwardConfig("dc1", "dc1", acls=True)
+    forwarder = Forwarder(config, server, table, Metrics(), random.Random(0))
+    for token, error in (("", errors.PermissionDeniedError), ("writer", WireError)):
+        body = encode({"Ops": ["x" * 1000] * 2000, "Token": token})  # these are not operations
+        with pytest.raises(error):
+            virtual_time.run(forwarder.dispatch("Txn.Apply", body, PEER))
+
+
+async def _never(_request: Any, _call: Call) -> Any:
+    raise AssertionError("the handler was called")
+
+
+def test_a_write_whose_answer_cannot_be_encoded_now_has_an_unknown_outcome(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def long_answer(_request: Any, _call: Call) -> Any:
+        return txn.TxnResponse([txn.TxnResult(kv=kv.DirEntry.of("a"))] * 10_000)
+
+    monkeypatch.setattr(turns_module, "WAITING_MAX", 0)
+    table = EndpointTable([Endpoint(METHODS["Txn.Apply"], Cost.WRITE, long_answer)])
+    server = FakeServer(is_leader=True, turns=Turns(slice_s=0))
+    forwarder = Forwarder(ForwardConfig("dc1", "dc1"), server, table, Metrics(), random.Random(0))
+    with pytest.raises(errors.OutcomeUnknownError, match="busy"):
+        virtual_time.run(forwarder.dispatch("Txn.Apply", encode({"Ops": []}), PEER))
