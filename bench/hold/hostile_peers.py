@@ -20,6 +20,7 @@ from proconsul.wire.memberlist_packet import make_compound
 from proconsul.wire.memberlist_stream import encode_push_pull
 from proconsul.wire.msgpack import pack
 from proconsul.wire.netrpc import encode_request
+from proconsul.wire.raft import ENTRIES_MAX, ENTRY_BYTES_MAX
 
 _MULTIPLEX, _USER = b"\x04", b"\x08"
 _ENTRIES = b"\x01\x00\x81\xa7Entries"
@@ -93,7 +94,17 @@ def _events(number: int) -> bytes:
 
 
 def _endless_entries() -> bytes:
-    return _ENTRIES + b"\xdc\x10\x00" + pack(bytes(1 << 20)) * 60
+    return _ENTRIES + b"\xdc\x10\x00" + pack({"Data": bytes(1 << 20)}) * 60
+
+
+def _largest_entries() -> bytes:
+    """Returns a whole request of term 0, which the server decodes and refuses."""
+    return _ENTRIES + pack([{"Data": bytes(ENTRY_BYTES_MAX)}] * 4)
+
+
+def _many_entries() -> bytes:
+    """Returns 20 such requests, with as many entries as allowed."""
+    return _ENTRIES[:1] + (_ENTRIES[1:] + pack([{"Term": 0, "Data": "x"}] * ENTRIES_MAX)) * 20
 
 
 HOSTILE_PEERS = (
@@ -116,6 +127,10 @@ HOSTILE_PEERS = (
     Scenario("peer: 2 datagrams of 250 events with slow filters", NOBODY, _sent(2, _events)),
     Scenario("peer: 20 Raft requests that never end", NOBODY,
              _held(RPC_PORT, 20, _endless_entries)),
+    Scenario("peer: 3 Raft requests with entries of 16 MB", NOBODY,
+             _held(RPC_PORT, 3, _largest_entries)),
+    Scenario("peer: 200 Raft requests with 4,096 entries", NOBODY,
+             _held(RPC_PORT, 10, _many_entries)),
     Scenario("peer: 90 Raft requests that announce nested lists", NOBODY,
              _held(RPC_PORT, 90, lambda: _ENTRIES + b"\xdc\x10\x00" * 1000)),
 )  # fmt: skip

@@ -3,6 +3,9 @@
 After large bodies and snapshots, the heap has free areas that `free` does not return. `malloc_trim` does, but
 using them again later causes page faults. It is therefore called only after much memory has become free since
 the last time, which `mallinfo2` reports (glibc 2.33). With other C libraries, this module does nothing.
+
+Returning 300 MB takes 40 ms. Meanwhile `free` would hold the interpreter, and `malloc_trim` the heap, so both
+would stop all threads. Large free areas are therefore returned by a thread that holds neither.
 """
 
 from __future__ import annotations
@@ -10,11 +13,19 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import gc
+import mmap
 from collections.abc import Callable
 from typing import Protocol
 
 TRIM_BYTES_MIN = 16 << 20
 """How much must have become free since the last time."""
+BLOCK_BYTES = 256 << 10
+"""Free areas of at least this size are returned without holding the heap."""
+MAPPED_BYTES_MIN = 32 << 20
+"""Allocations of this size get pages of their own. glibc raises its limit to this value over time, but not
+once `configure` has set another parameter."""
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
+"""Parameters of mallopt(3)."""
 
 
 class Heap(Protocol):
@@ -48,32 +59,57 @@ class GlibcHeap:
         library.mallinfo2.restype = _MallInfo2
         self._trim: Callable[[int], int] = library.malloc_trim
         library.malloc_trim.argtypes = [ctypes.c_size_t]
+        library.malloc.restype, library.malloc.argtypes = ctypes.c_void_p, [ctypes.c_size_t]
+        library.free.restype, library.free.argtypes = None, [ctypes.c_void_p]
+        library.madvise.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int]
+        self._library = library
+
+    def configure(self) -> None:
+        """Leaves the return of memory to `trim`. Call it before threads start, so that they share a heap."""
+        self._library.mallopt(_M_ARENA_MAX, 1)
+        self._library.mallopt(_M_TRIM_THRESHOLD, -1)
+        self._library.mallopt(_M_MMAP_THRESHOLD, MAPPED_BYTES_MIN)
 
     def free_bytes(self) -> int:
         return int(self._info().fordblks)
 
     def trim(self) -> None:
+        """Allocates the free areas in blocks and discards their pages. `malloc_trim` does the rest."""
+        library, blocks = self._library, list[int]()
+        for _ in range(self.free_bytes() // BLOCK_BYTES):
+            if (block := library.malloc(BLOCK_BYTES)) is None:
+                break
+            blocks.append(block)
+            first_page = block + -block % mmap.PAGESIZE
+            library.madvise(first_page, BLOCK_BYTES - mmap.PAGESIZE, mmap.MADV_DONTNEED)
+        for block in blocks:
+            library.free(block)
         self._trim(0)
 
 
 class Trimmer:
     """Trims the heap when it is worth it. Call `look` every few seconds. Without `heap`, it does nothing."""
 
-    def __init__(self, heap: Heap | None) -> None:
-        self._heap = heap
+    def __init__(self, heap: Heap | None, resident_bytes: Callable[[], int]) -> None:
+        """`resident_bytes` returns the memory of the process."""
+        self._heap, self._resident_bytes = heap, resident_bytes
         self._mark = heap.free_bytes() if heap is not None else 0
         """The free bytes after the last trim, or fewer if some were used again."""
+        self._resident_mark = resident_bytes()
+        """The least memory of the process since the last trim. Only its growth shows that returned areas
+        were used and freed again between two looks."""
 
     async def look(self) -> bool:
         """Trims on a thread if much memory has become free. Returns True if it did."""
         if self._heap is None:
             return False
-        free = self._heap.free_bytes()
+        free, resident = self._heap.free_bytes(), self._resident_bytes()
         self._mark = min(self._mark, free)
-        if free < self._mark + TRIM_BYTES_MIN:
+        self._resident_mark = min(self._resident_mark, resident)
+        if max(free - self._mark, min(free, resident - self._resident_mark)) < TRIM_BYTES_MIN:
             return False
         await asyncio.to_thread(self._heap.trim)
-        self._mark = self._heap.free_bytes()
+        self._mark, self._resident_mark = self._heap.free_bytes(), self._resident_bytes()
         return True
 
 
@@ -85,7 +121,7 @@ def settle() -> None:
         heap.trim()
 
 
-def system_heap() -> Heap | None:
+def system_heap() -> GlibcHeap | None:
     """Returns this process's heap; None if it cannot be measured."""
     try:
         return GlibcHeap()

@@ -31,21 +31,35 @@ def cpu_samples(seconds: float, stop: threading.Event) -> dict[Stack, tuple[int,
     used: dict[int, int] = {}
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline and not stop.is_set():
-        frames = sys._current_frames()  # noqa: SLF001 - documented for this purpose
+        stacks = _stacks()
         for thread in threading.enumerate():
             if thread.ident == threading.get_ident() or thread.native_id is None:
                 continue
             now_ns = _cpu_ns(thread.native_id)
             spent_ns = now_ns - used.get(thread.native_id, now_ns)
             used[thread.native_id] = now_ns
-            frame = frames.get(thread.ident or 0)
-            if spent_ns > 0 and frame is not None:
-                entry = found[_stack_of(frame)]
+            if spent_ns > 0 and (stack := stacks.get(thread.ident or 0)):
+                entry = found[stack]
                 entry[0] += 1
                 entry[1] += spent_ns
-        del frames
         stop.wait(PERIOD_S)
     return {stack: (count, spent) for stack, (count, spent) in found.items()}
+
+
+def _stacks() -> dict[int, Stack]:
+    """Returns the stacks of all threads, by their identifiers.
+
+    Python 3.11 may collect garbage while it creates a frame's object. If another thread runs during the
+    collection and leaves that frame, the object points to freed memory, and the process can crash.
+    """
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        frames = sys._current_frames()  # noqa: SLF001 - documented for this purpose
+        return {ident: _stack_of(frame) for ident, frame in frames.items()}
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 def _cpu_ns(native_id: int) -> int:

@@ -29,8 +29,10 @@ from proconsul.util.steps import Steps
 T = TypeVar("T")
 
 SLICE_S = 0.002
-"""How much of one turn of the loop may be spent on waiting work, and as much again on new work. Clients
-with waiting work share a further half slice for their new work."""
+"""How much of one turn of the loop may be spent on waiting work, and as much again on new work."""
+_COMMON, _BEHIND, _SPARE = range(3)
+"""The shares of time for new work. Clients with waiting work have half a slice of their own. If one client
+uses up the common slice, all others still have the spare half of one."""
 WAITING_MAX = 4096
 """How much work may wait for its turn."""
 WAITING_OF_CLIENT_MAX = 1024
@@ -222,8 +224,10 @@ class Turns:
         self._slice_s, self._clock = slice_s, clock
         self._clients: dict[Hashable, _Client] = {}
         self._waiting = 0
-        self._left_s = [slice_s, slice_s / 2]
-        """The time that remains for new work in this turn, indexed by whether its client has waiting work."""
+        self._left_s = [slice_s, slice_s / 2, slice_s / 2]
+        """The time that remains for new work in this turn, indexed by `_COMMON`, `_BEHIND` and `_SPARE`."""
+        self._spender: Hashable = None
+        """The client that used the common time last. If none is left, that client has used it up."""
         self._ticking = False
         self._resting_turns, self._resting_until = 0, 0.0
         self._crowd = Crowd(slice_s=slice_s, clock=clock)
@@ -264,18 +268,24 @@ class Turns:
     def _at_once(self, steps: Steps[Any]) -> float:
         """Runs steps while this turn has time, and returns how long. Raises `StopIteration` at their end."""
         self._tick()
-        left_s, is_behind = self._left_s, client.get() in self._clients
-        if left_s[is_behind] <= 0:
+        left_s, current = self._left_s, client.get()
+        if current in self._clients:
+            share = _BEHIND
+        elif left_s[_COMMON] > 0 or current == self._spender:
+            share, self._spender = _COMMON, current
+        else:
+            share = _SPARE
+        if left_s[share] <= 0:
             return 0.0
         clock = self._clock
         started = clock()
-        until = started + left_s[is_behind]
+        until = started + left_s[share]
         try:
             while clock() < until:
                 next(steps)
         finally:
             used_s = clock() - started
-            left_s[is_behind] -= used_s
+            left_s[share] -= used_s
         return used_s
 
     def _postpone(self, steps: Steps[T], used_s: float) -> asyncio.Future[T]:
@@ -326,7 +336,7 @@ class Turns:
 
     def _turn(self) -> None:
         self._ticking = False
-        self._left_s = [self._slice_s, self._slice_s / 2]
+        self._left_s = [self._slice_s, self._slice_s / 2, self._slice_s / 2]
         if not self._clients:
             return
         self._tick()

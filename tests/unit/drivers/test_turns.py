@@ -67,6 +67,27 @@ def test_short_work_ends_without_waiting_for_the_loop() -> None:
     asyncio.run(run())
 
 
+def test_short_work_does_not_wait_because_another_client_has_used_up_the_turn() -> None:
+    def ends_at_once(turns: Turns, who: str, steps: Steps[str]) -> bool:
+        client.set(who)
+        return turns.begin(steps).done()
+
+    def one_long_step(clock: Clock) -> Steps[str]:
+        clock.now += 0.01
+        yield from ()
+        return ""
+
+    async def run() -> None:
+        clock = Clock()
+        turns = Turns(slice_s=0.004, clock=clock)
+        assert ends_at_once(turns, "busy", one_long_step(clock))
+        assert not ends_at_once(turns, "busy", work(clock, 1))
+        assert ends_at_once(turns, "honest", work(clock, 1))
+        assert not ends_at_once(turns, "third", work(clock, 2)), "the spare time is limited, too"
+
+    asyncio.run(run())
+
+
 def test_the_loop_goes_round_between_slices_however_much_is_asked_for() -> None:
     async def run() -> None:
         clock = Clock()

@@ -18,6 +18,7 @@ from proconsul.core.raft.replication import SILENCE_S, next_heartbeats
 from proconsul.domain import autopilot as ap
 from proconsul.domain.base import decode
 from proconsul.domain.operator import AutopilotConfig
+from proconsul.drivers.pace import TaskPace
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.slices import in_slices
 from proconsul.rpc.methods import RaftStats
@@ -122,6 +123,7 @@ class Autopilot:
         """Returns the answers to `Status.RaftStats` that came in time, by server ID."""
         deadline = asyncio.get_running_loop().time() + HEALTH_S / 2
         found: dict[str, RaftStats] = {}
+        pace = TaskPace()  # a hundred calls may fail at the same moment
 
         async def ask(meta: ServerMeta) -> None:
             try:
@@ -132,7 +134,7 @@ class Autopilot:
         async with TaskScope("autopilot") as scope:
             tasks = []
             for meta in servers:
-                tasks.append(scope.spawn(meta.name, ask(meta)))
+                tasks.append(scope.spawn(meta.name, pace.run(ask(meta))))
                 await asyncio.sleep(0)  # each may have to connect, and there may be a hundred
             if tasks:
                 await asyncio.wait(tasks)

@@ -28,7 +28,7 @@ from proconsul.testing.simnet import RecordingDelegate, SimHost, SimNet
 from proconsul.util.errors import ConfigError
 from proconsul.wire import memberlist as ml
 from proconsul.wire.memberlist_packet import unwrap_packet
-from proconsul.wire.memberlist_stream import encode_push_pull, wrap_stream
+from proconsul.wire.memberlist_stream import PushPull, encode_push_pull, wrap_stream
 
 _VERSIONS = b"\1\5\2\2\5\4"
 
@@ -503,7 +503,18 @@ def test_a_large_view_is_read_between_other_work_though_its_sender_has_closed() 
         known.append(len(machine.nodes))
         assert len(known) < 200
     assert known.count(1) > 10, "it is read in portions"
-    assert sorted({*known}) == list(range(1, 502, 50)), "and so are its nodes taken over"
+    assert sorted({*known}) == list(range(1, 502, 20)), "and so are its nodes taken over"
+
+
+def test_a_table_without_news_is_merged_in_far_fewer_steps() -> None:
+    machine, _ = _alone()
+    rows = tuple(
+        ml.NodeRow(f"n{at}", at.to_bytes(4, "big"), 7946, b"", 1, NodeState.ALIVE, _VERSIONS)
+        for at in range(1, 1001)
+    )
+    tables, table = machine._streams._tables, PushPull(False, rows, None)
+    steps = [len(list(tables.merged(table, False, asked=True))) for _ in range(2)]
+    assert steps == [50, 2]
 
 
 def test_hostile_streams_share_the_time_that_reading_may_take() -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from proconsul.core.raft.log import Compacted, Log, MemoryLogStore
 from proconsul.core.raft.machine import Raft
+from proconsul.core.raft.membership import Change
 from proconsul.core.raft.types import (
     Config,
     ConfigurationError,
@@ -266,3 +267,29 @@ def test_a_log_that_does_not_reach_back_to_its_snapshot_names_the_remedy() -> No
     with pytest.raises(Compacted, match=r"starts at 124.*ends at 100.*from a backup, or move it"):
         Log(store, 100, 1)
     assert Log(store, 123, 1).last_index == 129
+
+
+def test_a_server_that_was_never_reached_gets_one_entry_until_it_answers() -> None:
+    raft = _machine()
+    raft.start(0.0)
+    raft.bootstrap(Configuration((Server(Suffrage.VOTER, "a", "a:1"),)), 0.0)
+    _outputs(raft)
+
+    def appends() -> list[tuple[int, int]]:
+        """Returns the ID and the number of entries of each new append."""
+        sends = [s for out in _outputs(raft) for s in out.send if isinstance(s, Send)]
+        return [
+            (send.rid, len(send.request.entries or ()))
+            for send in sends
+            if isinstance(send.request, AppendEntriesRequest) and not send.request.is_heartbeat
+        ]
+
+    raft.change(Change.ADD_NONVOTER, "b", "b:1", 0, 0.0)
+    ((first, _),) = appends()
+    raft.propose([(LogType.COMMAND, b"x")] * 10, 0.0)
+    raft.failed(first, 0.0)
+    raft.handle_timer(0.05)
+    ((second, count),) = appends()
+    assert count == 1
+    raft.response(second, AppendEntriesResponse(raft.state.term, 4, True), 0.05)
+    assert [count for _, count in appends()] == [9]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from itertools import pairwise
 
 import pytest
 from test_gossip_pool import World, eventually, run
@@ -13,6 +14,7 @@ from proconsul.core.gossip.serf import MemberEventKind as Kind
 from proconsul.drivers.gossip import relay
 from proconsul.drivers.gossip.relay import EventRelay, PoolEvent
 from proconsul.drivers.turns import Turns, client
+from proconsul.testing.virtual_time import VirtualTimeLoop
 from proconsul.wire import serf as wire
 from proconsul.wire.memberlist_packet import make_compound
 
@@ -85,7 +87,7 @@ def test_a_sender_of_many_datagrams_delays_only_itself() -> None:
         def names() -> list[str]:
             return [event.name for event in world.events[pool] if isinstance(event, UserEvent)]
 
-        assert names() == []
+        assert len(names()) < 40
         await eventually(lambda: len(names()) == 401, "all events")
         assert names().index("honest") < 40
 
@@ -108,3 +110,24 @@ def test_gossip_goes_on_after_an_error_in_a_timer(
 
     run(scenario)
     assert "a timer of gossip failed" in caplog.text
+
+
+def test_gossip_rests_after_a_long_timer_although_the_next_one_is_due(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario(world: World) -> None:
+        serf, loop = (await world.pool("a"))._machine(), asyncio.get_running_loop()
+        assert isinstance(loop, VirtualTimeLoop)
+        spans: list[tuple[float, float]] = []
+
+        def long_work(now: float) -> None:
+            loop._virtual.now += 0.005
+            spans.append((now, loop.time()))
+
+        monkeypatch.setattr(serf, "handle_timer", long_work)
+        monkeypatch.setattr(serf, "get_timer", loop.time)
+        await eventually(lambda: len(spans) >= 5, "five timers")
+        monkeypatch.undo()
+        assert min(began - ended for (_, ended), (began, _) in pairwise(spans)) >= 0.0049
+
+    run(scenario)

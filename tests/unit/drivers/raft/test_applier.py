@@ -109,3 +109,19 @@ def test_a_snapshot_waits_for_the_end_of_a_long_entry_and_the_loop_does_not(
         assert (state.meta.index, await applier.read(state)) == (1, b"5")
 
     asyncio.run(scenario())
+
+
+def test_commits_of_one_turn_of_the_loop_share_one_slice(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(state_machine, "SLICE_S", -1.0)  # one step in each turn of the loop
+
+    async def scenario() -> None:
+        applier, log = Applier(_Fsm(), lambda _: None, Metrics()), Log(MemoryLogStore())
+        applier.start(log)
+        log.append([Entry(index, 2, LogType.COMMAND, b"x") for index in (1, 2)])
+        applier.committed(1)
+        applier.committed(2)
+        assert applier.index == 1
+        await asyncio.sleep(0)
+        assert applier.index == 2
+
+    asyncio.run(scenario())
