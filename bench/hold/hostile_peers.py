@@ -25,6 +25,7 @@ from proconsul.wire.raft import ENTRIES_MAX, ENTRY_BYTES_MAX
 _MULTIPLEX, _USER = b"\x04", b"\x08"
 _ENTRIES = b"\x01\x00\x81\xa7Entries"
 """The first bytes of a Raft connection, up to the entries of its first request."""
+_LONGEST_LIST = b"\xdc" + struct.pack(">H", ENTRIES_MAX)
 _DATA, _WINDOW, _SYN = 0, 1, 1
 _SLOW = "(.?){120}$"
 """An expression that takes long to match."""
@@ -94,7 +95,7 @@ def _events(number: int) -> bytes:
 
 
 def _endless_entries() -> bytes:
-    return _ENTRIES + b"\xdc\x10\x00" + pack({"Data": bytes(1 << 20)}) * 60
+    return _ENTRIES + _LONGEST_LIST + pack({"Data": bytes(1 << 20)}) * 60
 
 
 def _largest_entries() -> bytes:
@@ -103,8 +104,9 @@ def _largest_entries() -> bytes:
 
 
 def _many_entries() -> bytes:
-    """Returns 20 such requests, with as many entries as allowed."""
-    return _ENTRIES[:1] + (_ENTRIES[1:] + pack([{"Term": 0, "Data": "x"}] * ENTRIES_MAX)) * 20
+    """Returns eight requests of term 0, full of entries in the form that is slowest to decode."""
+    entries = pack([{**dict.fromkeys(range(7), 0), "Data": "x"}] * ENTRIES_MAX)
+    return _ENTRIES[:1] + (_ENTRIES[1:] + entries) * 8
 
 
 HOSTILE_PEERS = (
@@ -129,8 +131,10 @@ HOSTILE_PEERS = (
              _held(RPC_PORT, 20, _endless_entries)),
     Scenario("peer: 3 Raft requests with entries of 16 MB", NOBODY,
              _held(RPC_PORT, 3, _largest_entries)),
-    Scenario("peer: 200 Raft requests with 4,096 entries", NOBODY,
-             _held(RPC_PORT, 10, _many_entries)),
+    Scenario("peer: 400 Raft requests with 1,024 entries", NOBODY,
+             _held(RPC_PORT, 50, _many_entries), short=True),
+    Scenario("peer: 200,000 empty Raft requests", NOBODY,
+             _held(RPC_PORT, 50, lambda: b"\x01" + b"\x00\x80" * 4000)),
     Scenario("peer: 90 Raft requests that announce nested lists", NOBODY,
-             _held(RPC_PORT, 90, lambda: _ENTRIES + b"\xdc\x10\x00" * 1000)),
+             _held(RPC_PORT, 90, lambda: _ENTRIES + _LONGEST_LIST * 1000)),
 )  # fmt: skip

@@ -72,6 +72,7 @@ HTTP_CONNECTIONS = (
     Scenario("connections opened and closed, all ports", NOBODY, _opened_and_closed),
     Scenario("a million chunks of one byte", NOBODY, _in_chunks_of_one_byte),
     Scenario("50 bodies without their last byte", NOBODY, _unfinished(50)),
+    Scenario("190 bodies without their last byte", NOBODY, _unfinished(190)),
     Scenario("large bodies behind a read that waits", NOBODY, _behind_one_that_waits(5), short=True),
     Scenario("180 clients that never read", NOBODY, _never_reads(180, EVERY_KEY, NOBODY)),
     Scenario("50 clients that never read", READER, _never_reads(50, EVERY_KEY, READER)),

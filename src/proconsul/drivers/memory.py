@@ -1,11 +1,11 @@
 """Returns freed memory to the operating system, which glibc otherwise keeps.
 
-After large bodies and snapshots, the heap has free areas that `free` does not return. `malloc_trim` does, but
-using them again later causes page faults. It is therefore called only after much memory has become free since
-the last time, which `mallinfo2` reports (glibc 2.33). With other C libraries, this module does nothing.
+After large bodies and snapshots, the heap has free areas. Using them again after they were returned causes
+page faults, so they are returned only once they add up to `TRIM_BYTES_MIN`. `mallinfo2` reports their size
+(glibc 2.33). With other C libraries, this module does nothing.
 
-Returning 300 MB takes 40 ms. Meanwhile `free` would hold the interpreter, and `malloc_trim` the heap, so both
-would stop all threads. Large free areas are therefore returned by a thread that holds neither.
+Returning 300 MB takes 40 ms. During that time, `free` would hold the interpreter's lock and `malloc_trim`
+would hold the heap's lock. Large areas are therefore returned by a thread that holds neither.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from typing import Protocol
 
 TRIM_BYTES_MIN = 16 << 20
 """How much must have become free since the last time."""
-BLOCK_BYTES = 256 << 10
-"""Free areas of at least this size are returned without holding the heap."""
+BLOCK_BYTES = (2 << 20, 128 << 10)
+"""Free areas of at least these sizes are returned without holding the heap."""
 MAPPED_BYTES_MIN = 32 << 20
 """Allocations of this size get pages of their own. glibc raises its limit to this value over time, but not
 once `configure` has set another parameter."""
@@ -36,7 +36,7 @@ class Heap(Protocol):
         ...
 
     def trim(self) -> None:
-        """Returns free memory to the system. This may take milliseconds."""
+        """Returns free memory to the system. This may take seconds, so call it on a thread."""
         ...
 
 
@@ -62,6 +62,7 @@ class GlibcHeap:
         library.malloc.restype, library.malloc.argtypes = ctypes.c_void_p, [ctypes.c_size_t]
         library.free.restype, library.free.argtypes = None, [ctypes.c_void_p]
         library.madvise.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int]
+        library.sbrk.restype, library.sbrk.argtypes = ctypes.c_void_p, [ctypes.c_ssize_t]
         self._library = library
 
     def configure(self) -> None:
@@ -76,12 +77,14 @@ class GlibcHeap:
     def trim(self) -> None:
         """Allocates the free areas in blocks and discards their pages. `malloc_trim` does the rest."""
         library, blocks = self._library, list[int]()
-        for _ in range(self.free_bytes() // BLOCK_BYTES):
-            if (block := library.malloc(BLOCK_BYTES)) is None:
-                break
-            blocks.append(block)
-            first_page = block + -block % mmap.PAGESIZE
-            library.madvise(first_page, BLOCK_BYTES - mmap.PAGESIZE, mmap.MADV_DONTNEED)
+        end = library.sbrk(0)
+        for size in BLOCK_BYTES:
+            while (block := library.malloc(size)) is not None:
+                blocks.append(block)
+                first_page = block + -block % mmap.PAGESIZE
+                library.madvise(first_page, size - mmap.PAGESIZE, mmap.MADV_DONTNEED)
+                if block + size > end:  # the heap had to grow, so no area of this size is left
+                    break
         for block in blocks:
             library.free(block)
         self._trim(0)
@@ -91,13 +94,13 @@ class Trimmer:
     """Trims the heap when it is worth it. Call `look` every few seconds. Without `heap`, it does nothing."""
 
     def __init__(self, heap: Heap | None, resident_bytes: Callable[[], int]) -> None:
-        """`resident_bytes` returns the memory of the process."""
+        """`resident_bytes` returns the memory of the process without mapped files."""
         self._heap, self._resident_bytes = heap, resident_bytes
         self._mark = heap.free_bytes() if heap is not None else 0
         """The free bytes after the last trim, or fewer if some were used again."""
         self._resident_mark = resident_bytes()
-        """The least memory of the process since the last trim. Only its growth shows that returned areas
-        were used and freed again between two looks."""
+        """The lowest resident memory since the last trim. If returned areas are used and freed between two
+        looks, only the resident memory grows."""
 
     async def look(self) -> bool:
         """Trims on a thread if much memory has become free. Returns True if it did."""

@@ -33,7 +33,7 @@ def cpu_samples(seconds: float, stop: threading.Event) -> dict[Stack, tuple[int,
     while time.monotonic() < deadline and not stop.is_set():
         stacks = _stacks()
         for thread in threading.enumerate():
-            if thread.ident == threading.get_ident() or thread.native_id is None:
+            if thread.native_id is None:
                 continue
             now_ns = _cpu_ns(thread.native_id)
             spent_ns = now_ns - used.get(thread.native_id, now_ns)
@@ -47,7 +47,7 @@ def cpu_samples(seconds: float, stop: threading.Event) -> dict[Stack, tuple[int,
 
 
 def _stacks() -> dict[int, Stack]:
-    """Returns the stacks of all threads, by their identifiers.
+    """Returns the stacks of all other threads, by their identifiers.
 
     Python 3.11 may collect garbage while it creates a frame's object. If another thread runs during the
     collection and leaves that frame, the object points to freed memory, and the process can crash.
@@ -56,6 +56,7 @@ def _stacks() -> dict[int, Stack]:
     gc.disable()
     try:
         frames = sys._current_frames()  # noqa: SLF001 - documented for this purpose
+        del frames[threading.get_ident()]  # this frame would form a cycle with `frames`
         return {ident: _stack_of(frame) for ident, frame in frames.items()}
     finally:
         if was_enabled:

@@ -46,7 +46,9 @@ class RuntimeMetrics:
 
     def __init__(self, metrics: Metrics) -> None:
         self._metrics = metrics
-        self._trimmer = Trimmer(system_heap(), lambda: resident_bytes() or 0)
+        self._trimmer = Trimmer(
+            system_heap(), lambda: (resident_bytes() or 0) - (shared_bytes() or 0)
+        )
         self._began_ns = self._paused_ns = self._runs = 0
 
     async def run(self) -> None:

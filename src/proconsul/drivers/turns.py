@@ -32,7 +32,7 @@ SLICE_S = 0.002
 """How much of one turn of the loop may be spent on waiting work, and as much again on new work."""
 _COMMON, _BEHIND, _SPARE = range(3)
 """The shares of time for new work. Clients with waiting work have half a slice of their own. If one client
-uses up the common slice, all others still have the spare half of one."""
+uses up the common slice, the other clients share another half slice."""
 WAITING_MAX = 4096
 """How much work may wait for its turn."""
 WAITING_OF_CLIENT_MAX = 1024
@@ -227,7 +227,7 @@ class Turns:
         self._left_s = [slice_s, slice_s / 2, slice_s / 2]
         """The time that remains for new work in this turn, indexed by `_COMMON`, `_BEHIND` and `_SPARE`."""
         self._spender: Hashable = None
-        """The client that used the common time last. If none is left, that client has used it up."""
+        """The last client that used the common slice. It may not use the spare time."""
         self._ticking = False
         self._resting_turns, self._resting_until = 0, 0.0
         self._crowd = Crowd(slice_s=slice_s, clock=clock)

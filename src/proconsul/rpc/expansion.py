@@ -1,4 +1,4 @@
-"""Decodes the requests and answers of RPC, and counts the memory that they expand to (`drivers.quota`).
+"""Identifies the callers of RPC, decodes requests and answers, and counts the memory that these expand to.
 
 A megabyte of msgpack can become sixteen megabytes of objects, and a blocking query keeps them for minutes.
 Small messages are not counted. They need less memory than their streams, which are limited.
@@ -64,14 +64,17 @@ class Admission:
     def __init__(
         self,
         turns: Turns,
-        known_rights: Callable[[str], Authorizer | None],
-        resolved_rights: Callable[[str], Awaitable[Authorizer]],
+        cached_authorizer: Callable[[str], Authorizer | None],
+        resolve_authorizer: Callable[[str], Awaitable[Authorizer]],
         *,
         acls: bool,
     ) -> None:
-        """Both functions take a token. Only `resolved_rights` may ask other servers, or raise."""
+        """`cached_authorizer` returns None for a token that is not known here and now.
+
+        `resolve_authorizer` may ask other servers, and may raise `DomainError`.
+        """
         self._turns, self._acls = turns, acls
-        self._known_rights, self._resolved_rights = known_rights, resolved_rights
+        self._cached_authorizer, self._resolve_authorizer = cached_authorizer, resolve_authorizer
         self._memory, self._waiting = Quota(REQUESTS_BYTES_MAX), Quota(WAITING_BYTES_MAX)
         self._unidentified = Quota(UNIDENTIFIED_BYTES_MAX)
         self._decoding = FairSlots(DECODED_MAX, of_client=DECODED_OF_CLIENT_MAX)
@@ -103,12 +106,12 @@ class Admission:
         with Account(self._unidentified) as account:
             account.grow_to(len(body), client.get())
             token = await self._turns.run(token_in_steps(body))
-            require_for_large_request(await self._resolved_rights(token))
+            require_for_large_request(await self._resolve_authorizer(token))
         return token
 
     def _identify(self, host: str, token: str) -> None:
         """Sets the current `client`. Unknown tokens count as none, or each would get a share of its own."""
-        if self._acls and token and self._known_rights(token) is None:
+        if self._acls and token and self._cached_authorizer(token) is None:
             token = ""
         client.set(caller(host, token, acls=self._acls))
 

@@ -1,7 +1,7 @@
 """Collects a long text that arrives in pieces, without stopping other threads.
 
-A growing buffer is copied again and again, and no other thread runs during such a copy. Python releases the
-interpreter only while it joins `bytes` of a megabyte or more.
+A growing buffer is copied again and again, and no other thread runs during such a copy. `bytes.join` lets
+other threads run if the result has a megabyte or more.
 """
 
 from __future__ import annotations

@@ -20,6 +20,8 @@ from proconsul.util.steps import Steps
 from proconsul.wire.msgpack import FIXED_TEXTS, LENGTH_BYTES, ItemCounter, pack
 
 FIELDS_MAX = 64
+ITEM_FIELDS_MAX = 8
+"""The limit for items that are read field by field, which is slow. Raft's entries have five or six."""
 
 
 class LongList(Struct, frozen=True):
@@ -32,7 +34,7 @@ class LongList(Struct, frozen=True):
 
 
 class LongMaps:
-    """Reads such maps from an unpacker. Its steps yield whenever more bytes are needed."""
+    """Reads maps with a `LongList` from an unpacker. Its steps yield whenever more bytes are needed."""
 
     __slots__ = ("_counter", "_long", "_piece", "_piece_at", "_short_item", "_unpacker")
 
@@ -53,7 +55,7 @@ class LongMaps:
         """Returns the next map. Raises ValueError beyond a limit, and the errors of the unpacker."""
         unpacker, long = self._unpacker, self._long
         fields: dict[Any, Any] = {}
-        for _ in range(_checked((yield from _arrived(unpacker.read_map_header)))):
+        for _ in range(_checked((yield from _arrived(unpacker.read_map_header)), FIELDS_MAX)):
             key, length = (yield from _arrived(unpacker.unpack)), None
             if key == long.key:
                 with suppress(ValueError):  # It is not a list, and probably nil.
@@ -67,7 +69,7 @@ class LongMaps:
         return fields
 
     def _items(self, count: int) -> Steps[list[Any]]:
-        """Nearly all items are short, and the unpacker decodes those four times as fast as `_any_item`."""
+        """Returns the next `count` items. Most are short, and the unpacker decodes those much faster."""
         unpacker, items = self._unpacker, list[Any]()
         for _ in range(count):
             at = unpacker.tell() - self._piece_at
@@ -77,8 +79,10 @@ class LongMaps:
 
     def _any_item(self) -> Steps[Any]:
         unpacker, fields = self._unpacker, dict[Any, Any]()
-        for _ in range(_checked((yield from _arrived(unpacker.read_map_header)))):
+        for _ in range(_checked((yield from _arrived(unpacker.read_map_header)), ITEM_FIELDS_MAX)):
             key = yield from _arrived(unpacker.unpack)
+            if key in fields:
+                raise ValueError(f"the field {key!r:.40} appears twice")
             is_text = key == self._long.text_key
             fields[key] = yield from self._text() if is_text else _arrived(unpacker.unpack)
         return self._counter.count(fields)
@@ -105,9 +109,9 @@ class LongMaps:
         return text.joined()
 
 
-def _checked(field_count: int) -> int:
-    if field_count > FIELDS_MAX:
-        raise ValueError(f"a map of {field_count} fields")
+def _checked(field_count: int, limit: int) -> int:
+    if field_count > limit:
+        raise ValueError(f"a map has {field_count} fields, but at most {limit} are allowed")
     return field_count
 
 

@@ -36,8 +36,8 @@ ENTRY_BYTES_MAX: Final = 16 << 20
 _CONFIGURATION_BYTES_MAX: Final = 256 << 10
 """The limit for a list of servers, which is decoded in one call."""
 
-ENTRIES_MAX: Final = 4096
-"""The limit for one AppendEntries. hashicorp/raft refuses a setting above 1,024."""
+ENTRIES_MAX: Final = 1024
+"""The limit for one AppendEntries. Consul sends 64, and hashicorp/raft refuses a higher setting than this."""
 
 SERVERS_MAX: Final = 1024
 """The limit for one configuration."""

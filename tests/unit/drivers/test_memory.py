@@ -69,9 +69,7 @@ print(before - resident_bytes())
 
 
 @pytest.mark.skipif(system_heap() is None, reason="the C library is not glibc 2.33 or newer")
-def test_large_areas_are_returned_neither_by_free_nor_by_malloc_trim_which_stop_all_threads() -> (
-    None
-):
+def test_trim_returns_large_areas_without_malloc_trim() -> None:
     returned = subprocess.check_output([sys.executable, "-c", _OTHER_THREAD_FREES])
     assert int(returned) > 75 * MB
 

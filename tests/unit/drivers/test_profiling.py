@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import threading
 from types import FrameType
@@ -25,6 +26,6 @@ def test_no_garbage_is_collected_while_frames_of_other_threads_are_read(
         return stack_of(frame)
 
     monkeypatch.setattr(profiling, "_stack_of", noted)
-    profiling.cpu_samples(60, stop)
+    asyncio.run(asyncio.to_thread(profiling.cpu_samples, 60, stop))
     assert set(enabled) == {False}
     assert gc.isenabled()

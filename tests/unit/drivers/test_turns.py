@@ -68,8 +68,8 @@ def test_short_work_ends_without_waiting_for_the_loop() -> None:
 
 
 def test_short_work_does_not_wait_because_another_client_has_used_up_the_turn() -> None:
-    def ends_at_once(turns: Turns, who: str, steps: Steps[str]) -> bool:
-        client.set(who)
+    def ends_at_once(turns: Turns, client_name: str, steps: Steps[str]) -> bool:
+        client.set(client_name)
         return turns.begin(steps).done()
 
     def one_long_step(clock: Clock) -> Steps[str]:

@@ -1,4 +1,4 @@
-"""Who a call counts for, and the limits for the memory that requests expand to."""
+"""How callers are identified, and how much memory their requests may use."""
 
 from __future__ import annotations
 

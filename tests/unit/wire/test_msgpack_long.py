@@ -53,7 +53,13 @@ def test_texts_of_all_lengths_are_decoded_wherever_the_pieces_end(
 
 
 @pytest.mark.parametrize(
-    "start", [b"\xa7Entries\xdc\x00\x65", b"\xa7Entries\x91\x95", b"\xa1A\x95"]
+    "start",
+    [
+        b"\xa7Entries\xdc\x00\x65",
+        b"\xa7Entries\x91\x81\xa1A\x95",
+        b"\xa7Entries\x91\x82\xa4Data\xc0\xa1A\x95",
+        b"\xa1A\x95",
+    ],
 )
 def test_no_other_list_may_be_announced_as_long(start: bytes) -> None:
     with pytest.raises(WireError):
@@ -73,9 +79,18 @@ def test_no_other_text_may_be_long(value: object) -> None:
         decoded(msgpack.pack(value), 10_000)
 
 
-def test_items_with_many_fields_count_towards_the_limit_of_the_message() -> None:
-    with pytest.raises(WireError, match="too many lists"):
-        decoded(msgpack.pack({b"Entries": [dict.fromkeys(range(60), 0)] * 100}), 10_000)
+@pytest.mark.parametrize("head", [b"\xd9\x01", b"\xc4\x01", b"\xc5\0\x01", b"\xc6\0\0\0\x01"])
+def test_the_text_may_have_the_types_of_newer_msgpack(head: bytes) -> None:
+    assert decoded(ONE_ENTRY + b"\x81\xa4Data" + head + b"x", 1) == [
+        {b"Entries": [{b"Data": b"x"}]}
+    ]
+
+
+def test_an_item_that_is_read_field_by_field_has_few_fields_and_each_once() -> None:
+    with pytest.raises(WireError, match="the field b'Data' appears twice"):
+        decoded(ONE_ENTRY + b"\xde\0\x02" + b"\xa4Data\xc0" * 2, 100)
+    with pytest.raises(WireError, match="a map has 9 fields"):
+        decoded(ONE_ENTRY + b"\x89" + b"\0\0" * 9, 100)
 
 
 def test_a_text_that_arrives_two_bytes_at_a_time_needs_no_more_memory_than_its_length() -> None:

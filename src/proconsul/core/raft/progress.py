@@ -57,7 +57,7 @@ class Progress(Struct):
 
     @property
     def is_unreached(self) -> bool:
-        """True if requests have failed, and the follower has neither accepted nor refused an append."""
+        """True if the last request got no answer, and the follower has not accepted an append yet."""
         return self.failures > 0 and not self.match and not self.refusals
 
     def restart(self, next_index: int) -> None:

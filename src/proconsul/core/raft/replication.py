@@ -259,7 +259,7 @@ class Replication:
         state = self._state
         log, config = state.log, state.config
         prev = min(progress.next, log.last_index + 1) - 1
-        # Reading a whole batch for every attempt would be costly if a hundred servers do not exist.
+        # An unreachable server gets one entry, because reading a batch for each failed attempt is costly.
         count_max = 1 if progress.is_unreached else config.append_entries_max
         try:
             prev_term = log.term(prev)

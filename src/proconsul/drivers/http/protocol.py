@@ -158,6 +158,7 @@ class HttpConnection(asyncio.Protocol):
     @override
     def data_received(self, data: bytes) -> None:
         if self._closing:
+            self._discard(data)
             return
         if not (self._task or self._chunks or self._gathered or self._outgoing.busy):
             repeats, incoming = self._server.repeats, self._incoming
@@ -225,7 +226,9 @@ class HttpConnection(asyncio.Protocol):
         """Sends more of an answer or receives the next request. Called once in a turn of the loop."""
         if self._outgoing.unfinished:
             self._send_more()
-        elif self._busy or self._closing:
+        elif self._closing:
+            self._discard_more()
+        elif self._busy:
             return
         elif self._chunks and not self._incoming.requests:
             chunk, start = self._chunks.pop(0), self._at
@@ -479,12 +482,26 @@ class HttpConnection(asyncio.Protocol):
         destroy the refusal before the client has read it.
         """
         self._incoming.phase = Phase.IDLE
-        if self._paused_reading:
-            self._paused_reading = False
-            transport.resume_reading()
+        self._server.continue_later(self)
         if transport.can_write_eof():
             transport.write_eof()
         asyncio.get_running_loop().call_later(self._server.limits.linger_s, transport.close)
+
+    def _discard(self, data: bytes) -> None:
+        """Ignores bytes of a refused body. Without a pause, uvloop would read 8 MB of each in one turn."""
+        transport = self._outgoing.transport
+        is_large = len(data) >= self._server.limits.read_ahead_bytes_max
+        if is_large and transport is not None and not transport.is_closing():
+            self._paused_reading = True
+            transport.pause_reading()
+            self._server.continue_later(self)
+
+    def _discard_more(self) -> None:
+        transport = self._outgoing.transport
+        if self._paused_reading and transport is not None and not transport.is_closing():
+            self._paused_reading = False
+            transport.resume_reading()
+            self._server.spend(LARGE_READ_S)
 
     def abort(self) -> None:
         """Ends the connection at once, and its request unless companions wait for it."""

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 
 from proconsul.drivers.stream import EndOfStream, PushStream, StreamError
+from proconsul.drivers.turns import SLICE_S, Crowd, TurnTime
 from proconsul.drivers.unfinished import Unfinished
 from proconsul.util.errors import RemoteError
 from proconsul.wire.msgpack import as_text
@@ -32,20 +33,33 @@ _ITEMS_MAX = 32
 """The limit for all maps and lists except the entries. Messages have about ten fields."""
 _READ_BYTES = 256 * 1024
 _TEXT_BYTES_MAX = 2 * _READ_BYTES
-"""The limit for all texts except the data of entries, together with the bytes of one read."""
+"""The size of the unpacker's buffer. It must hold one read and a configuration, the longest other text."""
+_CHEAP_BYTES_MAX = 256
+"""The first request in a read of up to this size does not wait for a turn, so that heartbeats never wait."""
 _ENTRIES = LongList(b"Entries", ENTRIES_MAX, b"Data", ENTRY_BYTES_MAX)
 _REPEATED_BYTES_MAX = 512
 """Messages up to this size, such as heartbeats, are remembered in case they are repeated."""
-_REQUESTS_PER_TURN = 16
-"""How many requests of one connection are read before the event loop does other work."""
+
+
+class Inbound:
+    """The memory and the time that all accepted connections share."""
+
+    def __init__(self) -> None:
+        self.unfinished = Unfinished()
+        self._time, self._crowd = TurnTime(SLICE_S), Crowd()
+
+    async def turn(self) -> None:
+        """Waits until the event loop has time to decode more. It does not suspend if there is time now."""
+        if not self._time.is_left():
+            await self._crowd.turn()
 
 
 class Connection:
     """A stream and its decoder, which keeps bytes that belong to the next message."""
 
-    def __init__(self, stream: PushStream, unfinished: Unfinished | None = None) -> None:
-        """`unfinished` counts the bytes of values that arrive in several pieces."""
-        self.stream, self._unfinished = stream, unfinished
+    def __init__(self, stream: PushStream, inbound: Inbound | None = None) -> None:
+        """`inbound` is None for connections that this server has opened."""
+        self.stream, self._inbound = stream, inbound
         self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, _ITEMS_MAX, _TEXT_BYTES_MAX, _ENTRIES)
         self._last_request: tuple[bytes, Request] | None = None
         self._last_answer: tuple[bytes, type[Request], Response | None] | None = None
@@ -68,6 +82,8 @@ class Connection:
             if self._last_request is not None and self._last_request[0] == data:
                 return self._last_request[1]
             decoder.feed(data)
+        if self._inbound is not None and not 0 < len(data) <= _CHEAP_BYTES_MAX:
+            await self._inbound.turn()
         (kind,) = decoder.next_raw(1) or b""
         found, value = decoder.next_map()
         if not found:
@@ -92,15 +108,18 @@ class Connection:
         try:
             while not found:
                 self._hold(self._decoder.held)
-                self._decoder.feed(await self._read())
+                data = await self._read()
+                if self._inbound is not None:
+                    await self._inbound.turn()
+                self._decoder.feed(data)
                 found, value = decode()
         finally:
             self._hold(0)
         return value
 
     def _hold(self, size: int) -> None:
-        if self._unfinished is not None:
-            self._unfinished.hold(self.stream, size)
+        if self._inbound is not None:
+            self._inbound.unfinished.hold(self.stream, size)
 
     async def raw(self, size: int, timeout_s: float) -> AsyncIterator[bytes]:
         """Yields exactly `size` raw bytes in pieces, each of which may take `timeout_s`.
@@ -148,7 +167,6 @@ class Answers:
     def __init__(self, stream: PushStream) -> None:
         self._stream = stream
         self._waiting: deque[asyncio.Future[tuple[Response | None, str]]] = deque()
-        self._count = 0
 
     async def add(self, answer: asyncio.Future[tuple[Response | None, str]]) -> None:
         """Takes a future with (answer, error text). Returns when the next request may be read.
@@ -160,9 +178,6 @@ class Answers:
             self._write_ready()
         else:
             answer.add_done_callback(self._write_ready)
-        self._count += 1
-        if not self._count % _REQUESTS_PER_TURN:
-            await asyncio.sleep(0)  # one packet may hold thousands of requests
         while len(self._waiting) >= UNANSWERED_MAX:
             await asyncio.wait([self._waiting[0]])
         if self._stream.write_paused:

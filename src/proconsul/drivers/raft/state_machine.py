@@ -133,7 +133,8 @@ class StateMachine:
                 elif self._apply(work):
                     applied += 1
                     waiting.popleft()
-                if loop.time() > until:  # also if nothing waits: `take` may follow in the same turn
+                # This applies even if nothing waits, because `take` may be called again in this turn.
+                if loop.time() > until:
                     self._scheduled = True
                     loop.call_soon(self._run)
                     return

@@ -12,11 +12,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Protocol
 
 from proconsul.core.raft.pre_vote import sign_of_life
-from proconsul.drivers.raft.connection import Answers, Connection
+from proconsul.drivers.raft.connection import Answers, Connection, Inbound
 from proconsul.drivers.raft.pipeline import Encoder, Pipeline
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PushStream, StreamError
-from proconsul.drivers.unfinished import Unfinished
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
 from proconsul.wire.raft import (
@@ -70,7 +69,7 @@ class Transport:
         self._pipelines: dict[tuple[str, str], Pipeline] = {}
         self._encoder = Encoder()
         self._serving: set[PushStream] = set()
-        self._unfinished = Unfinished()
+        self._inbound = Inbound()
         self._closed = False
 
     def _deadline(self, factor: float = 1.0) -> float:
@@ -242,7 +241,7 @@ class Transport:
         """Serves an accepted stream until either side closes it."""
         self._serving.add(stream)
         try:
-            await _read(Connection(stream, self._unfinished), handler, self._timeout_s)
+            await _read(Connection(stream, self._inbound), handler, self._timeout_s)
         finally:
             self._serving.discard(stream)
             stream.abort()

@@ -13,7 +13,7 @@ import uvloop
 from http_world import World, response, serve
 
 from proconsul.drivers.http import HttpServer, Request, Response
-from proconsul.drivers.http.protocol import TASK_S, HttpConnection
+from proconsul.drivers.http.protocol import LARGE_READ_S, TASK_S, HttpConnection
 from proconsul.drivers.http.server import AT_ONCE_S, TURN_S
 from proconsul.drivers.turns import UNTIMED
 from proconsul.testing.waiting import until
@@ -163,6 +163,32 @@ def test_a_client_can_read_why_its_body_is_refused_while_it_still_sends_it() -> 
         await writer.wait_closed()
 
     serve(body, linger_s=15)
+
+
+def test_refused_bodies_are_discarded_a_few_reads_in_each_turn_of_the_loop() -> None:
+    async def run() -> None:
+        server = HttpServer(lambda _: Response(200), admit=lambda _: Response(403))
+        transports = [
+            Mock(asyncio.Transport, get_extra_info=lambda _name: None, is_closing=lambda: False)
+            for _ in range(50)
+        ]
+        connections = [HttpConnection(server) for _ in transports]
+        for connection, transport in zip(connections, transports, strict=True):
+            connection.connection_made(transport)
+            connection.data_received(b"PUT / HTTP/1.1\r\nContent-Length: 5000000\r\n\r\n")
+        await until(lambda: all(transport.write_eof.called for transport in transports))
+        for connection in connections:
+            connection.data_received(bytes(256_000))
+        assert all(transport.pause_reading.called for transport in transports)
+        await asyncio.sleep(0)
+        resumed = sum(transport.resume_reading.called for transport in transports)
+        assert resumed <= 1 + TURN_S / LARGE_READ_S
+        await until(lambda: all(transport.resume_reading.called for transport in transports))
+        for connection in connections:
+            connection.connection_lost(None)
+        await server.aclose(0)
+
+    asyncio.run(run())
 
 
 def test_who_goes_on_sending_a_refused_body_is_cut_off() -> None:

@@ -111,7 +111,9 @@ def test_a_snapshot_waits_for_the_end_of_a_long_entry_and_the_loop_does_not(
     asyncio.run(scenario())
 
 
-def test_commits_of_one_turn_of_the_loop_share_one_slice(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_commit_waits_for_the_next_turn_once_the_slice_is_used_up(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(state_machine, "SLICE_S", -1.0)  # one step in each turn of the loop
 
     async def scenario() -> None:

@@ -23,9 +23,13 @@ from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError, WireError
 from proconsul.util.metrics import Metrics
 from proconsul.wire.raft import (
+    _CONFIGURATION_BYTES_MAX,
+    ENTRIES_MAX,
     AppendEntriesRequest,
     AppendEntriesResponse,
+    Entry,
     InstallSnapshotRequest,
+    LogType,
     Request,
     RequestPreVoteRequest,
     RequestPreVoteResponse,
@@ -320,11 +324,11 @@ def test_entries_leave_in_the_same_step_and_once_encoded(monkeypatch: pytest.Mon
 
 
 def test_unfinished_requests_are_limited_over_all_connections() -> None:
-    begun = b"\x81\xa7Entries\xdc\x10\x00" + (b"\xda\xff\xff" + bytes(0xFFFF)) * 28
+    begun = b"\x81\xa7Entries\xdc\x04\x00" + (b"\x81\xa4Data\xda\xff\xff" + bytes(0xFFFF)) * 28
 
     async def run() -> None:
         server, handler = Transport(_nowhere), _Handler()
-        server._unfinished = unfinished = Unfinished(bytes_max=9 << 19)
+        server._inbound.unfinished = unfinished = Unfinished(bytes_max=9 << 19)
         pairs = [memory_pair() for _ in range(5)]
         serving = [asyncio.create_task(server.serve(theirs, handler)) for _, theirs in pairs]
         for ours, _ in pairs:
@@ -335,6 +339,47 @@ def test_unfinished_requests_are_limited_over_all_connections() -> None:
         assert unfinished.total == 0
 
     asyncio.run(run())
+
+
+def test_a_heartbeat_does_not_wait_behind_floods_of_requests_on_other_connections() -> None:
+    entries = tuple(Entry(index, 0, LogType.COMMAND, b"x", b"") for index in range(ENTRIES_MAX))
+    flood = encode_request(AppendEntriesRequest(0, b"x:1", entries=entries)) * 4
+    terms: list[int] = []
+
+    class Handler(_Handler):
+        @override
+        def handle(self, request: Request) -> asyncio.Future[tuple[Response | None, str]]:
+            assert isinstance(request, AppendEntriesRequest)
+            terms.append(request.term)
+            return super().handle(request)
+
+    async def run() -> None:
+        server, pairs = Transport(_nowhere), [memory_pair() for _ in range(31)]
+        for ours, _ in pairs[:-1]:
+            ours.write_nowait(flood)
+        pairs[-1][0].write_nowait(encode_request(AppendEntriesRequest(7, b"a:1")))
+        serving = [asyncio.create_task(server.serve(theirs, Handler())) for _, theirs in pairs]
+        await until(lambda: len(terms) == 121)
+        await server.aclose()
+        await asyncio.gather(*serving)
+
+    asyncio.run(run())
+    assert terms.index(7) < 20
+
+
+def test_the_largest_configuration_can_be_received_together_with_its_snapshot() -> None:
+    configuration = bytes(_CONFIGURATION_BYTES_MAX)
+    request = InstallSnapshotRequest(1, b"a:1", 9, 1, configuration, 1, size=1 << 20)
+
+    async def run() -> Request | None:
+        leader, stream = memory_pair()
+        sending = asyncio.create_task(leader.write(encode_request(request) + bytes(1 << 20)))
+        try:
+            return await Connection(stream).request(60)
+        finally:
+            sending.cancel()
+
+    assert asyncio.run(run()) == request
 
 
 @pytest.mark.parametrize("size", [1, 7, 40, 1000])

@@ -251,15 +251,15 @@ class Membership:
             self.on_left(node, rumour)
 
     def merge(self, rows: Iterable[NodeRow], now: float, *, asked: bool = True) -> int:
-        """Merges a peer's table. Returns how many rows may have had news.
+        """Merges a peer's table. Returns the number of rows that may have changed our table.
 
         `asked` is True if we requested the table. Nodes that are dead there become suspect here.
         """
         me, nodes, news = self._config.name, self.nodes, 0
         self._asked = asked
         for row in rows:
+            known = nodes.get(row.name)
             if row.state is _ALIVE:
-                known = nodes.get(row.name)
                 # Nearly all rows of a push/pull are already known.
                 if (
                     known is not None
@@ -273,11 +273,13 @@ class Membership:
                     Alive(row.incarnation, row.name, row.addr, row.port, row.meta, row.versions),
                     now,
                 )
-            elif row.state is _LEFT:
+                news += 1
+                continue
+            news += known is not None and not known.gone
+            if row.state is _LEFT:
                 self.dead(Dead(row.incarnation, row.name, row.name), now)
             else:
                 self.suspect(Suspect(row.incarnation, row.name, me), now)
-            news += 1
         self._asked = False
         return news
 

@@ -17,7 +17,9 @@ from proconsul.wire.memberlist_stream import PushPull, join_push_pull
 _ENCODED_AT_ONCE, _COMPARED_AT_ONCE, _JUDGED_AT_ONCE = 250, 2000, 50
 """How many rows are handled in one step, which should take less than half of the pause between steps."""
 _MERGED_AT_ONCE, _NEWS_FACTOR = 500, 25
-"""How many known rows are merged in one step. A row with news takes 0.1 ms, and counts as 25 of them."""
+"""How many known rows one step merges. A new or changed row takes 0.1 ms, as long as 25 known rows."""
+_MERGED_PER_CALL = 10
+"""After so many rows, the merge checks whether its step is over."""
 _VERSIONS_MAX = 1000
 """How many different versions the nodes of a table may have. Real clusters have two or three."""
 
@@ -47,7 +49,7 @@ class Tables:
         if error is not None:
             return error
         cost = 0
-        for portion in _portions(message.rows, _MERGED_AT_ONCE // _NEWS_FACTOR // 2):
+        for portion in _portions(message.rows, _MERGED_PER_CALL):
             cost += len(portion) + _NEWS_FACTOR * self._membership.merge(
                 portion, self.now, asked=asked
             )

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from proconsul.core.gossip.serf.node import SerfNode
 
 
-@functools.lru_cache(maxsize=1)  # a new node is judged, and then joins
+@functools.lru_cache(maxsize=1)  # tags are read when a new node is checked, and when it joins
 def _tags_of(meta: bytes) -> Mapping[str, str]:
     try:
         return decode.decode_tags(meta)
