@@ -215,9 +215,9 @@ class _Exchange:
         return not data or self._missing == 0
 
 
-def connect(host: str, port: int) -> socket.socket:
+def connect(host: str, port: int, sender: str = SENDER) -> socket.socket:
     """A connection that does not block afterwards. Raises OSError."""
-    sock = socket.create_connection((_loopback(host), port), SECONDS_MAX, (SENDER, 0))
+    sock = socket.create_connection((_loopback(host), port), SECONDS_MAX, (sender, 0))
     sock.setblocking(False)
     return sock
 

@@ -19,7 +19,7 @@ _TLS = b"\x03"
 """The first byte of a connection to the RPC port that goes on with TLS."""
 
 
-def _client_hello() -> bytes:
+def client_hello() -> bytes:
     """What a client says first."""
     context = ssl.create_default_context()
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -35,7 +35,7 @@ def _begun(port: int, at_once: int, first: bytes = b"") -> Send:
     def send(target: Target) -> str:
         if port == GRPC_PORT:
             open_grpc_port(target)
-        hello, answered = first + _client_hello(), 0
+        hello, answered = first + client_hello(), 0
         deadline = time.monotonic() + _SECONDS
         with selectors.DefaultSelector() as selector:
 

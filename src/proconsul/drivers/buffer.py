@@ -130,12 +130,18 @@ class ReceiveBuffer:
         """True if the peer has closed its side or the stream has failed."""
         return self._eof or self._error is not None
 
+    def take_all(self) -> bytes:
+        """Removes and returns all bytes."""
+        data = b"".join(self._chunks)
+        self._chunks.clear()
+        if data:
+            self._took(len(data))
+        return data
+
     def hand_over(self, receiver: Receiver) -> None:
         """Passes everything in the buffer to `receiver`, and the end if it has come."""
-        while self._chunks:
-            chunk = self._chunks.popleft()
-            self._took(len(chunk))
-            receiver.data_received(chunk)
+        if data := self.take_all():  # in one call, because receivers limit the work of each call
+            receiver.data_received(data)
         if self._error is not None:
             receiver.connection_lost(self._error)
         elif self._eof:

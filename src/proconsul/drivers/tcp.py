@@ -7,9 +7,11 @@ import logging
 import os
 import socket
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import cast
 
 from proconsul.drivers.buffer import ReceiveBuffer, StreamError, WaiterSet
+from proconsul.drivers.intake import BYTE_S, READ_S, Backlog, Intake, Portioned, running_intake
 from proconsul.drivers.loops import EventLoop
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PeerInfo, Receiver
@@ -22,8 +24,8 @@ READ_HIGH_WATER = 256 * 1024
 READ_LOW_WATER = 64 * 1024
 CLOSE_TIMEOUT_S = 5.0
 """How long `aclose` waits until queued bytes are sent."""
-_FULL_READ_BYTES = 250_000
-"""A read of this size has about filled the event loop's buffer, so more bytes are probably waiting."""
+BACKLOG_BYTES_MAX = 16 * 1024
+"""While so many bytes wait for their turn, nothing more is read. uvloop would read 8 MB at once."""
 UNACKED_S_MAX = 20.0
 KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_COUNT = 15, 15, 4
 
@@ -39,7 +41,8 @@ class ConnectError(StreamError):
 class TcpStream:
     """A TCP connection as a `PushStream`. `connect` and `Server` create it.
 
-    The first methods are those of `asyncio.Protocol`, which the event loop calls.
+    The first methods are those of `asyncio.Protocol`, which the event loop calls. Received bytes pass
+    through the loop's `Intake` before they reach the receiver or the buffer.
     """
 
     def __init__(self, on_connect: Callable[[TcpStream], None] | None = None) -> None:
@@ -48,6 +51,11 @@ class TcpStream:
         self._peer = PeerInfo(("", 0))
         self._buffer = ReceiveBuffer(self._consumed)
         self._receiver: Receiver | None = None
+        self._cutter: Portioned | None = None
+        self._intake: Intake | None = None
+        """None while the stream belongs to no event loop."""
+        self._backlog = Backlog()
+        self._eof_waits = self._is_queued = self._is_throttled = False
         self._drained = WaiterSet()
         self._gone = WaiterSet()
         self._write_paused = self._read_paused = False
@@ -61,6 +69,7 @@ class TcpStream:
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
+        self._intake = running_intake()
         name = transport.get_extra_info("peername")
         self._peer = PeerInfo((str(name[0]), int(name[1])) if name else ("", 0))
         if (sock := transport.get_extra_info("socket")) is not None:
@@ -70,26 +79,12 @@ class TcpStream:
 
     def data_received(self, data: bytes) -> None:
         self.bytes_received += len(data)
-        if len(data) >= _FULL_READ_BYTES and self._transport is not None:
-            # uvloop would read up to 8 MB from this connection before it does anything else.
-            self._transport.pause_reading()
-            asyncio.get_running_loop().call_soon(self._read_on, self._transport)
-        if self._receiver is not None:
-            self._receiver.data_received(data)
-            return
-        self._buffer.feed(data)
-        if self._buffer.size > READ_HIGH_WATER:
-            self.pause_reading()
-
-    def _read_on(self, transport: asyncio.Transport) -> None:
-        if transport is self._transport and not self._read_paused and not transport.is_closing():
-            transport.resume_reading()
+        self._backlog.append(data)
+        self._deliver()
 
     def eof_received(self) -> bool:
-        if self._receiver is not None:
-            self._receiver.eof_received()
-        else:
-            self._buffer.feed_eof()
+        self._eof_waits = True
+        self._deliver()
         return True  # keeps the other direction open until we close it
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -97,6 +92,12 @@ class TcpStream:
         error = StreamError(
             f"connection to {self._name} lost: {exc}" if exc else "stream is closed"
         )
+        # A reader may still get the backlog. A receiver loses it, as it loses the bytes in the kernel.
+        if (rest := self._backlog.take_all()) and self._receiver is None and not self._closing:
+            self._buffer.feed(rest)
+        if self._eof_waits and self._receiver is None:
+            self._buffer.feed_eof()
+        self._intake = None
         self._buffer.fail(error, discard=self._closing)
         self._write_paused = False
         self._drained.wake()
@@ -105,7 +106,8 @@ class TcpStream:
             self._receiver.connection_lost(error)
         if self.on_lost is not None:
             self.on_lost()
-        self._receiver = self.on_lost = None  # they refer to this stream, and cycles are freed late
+        # They refer to this stream, and cycles are freed late.
+        self._receiver = self._cutter = self.on_lost = None
 
     def pause_writing(self) -> None:
         self._write_paused = True
@@ -129,7 +131,8 @@ class TcpStream:
         transport.pause_reading()
         # The transport closes its descriptor, and the connection continues with the copy.
         sock = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
-        self._transport = self._on_connect = None
+        self._transport = self._on_connect = self._intake = None
+        self._is_queued = False
         transport.set_protocol(asyncio.Protocol())
         transport.abort()
         if self.on_lost is not None:
@@ -150,9 +153,7 @@ class TcpStream:
         except OSError as error:
             sock.close()
             raise StreamError(f"connection to {self._name} lost: {error}") from error
-        if self._read_paused:
-            self._read_paused = False
-            self.pause_reading()
+        self._pace()
 
     # -- Stream
 
@@ -161,10 +162,15 @@ class TcpStream:
         return self._peer
 
     @property
+    def transport(self) -> asyncio.Transport:
+        """The event loop's transport. Do not read or write with it."""
+        assert self._transport is not None
+        return self._transport
+
+    @property
     def local_address(self) -> tuple[str, int]:
         """The (host, port) of our end."""
-        assert self._transport is not None
-        name = self._transport.get_extra_info("sockname")
+        name = self.transport.get_extra_info("sockname")
         return (str(name[0]), int(name[1]))
 
     async def peek(self) -> int | None:
@@ -212,9 +218,16 @@ class TcpStream:
     # -- PushStream
 
     def attach(self, receiver: Receiver) -> None:
-        self._receiver = receiver
-        self.resume_reading()
-        self._buffer.hand_over(receiver)  # the receiver may pause reading again
+        self._receiver, self._read_paused = receiver, False
+        if self._lost:
+            self._buffer.hand_over(receiver)
+            self._receiver = None
+            return
+        self._cutter = receiver if isinstance(receiver, Portioned) else None
+        self._eof_waits |= self._buffer.ended and not self._closing
+        if unread := self._buffer.take_all() + self._backlog.take_all():
+            self._backlog.append(unread)
+        self._deliver()
 
     def write_nowait(self, data: bytes) -> None:
         if self._transport is None or self._lost or self._closing or self._eof_sent:
@@ -239,14 +252,14 @@ class TcpStream:
             raise StreamError("stream is closed")
 
     def pause_reading(self) -> None:
-        if not self._read_paused and self._transport is not None and not self._lost:
+        if not self._read_paused:
             self._read_paused = True
-            self._transport.pause_reading()
+            self._pace()
 
     def resume_reading(self) -> None:
-        if self._read_paused and self._transport is not None and not self._lost:
+        if self._read_paused:
             self._read_paused = False
-            self._transport.resume_reading()
+            self._pace()
 
     def on_end(self, callback: Callable[[], None] | None) -> None:
         self._buffer.on_end = callback
@@ -254,6 +267,67 @@ class TcpStream:
     @property
     def _name(self) -> str:
         return host_port(self._peer.address)
+
+    def _deliver(self) -> None:
+        """Passes on the backlog as far as the intake has time, and then the end of the stream."""
+        intake, backlog = self._intake, self._backlog
+        if intake is None:
+            return
+        if self._closing:
+            backlog.take_all()
+        if not self._is_queued and intake.left_s > 0:
+            size, began = backlog.size, intake.clock()
+            until = began + intake.left_s
+            now = began
+            while backlog.size and now < until and not (self._read_paused or self._closing):
+                self._pass_on(backlog.take(self._cutter))
+                now = intake.clock()
+            intake.spend(now - began + READ_S + BYTE_S * (size - backlog.size))
+            if self._eof_waits and not backlog.size:
+                self._pass_on_eof()
+        if backlog.size or self._eof_waits or self._is_throttled:
+            self._pace()
+
+    def _pass_on(self, data: bytes) -> None:
+        if self._receiver is not None:
+            self._receiver.data_received(data)
+            return
+        self._buffer.feed(data)
+        if self._buffer.size > READ_HIGH_WATER:
+            self.pause_reading()
+
+    def _pass_on_eof(self) -> None:
+        self._eof_waits = False
+        if self._receiver is not None:
+            self._receiver.eof_received()
+        else:
+            self._buffer.feed_eof()
+
+    def _pace(self) -> None:
+        """Reads from the socket only if there is room, and asks for a turn if something waits."""
+        transport, intake, size = self._transport, self._intake, self._backlog.size
+        if transport is None or intake is None or transport.is_closing():
+            return
+        was_throttled = self._is_throttled
+        self._is_throttled = self._read_paused or size >= BACKLOG_BYTES_MAX
+        if self._is_throttled:
+            transport.pause_reading()
+        elif was_throttled:
+            transport.resume_reading()
+        has_work = not self._read_paused if size else self._eof_waits
+        if has_work and not self._is_queued:
+            self._is_queued = True
+            intake.later(self._peer.address[0], partial(self._continue, intake))
+
+    def _continue(self, intake: Intake) -> None:
+        if intake is not self._intake:  # the stream has ended, or moved to another loop
+            return
+        self._is_queued = False
+        try:
+            self._deliver()
+        except Exception:
+            self.abort()  # as the event loop does after an error in `data_received`
+            raise
 
     def _consumed(self, _count: int) -> None:
         if self._read_paused and self._receiver is None and self._buffer.size < READ_LOW_WATER:
@@ -344,10 +418,14 @@ class Server:
             lambda: cast("asyncio.Protocol", TcpStream(self._accepted)), host, port, backlog=1024
         )
 
-    async def aclose(self) -> None:
-        """Stops listening, cancels the handlers and drops their connections."""
+    def stop_listening(self) -> None:
+        """Accepts no more connections. The present ones are still served."""
         if self._server is not None:
             self._server.close()
+
+    async def aclose(self) -> None:
+        """Stops listening, cancels the handlers and drops their connections."""
+        self.stop_listening()
         await self._scope.aclose()
         for stream in list(self._streams):
             stream.abort()

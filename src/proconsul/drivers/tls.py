@@ -25,12 +25,15 @@ from proconsul.drivers.tls_errors import (
     TlsTimeoutError,
     translate,
 )
-from proconsul.drivers.turns import OnePerTurn
 
 RECORD_BYTES = 16384
 """The largest TLS record. One read never returns more."""
 READ_HIGH_WATER = 256 * 1024
 READ_LOW_WATER = 64 * 1024
+_HEADER_BYTES = 5
+"""A record begins with its type, its version, and its length in two bytes (RFC 8446, section 5.1)."""
+_SSL2_BIT, _BLIND_PORTION_BYTES = 0x80, 512
+"""OpenSSL also accepts a first record in the format of SSL 2. After one, portions have a fixed size."""
 _CUT = "UNEXPECTED_EOF_WHILE_READING"
 
 
@@ -68,15 +71,13 @@ async def server_handshake(
     *,
     deadline: float,
     alpn: bool = False,
-    turns: OnePerTurn | None = None,
 ) -> TlsStream:
     """Starts TLS as the server on `stream`. With `alpn`, the peers must agree on one of the context's
     protocols.
 
-    A client chooses how much its message costs, up to 5 ms. With `turns`, the messages of all connections are
-    handled one after the other. After a failure, closes `stream` and raises a `TlsError`.
+    After a failure, closes `stream` and raises a `TlsError`.
     """
-    tls = TlsStream(stream, context, server_side=True, turns=turns)
+    tls = TlsStream(stream, context, server_side=True)
     try:
         await tls.handshake(deadline)
         if alpn and tls.peer.alpn is None:
@@ -116,9 +117,10 @@ class TlsStream:
         *,
         server_side: bool,
         server_name: str | None = None,
-        turns: OnePerTurn | None = None,
     ) -> None:
-        self._lower, self._turns = lower, turns
+        self._lower, self.context = lower, context
+        self._head, self._record_left = b"", 0
+        """The received part of the next record's header, and the bytes that the present record lacks."""
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._ssl = context.wrap_bio(
             self._incoming, self._outgoing, server_side=server_side, server_hostname=server_name
@@ -150,17 +152,31 @@ class TlsStream:
 
     # -- Receiver, called by the stream below
 
+    def portion_end(self, data: bytes, start: int) -> int:
+        """Returns where the present record ends in `data`. OpenSSL would handle all records in one call."""
+        if not self._record_left:
+            known = len(self._head)
+            head = self._head = self._head + data[start : start + _HEADER_BYTES - known]
+            if (
+                head[0] & _SSL2_BIT
+            ):  # it stays in `_head`, because the ends of records are now unknown
+                return min(start + _BLIND_PORTION_BYTES, len(data))
+            if len(head) < _HEADER_BYTES:
+                return len(data)
+            self._head, self._record_left = b"", _HEADER_BYTES - known + (head[3] << 8 | head[4])
+        end = min(start + self._record_left, len(data))
+        self._record_left -= end - start
+        return end
+
     def data_received(self, data: bytes) -> None:
+        if self._eof_seen or self.failure is not None:
+            return  # nothing would ever read these bytes
         self._incoming.write(data)
         if not self._handshaking:
             self._pump()
             return
         self._heard = True
-        if self._turns is None:
-            self._continue()
-        else:
-            self._lower.pause_reading()
-            self._turns.later(self._continue)
+        self._continue()
 
     def eof_received(self) -> None:
         self._incoming.write_eof()
@@ -202,6 +218,11 @@ class TlsStream:
         if self.failure is not None or self._closing:
             raise StreamError("stream is closed")
         self._send_close_notify()
+
+    def close_write(self) -> None:
+        """Does the same as `write_eof`, and nothing if the stream has ended."""
+        if self.failure is None and not self._closing:
+            self._send_close_notify()
 
     async def aclose(self) -> None:
         if not self._closing:
@@ -268,10 +289,7 @@ class TlsStream:
         """Continues the handshake, and then handles the data after it."""
         if self._closing or self.failure is not None:
             return
-        if self._turns is not None:
-            self._lower.resume_reading()
-        if self._handshaking:
-            self._shake()
+        self._shake()
         if not self._handshaking:
             self._pump()
 

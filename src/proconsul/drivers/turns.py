@@ -138,27 +138,6 @@ class TurnTime:
         self._begun = 0
 
 
-class OnePerTurn:
-    """Runs calls that may take milliseconds, one in each turn of the event loop."""
-
-    __slots__ = ("_calls",)
-
-    def __init__(self) -> None:
-        self._calls: deque[Callable[[], None]] = deque()
-
-    def later(self, call: Callable[[], None]) -> None:
-        """Calls `call` after all others."""
-        self._calls.append(call)
-        if len(self._calls) == 1:
-            asyncio.get_running_loop().call_soon(self._next)
-
-    def _next(self) -> None:
-        call = self._calls.popleft()
-        if self._calls:
-            asyncio.get_running_loop().call_soon(self._next)
-        call()
-
-
 class Crowd:
     """Runs calls that come in thousands at once, a few in each turn of the event loop.
 

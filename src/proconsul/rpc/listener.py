@@ -29,7 +29,7 @@ from proconsul.drivers.tcp import Server, TcpStream
 from proconsul.drivers.tls import TlsStream, server_handshake
 from proconsul.drivers.tls_config import TlsContexts
 from proconsul.drivers.tls_errors import TlsError
-from proconsul.drivers.turns import Crowd, OnePerTurn
+from proconsul.drivers.turns import Crowd
 from proconsul.rpc.dialer import TYPE_BYTE_TLS, TYPE_BYTE_TLS_INSECURE, Purpose
 from proconsul.rpc.limits import ConnectionLimiter, SharedLimits
 from proconsul.rpc.yamux_session import Budget, YamuxSession
@@ -107,7 +107,6 @@ class RpcListener:
         self._streams = ConnectionLimiter(0)
         """Counts multiplexed streams by the keys of `limiter`, on the main loop."""
         self._crowd = Crowd()
-        self._handshakes = OnePerTurn()
         self._server = Server(self._handle, name="rpc", admit=self._admit)
 
     async def start(self, host: str, port: int) -> None:
@@ -182,9 +181,7 @@ class RpcListener:
 
     async def _native_tls(self, connection: _Connection, tls: TlsContexts, deadline: float) -> None:
         context = tls.server(client_certificate=True, alpn=ALPN_NAMES)
-        secure = await server_handshake(
-            connection.tcp, context, deadline=deadline, alpn=True, turns=self._handshakes
-        )
+        secure = await server_handshake(connection.tcp, context, deadline=deadline, alpn=True)
         async with _established(secure):
             # Clients of other datacenters share a gateway's address, so count them by certificate.
             if not connection.become(f"certificate {secure.peer.certificate_id}"):
@@ -203,7 +200,7 @@ class RpcListener:
     ) -> None:
         stream = connection.tcp
         context = tls.server(client_certificate=tls.config.verify_incoming)
-        secure = await server_handshake(stream, context, deadline=deadline, turns=self._handshakes)
+        secure = await server_handshake(stream, context, deadline=deadline)
         async with _established(secure):
             async with asyncio.timeout_at(deadline):
                 first = await secure.read(1)
@@ -226,7 +223,7 @@ class RpcListener:
             log.error("insecure TLS is not enabled: conn=%s", _from(stream.peer))
             return
         context = tls.server(client_certificate=False)
-        secure = await server_handshake(stream, context, deadline=deadline, turns=self._handshakes)
+        secure = await server_handshake(stream, context, deadline=deadline)
         async with _established(secure):
             await self._at_home(handler, secure, connection)
 

@@ -230,4 +230,4 @@ def test_many_frames_at_once_are_handled_in_portions() -> None:
         if not server.behind:
             break
         server.receive(b"", 0.0)
-    assert answers == [1000, 1000, 500]
+    assert answers == [500] * 5

@@ -12,7 +12,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.mesh_rules import first_gateways, health_of
-from proconsul.server.queries.selection import Selector
+from proconsul.server.queries.selection import selector_for
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, chosen
 
@@ -131,7 +131,7 @@ class Situation:
         rows = datacenter.instances(target.service, connect=connect)
         rows = yield from chosen(rows, lambda row: not self.loss.takes(name, row))
         if query is not None:
-            return len((yield from chosen(rows, Selector(query).selects)))
+            return len((yield from chosen(rows, (yield from selector_for(query)).selects)))
         try:
             subset = yield from filter_in_steps(target.subset.filter, catalog.CheckServiceNode)
             rows = yield from subset.rows_in_steps(rows)

@@ -17,8 +17,8 @@ from msgspec import Struct
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.wire import yamux as wire
 
-FRAMES_MAX = 1000
-"""Frames that one call of `receive` handles, in about 2 ms. A peer can send 20,000 at once."""
+FRAMES_MAX = 500
+"""Frames that one call of `receive` handles, in about 1 ms. A peer can send 20,000 at once."""
 NEW_STREAM_FRAMES = 50
 """A new stream costs as much time as this many other frames."""
 DATA_FRAMES = 8

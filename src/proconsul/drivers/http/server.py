@@ -17,7 +17,7 @@ from proconsul.drivers.http.message import Request, Response
 from proconsul.drivers.http.protocol import Admit, Handler, HttpConnection
 from proconsul.drivers.http.repeats import Repeatable, Repeats
 from proconsul.drivers.http.spool import Spools
-from proconsul.drivers.http.tls_listener import BACKLOG, TlsListener
+from proconsul.drivers.http.tls_listener import TlsListener
 from proconsul.drivers.pace import TaskPace
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import TurnTime
@@ -26,6 +26,7 @@ from proconsul.util.metrics import Metrics
 log = logging.getLogger("proconsul.http")
 
 SWEEP_INTERVAL_S = 1.0
+BACKLOG = 1024
 TURN_S = 0.0015
 """How much of one turn of the event loop may be spent on requests that had to wait."""
 AT_ONCE_S = 0.002
@@ -111,15 +112,14 @@ class HttpServer:
         """
         if tls is not None:
             listener = TlsListener(
-                (host, port),
                 tls,
                 lambda: HttpConnection(self),
-                self.scope,
                 handshake_timeout_s=handshake_timeout_s,
                 pending_max=lambda: self.limits.connections_per_client_max,
             )
+            await listener.server.start(host, port)
             self._tls_listeners.append(listener)
-            return listener.address
+            return listener.server.address
         server = await self._loop.create_server(
             lambda: HttpConnection(self), host, port, backlog=BACKLOG
         )
@@ -160,7 +160,7 @@ class HttpServer:
         for listener in self._listeners:
             listener.close()
         for tls_listener in self._tls_listeners:
-            tls_listener.close()
+            tls_listener.server.stop_listening()
         for connection in list(self._connections):
             connection.shut(cancel=False)
         if self._connections and grace_s > 0:
@@ -177,6 +177,8 @@ class HttpServer:
             except TimeoutError:
                 for connection in list(self._connections):
                     connection.expire()
+        for tls_listener in self._tls_listeners:
+            await tls_listener.server.aclose()
         await self.kept.aclose()
         for listener in self._listeners:
             await listener.wait_closed()

@@ -1,150 +1,173 @@
-"""Accepts TLS connections without blocking the event loop by their handshakes.
+"""Accepts HTTPS connections, and presents each to the HTTP server as a transport of asyncio.
 
-A client chooses how much its first message costs: up to 5 ms, for a curve that nobody needs. Two hundred at
-once used to block everything for a second. A connection therefore waits as a plain socket until that message
-has arrived. In each turn of the loop, one handshake begins, and clients take turns.
+It does not use the event loop's own TLS, which decrypts everything that a socket has before any other work
+runs. One client could block the loop for seconds with tiny records, or with many handshakes. `TlsStream` gets
+its bytes one record at a time (`drivers.intake`).
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import socket
 import ssl
-from collections import Counter, OrderedDict, deque
-from collections.abc import Callable
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any, cast
 
-from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.stream import StreamError
+from proconsul.drivers.tcp import Server, TcpStream
+from proconsul.drivers.tls import TlsStream, server_handshake
 
 log = logging.getLogger("proconsul.http")
 
-ACCEPTED_AT_ONCE = 64
-BACKLOG = 1024
-_PAUSE_S = 1.0
-"""The pause after the process had no room for another connection."""
+LINGER_S = 1.0
+"""How long a client may take to close its side. Closing earlier could destroy an unread answer."""
 
 
 class TlsListener:
-    """Listens on one address. Create it within a running loop."""
+    """Listens on one address."""
 
     def __init__(
         self,
-        address: tuple[str, int],
         context: Callable[[], ssl.SSLContext],
         serve: Callable[[], asyncio.Protocol],
-        scope: TaskScope,
         *,
         handshake_timeout_s: float,
         pending_max: Callable[[], int],
     ) -> None:
-        """Begins to listen. `context` is called for every handshake, so that it may change.
+        """`context` is called for every handshake, so that it may change.
 
         `pending_max` returns how many unfinished handshakes one client may have; 0 or less means no limit.
-        Raises OSError.
         """
-        self._context, self._serve, self._scope = context, serve, scope
+        self._context, self._serve = context, serve
         self._timeout_s, self._pending_max = handshake_timeout_s, pending_max
-        self._loop = asyncio.get_running_loop()
-        self._silent: dict[socket.socket, asyncio.TimerHandle] = {}
-        """Connections on which nothing has arrived yet."""
-        self._waiting: OrderedDict[str, deque[socket.socket]] = OrderedDict()
-        """Connections whose handshake can begin, by client."""
-        self._pending: Counter[str] = Counter()
+        self._pending = Counter[str]()
         """The number of connections whose handshake has not ended, by client."""
-        self._turn_comes = False
-        family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
-        self._socket = socket.create_server(address, family=family, backlog=BACKLOG)
-        self._socket.setblocking(False)
-        self.address: tuple[str, int] = self._socket.getsockname()[:2]
-        self._listen()
+        # The HTTP server limits the connections, and tells clients about that.
+        self.server = Server(self._handle, name="https", max_connections=sys.maxsize)
 
-    def _listen(self) -> None:
-        if self._socket.fileno() >= 0:
-            self._loop.add_reader(self._socket.fileno(), self._accept)
+    async def _handle(self, tcp: TcpStream) -> None:
+        if (tls := await self._handshake(tcp)) is not None:
+            await _Transport(tcp.transport, tls, self._serve()).run()
+
+    async def _handshake(self, tcp: TcpStream) -> TlsStream | None:
+        client = tcp.peer.address[0]
+        if 0 < self._pending_max() <= self._pending[client]:
+            return None
+        deadline = asyncio.get_running_loop().time() + self._timeout_s
+        self._pending[client] += 1
+        try:
+            return await server_handshake(tcp, self._context(), deadline=deadline)
+        except StreamError as error:
+            log.debug("TLS handshake failed: from=%s error=%s", client, error)
+            return None
+        finally:
+            self._pending[client] -= 1
+            if not self._pending[client]:
+                del self._pending[client]
+
+
+class _Transport:
+    """The methods of `asyncio.Transport` that the HTTP server uses. It is also the stream's `Receiver`."""
+
+    def __init__(
+        self, plain: asyncio.Transport, tls: TlsStream, protocol: asyncio.Protocol
+    ) -> None:
+        self._plain, self._tls, self._protocol = plain, tls, protocol
+        self._changed = asyncio.Event()
+        self._is_closing = self._is_lost = self._is_write_paused = self._has_eof = False
+
+    async def run(self) -> None:
+        """Serves the connection until it is lost."""
+        self._protocol.connection_made(cast("asyncio.Transport", self))
+        try:
+            self._tls.attach(self)
+            while not self._is_closing:
+                await self._change()
+                while self._is_write_paused and not self._is_closing:
+                    await self._tls.drain()
+                    self._is_write_paused = False
+                    self._protocol.resume_writing()
+            await self._linger()
+        finally:
+            self._is_closing = True
+            self._protocol.connection_lost(None)
+
+    async def _change(self) -> None:
+        await self._changed.wait()
+        self._changed.clear()
+
+    async def _linger(self) -> None:
+        """Sends the rest without a time limit, because the HTTP server aborts slow connections."""
+        if self._is_lost:
+            return
+        self._tls.close_write()
+        self._tls.resume_reading()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LINGER_S):
+                while not self._has_eof and not self._is_lost:
+                    await self._change()
+        self._plain.close()
+        while not self._is_lost:
+            await self._change()
+
+    # -- Receiver
+
+    def data_received(self, data: bytes) -> None:
+        if not self._is_closing:
+            self._protocol.data_received(data)
+
+    def eof_received(self) -> None:
+        self._has_eof = True
+        if self._is_closing or not self._protocol.eof_received():
+            self.close()
+
+    def connection_lost(self, _error: StreamError) -> None:
+        self._is_lost = True
+        self.close()
+
+    # -- asyncio.Transport
+
+    def get_extra_info(self, name: str) -> Any:
+        return self._tls.context if name == "sslcontext" else self._plain.get_extra_info(name)
+
+    def set_write_buffer_limits(self, high: int) -> None:
+        if not self._plain.is_closing():
+            self._plain.set_write_buffer_limits(high)
+
+    def write(self, data: bytes) -> None:
+        with suppress(StreamError):  # `connection_lost` reports this
+            self._tls.write_nowait(data)
+        if self._tls.write_paused and not self._is_write_paused:
+            self._is_write_paused = True
+            self._protocol.pause_writing()
+            self._changed.set()
+
+    def writelines(self, portions: Iterable[bytes]) -> None:
+        for portion in portions:
+            self.write(portion)
+
+    def can_write_eof(self) -> bool:
+        return True
+
+    def write_eof(self) -> None:
+        self._tls.close_write()
+
+    def pause_reading(self) -> None:
+        self._tls.pause_reading()
+
+    def resume_reading(self) -> None:
+        self._tls.resume_reading()
+
+    def is_closing(self) -> bool:
+        return self._is_closing
 
     def close(self) -> None:
-        """Stops accepting, and closes connections whose handshake has not begun."""
-        if self._socket.fileno() < 0:
-            return
-        self._loop.remove_reader(self._socket.fileno())
-        self._socket.close()
-        for connection, timer in self._silent.items():
-            timer.cancel()
-            self._loop.remove_reader(connection.fileno())
-            connection.close()
-        self._silent.clear()
-        for connections in self._waiting.values():
-            for connection in connections:
-                connection.close()
-        self._waiting.clear()
+        self._is_closing = True
+        self._changed.set()
 
-    def _accept(self) -> None:
-        for _ in range(ACCEPTED_AT_ONCE):
-            try:
-                connection, peer = self._socket.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
-                return
-            except OSError as error:
-                log.error("cannot accept connections: error=%s", error)
-                self._loop.remove_reader(self._socket.fileno())
-                self._loop.call_later(_PAUSE_S, self._listen)
-                return
-            client, limit = peer[0], self._pending_max()
-            if 0 < limit <= self._pending[client]:
-                connection.close()
-                continue
-            connection.setblocking(False)
-            self._pending[client] += 1
-            self._silent[connection] = self._loop.call_later(
-                self._timeout_s, self._give_up, connection, client
-            )
-            self._loop.add_reader(connection.fileno(), self._speaks, connection, client)
-
-    def _speaks(self, connection: socket.socket, client: str) -> None:
-        """Handles the client's first bytes, or its end."""
-        self._loop.remove_reader(connection.fileno())
-        self._silent.pop(connection).cancel()
-        self._waiting.setdefault(client, deque()).append(connection)
-        self._continue_later()
-
-    def _give_up(self, connection: socket.socket, client: str) -> None:
-        self._loop.remove_reader(connection.fileno())
-        del self._silent[connection]
-        connection.close()
-        self._ended(client)
-
-    def _continue_later(self) -> None:
-        if not self._turn_comes:
-            self._turn_comes = True
-            self._loop.call_soon(self._continue)
-
-    def _continue(self) -> None:
-        """Begins the next handshake."""
-        self._turn_comes = False
-        if not self._waiting:
-            return
-        client, connections = self._waiting.popitem(last=False)
-        _ = self._scope.spawn("tls", self._greet(connections.popleft(), client))
-        if connections:
-            self._waiting[client] = connections
-        if self._waiting:
-            self._continue_later()
-
-    async def _greet(self, connection: socket.socket, client: str) -> None:
-        try:
-            await self._loop.connect_accepted_socket(
-                self._serve,
-                connection,
-                ssl=self._context(),
-                ssl_handshake_timeout=self._timeout_s,
-            )
-        except OSError as error:  # includes TLS errors and timeouts
-            log.debug("TLS handshake failed: from=%s error=%s", client, error)
-            connection.close()
-        finally:
-            self._ended(client)
-
-    def _ended(self, client: str) -> None:
-        self._pending[client] -= 1
-        if not self._pending[client]:
-            del self._pending[client]
+    def abort(self) -> None:
+        self._is_closing = True
+        self._tls.abort()

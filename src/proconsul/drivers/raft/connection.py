@@ -76,14 +76,14 @@ class Connection:
         Raises `WireError`, and TimeoutError if it is not complete `timeout_s` after its first byte.
         """
         decoder, data = self._decoder, b""
-        if not decoder.buffered:
-            if not (data := await self.stream.read(_READ_BYTES)):
-                return None
+        if not decoder.buffered and not (data := await self.stream.read(_READ_BYTES)):
+            return None
+        if self._inbound is not None and not 0 < len(data) <= _CHEAP_BYTES_MAX:
+            await self._inbound.turn()
+        if data:
             if self._last_request is not None and self._last_request[0] == data:
                 return self._last_request[1]
             decoder.feed(data)
-        if self._inbound is not None and not 0 < len(data) <= _CHEAP_BYTES_MAX:
-            await self._inbound.turn()
         (kind,) = decoder.next_raw(1) or b""
         found, value = decoder.next_map()
         if not found:
@@ -167,12 +167,15 @@ class Answers:
     def __init__(self, stream: PushStream) -> None:
         self._stream = stream
         self._waiting: deque[asyncio.Future[tuple[Response | None, str]]] = deque()
+        self._is_broken = False
 
     async def add(self, answer: asyncio.Future[tuple[Response | None, str]]) -> None:
         """Takes a future with (answer, error text). Returns when the next request may be read.
 
         Raises `StreamError`.
         """
+        if self._is_broken:
+            raise StreamError("raft connection does not take its answers")
         self._waiting.append(answer)
         if answer.done():
             self._write_ready()
@@ -189,4 +192,5 @@ class Answers:
             try:
                 self._stream.write_nowait(encode_response(*waiting.popleft().result()))
             except StreamError:
+                self._is_broken = True
                 self._stream.abort()

@@ -362,6 +362,8 @@ class HttpApi:
         if route.pattern != "/v1/kv/":
             _, values = punctuation(body)
             charge(2 * ITEM_BYTES * min(values, VALUES_MAX))  # once as JSON, and once as structs
+            if len(body) > VETTED_BYTES_MIN:
+                await self.agent.turns.one_by_one()  # counting has taken as long as a slice
         return await complete(route.handler(self, ask))
 
     def _check(self, route: Route, path: str, request: Request) -> Response | None:

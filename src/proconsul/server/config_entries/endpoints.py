@@ -47,6 +47,13 @@ from proconsul.util.steps import Steps, chosen
 R = TypeVar("R", ce.IndexedConfigEntries, ce.IndexedGenericConfigEntries)
 
 
+def _normalized(entry: c.ConfigEntry) -> Steps[c.ConfigEntry]:
+    """Refuses an entry that is too large, and normalises it in a second step."""
+    refuse(excess_in_entry(entry))
+    yield
+    return normalize(entry)
+
+
 class ConfigEntries:
     """Reads and writes the config entries of this datacenter."""
 
@@ -56,9 +63,8 @@ class ConfigEntries:
         self._changing_chain = asyncio.Lock()
 
     async def apply(self, request: ce.ConfigEntryRequest, call: Call) -> bool:
-        refuse(excess_in_entry(request.entry))
-        entry = normalize(request.entry)
         context = self._context
+        entry = await context.turns.run(_normalized(request.entry))
         op = request.op if request.op == c.UPSERT_CAS else c.UPSERT
         request = replace(request, op=op, entry=entry)
         if entry.kind == c.SERVICE_INTENTIONS:

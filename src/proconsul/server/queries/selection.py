@@ -11,7 +11,14 @@ from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
 from proconsul.state.catalog_queries import has_meta, tags_cost
 from proconsul.state.store import Store
 from proconsul.util.clock import Rng
-from proconsul.util.steps import SORTED_AT_ONCE, Steps, chosen_by_cost, mapped, ordered
+from proconsul.util.steps import (
+    ROWS_PER_STEP,
+    SORTED_AT_ONCE,
+    Steps,
+    chosen_by_cost,
+    mapped,
+    ordered,
+)
 
 T = TypeVar("T")
 
@@ -33,7 +40,21 @@ def selected(
     def cost(row: CheckServiceNode) -> int:
         return 2 * len(row.checks or ()) + (tags_cost(row.service.tags) if wanted.tags else 0)
 
-    return (yield from chosen_by_cost(found.value, Selector(wanted).selects, cost))
+    selector = yield from selector_for(wanted)
+    return (yield from chosen_by_cost(found.value, selector.selects, cost))
+
+
+def selector_for(query: ServiceQuery) -> Steps[Selector]:
+    """Returns the selector of a query, which may have thousands of tags."""
+    required, excluded = set[str](), set[str]()
+    for at, tag in enumerate(query.tags or (), 1):
+        if tag.startswith("!"):
+            excluded.add(tag[1:].lower())
+        else:
+            required.add(tag.lower())
+        if not at % ROWS_PER_STEP:
+            yield
+    return Selector(query, required, excluded)
 
 
 def shuffled(rows: list[T], rng: Rng) -> Steps[list[T]]:
@@ -52,11 +73,10 @@ class Selector:
 
     __slots__ = ("_excluded", "_ignored", "_query", "_required")
 
-    def __init__(self, query: ServiceQuery) -> None:
-        tags = set(map(str.lower, query.tags or ()))
+    def __init__(self, query: ServiceQuery, required: set[str], excluded: set[str]) -> None:
+        """The tags are in lower case, and the excluded ones have no `!`."""
         self._query, self._ignored = query, set(query.ignore_check_ids or ())
-        self._required = {tag for tag in tags if tag[:1] != "!"}
-        self._excluded = {tag[1:] for tag in tags - self._required}
+        self._required, self._excluded = required, excluded
 
     def selects(self, row: CheckServiceNode) -> bool:
         """Returns True if the instance is healthy enough, and has the metadata and the tags.

@@ -83,7 +83,7 @@ def test_many_handshakes_at_once_do_not_hold_the_loop(tmp_path: Path) -> None:
         first = costly_hello()
         with connections(port, 100) as clients:
             (listener,) = server._tls_listeners
-            await until(lambda: len(listener._silent) == 100)
+            await until(lambda: listener._pending.total() == 100)
             for client in clients:
                 client.send(first)
             longest_s, began = 0.0, time.thread_time()

@@ -1,0 +1,132 @@
+"""Limits how long one turn of an event loop handles the bytes that its TCP streams have received.
+
+A peer decides what its bytes cost. One read may hold 11,000 TLS records, and thousands of sockets may be
+readable at once. Bytes are therefore handled in portions, which are timed. Once the time of a turn is used
+up, further bytes wait in the `Backlog` of their stream, and hosts take turns. As in FQ-CoDel (RFC 8290), a
+host that has just begun to wait does not queue behind those that send all the time.
+
+Work that tasks do with the bytes is only estimated here. `drivers.pace` measures it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import Protocol, runtime_checkable
+from weakref import WeakKeyDictionary
+
+SLICE_S = 0.002
+"""The time for received bytes in one turn of the loop. The last portion may exceed it."""
+READ_S, BYTE_S = 0.0001, 4e-9
+"""The estimated cost of each read and of each byte, for the system call and for the task that it wakes."""
+_MERGED_BYTES = 4096
+"""Shorter reads are combined, since a peer that sends one byte at a time would multiply their memory."""
+
+
+@runtime_checkable
+class Portioned(Protocol):
+    """A receiver that cannot limit the cost of a whole read, and therefore gets it in portions."""
+
+    def portion_end(self, data: bytes, start: int) -> int:
+        """Returns where the portion that begins at `start` ends. That portion is the next to be received."""
+        ...
+
+
+class Backlog:
+    """The received bytes of one stream that have not been handled yet."""
+
+    __slots__ = ("_at", "_reads", "size")
+
+    def __init__(self) -> None:
+        self._reads: deque[bytes] = deque()
+        self._at = 0
+        """Where the unhandled bytes begin in the first read."""
+        self.size = 0
+
+    def append(self, data: bytes) -> None:
+        """Adds the bytes of a read."""
+        if self._reads and len(self._reads[-1]) < _MERGED_BYTES:
+            self._reads[-1] += data
+        else:
+            self._reads.append(data)
+        self.size += len(data)
+
+    def take(self, cutter: Portioned | None) -> bytes:
+        """Removes and returns the next portion. Without `cutter`, that is a whole read."""
+        data, start = self._reads[0], self._at
+        end = self._at = len(data) if cutter is None else cutter.portion_end(data, start)
+        self.size -= end - start
+        if end == len(data):
+            self._reads.popleft()
+            self._at = 0
+        return data[start:end]
+
+    def take_all(self) -> bytes:
+        """Removes and returns all bytes."""
+        data = b"".join(self._reads)[self._at :]
+        self._reads.clear()
+        self._at = self.size = 0
+        return data
+
+
+class Intake:
+    """The time that the streams of one event loop share."""
+
+    def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
+        self.clock = clock
+        self.left_s = SLICE_S
+        """The time that remains in this turn. Streams handle bytes only while it is above 0."""
+        self._waiting: dict[str, deque[Callable[[], None]]] = {}
+        """The calls that continue the streams, by host."""
+        self._hosts = deque[str](), deque[str]()
+        """The keys of `_waiting`: those that have not been served yet, and the others. Both alternate."""
+        self._is_scheduled = False
+        self._next = 0
+
+    def spend(self, seconds: float) -> None:
+        """Counts time. Small amounts are carried into later turns, since noticing a turn's end has a cost."""
+        self.left_s -= seconds
+        if self.left_s < SLICE_S / 2:
+            self._schedule()
+
+    def later(self, host: str, call: Callable[[], None]) -> None:
+        """Calls `call` once, in a later turn that has time left."""
+        if host not in self._waiting:
+            self._waiting[host] = deque()
+            self._hosts[0].append(host)
+        self._waiting[host].append(call)
+        self._schedule()
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._turn)
+
+    def _turn(self) -> None:
+        self._is_scheduled, self.left_s = False, SLICE_S
+        if self._waiting:
+            self._schedule()  # first, so that an error in one call does not leave the others waiting
+        while self._waiting and self.left_s > 0:
+            self._next ^= 1
+            host = (self._hosts[self._next] or self._hosts[self._next ^ 1]).popleft()
+            calls = self._waiting[host]
+            try:
+                calls.popleft()()
+            finally:
+                if calls:
+                    self._hosts[1].append(host)
+                else:
+                    del self._waiting[host]
+
+
+_OF_LOOPS = WeakKeyDictionary[asyncio.AbstractEventLoop, Intake]()
+
+
+def running_intake() -> Intake:
+    """Returns the intake of the running loop. All its streams need the same one, whoever opened them."""
+    loop = asyncio.get_running_loop()
+    if (intake := _OF_LOOPS.get(loop)) is None:
+        intake = _OF_LOOPS[loop] = Intake()
+    return intake
