@@ -20,7 +20,7 @@ from typing import Any, cast
 from typing_extensions import override
 
 from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.turns import SLICE_S, TurnTime, client
+from proconsul.drivers.turns import SLICE_S, Crowd, TurnTime, client
 
 log = logging.getLogger("proconsul.dns")
 
@@ -42,6 +42,8 @@ FIRST_S, IDLE_S = 2.0, 8.0
 STREAM_QUERIES_MAX = 128
 STREAMS_S = 2 * SLICE_S
 """How much of one turn of the loop may be spent on questions of all TCP connections."""
+STREAM_READ_BYTES, SHORT_READ_BYTES = 32 * 1024, 2048
+"""How much is read from a stream at once while the turn has time, and otherwise."""
 STREAMS_MAX = 1024
 STREAMS_PER_CLIENT_MAX = 256
 _PKTINFO, _RECVPKTINFO6, _PKTINFO6 = 8, 49, 50
@@ -56,6 +58,9 @@ class DnsListener:
         self.scope = TaskScope("dns")
         self.streams: Counter[str] = Counter()
         """Open TCP connections by client."""
+        self.waiting_streams = Crowd()
+        self.read_buffer = memoryview(bytearray(STREAM_READ_BYTES))
+        """All streams read into it, one after the other."""
         self.waiting: Counter[str] = Counter()
         """Datagrams that wait for their answers, by client."""
         self.has_time = TurnTime(STREAMS_S).is_left
@@ -243,7 +248,7 @@ def plain_address(host: str) -> str:
     return host.partition("%")[0].removeprefix("::ffff:")
 
 
-class _Stream(asyncio.Protocol):
+class _Stream(asyncio.BufferedProtocol):
     """One TCP connection, whose questions are answered one after the other."""
 
     def __init__(self, owner: DnsListener) -> None:
@@ -281,8 +286,13 @@ class _Stream(asyncio.Protocol):
         self._transport = None
 
     @override
-    def data_received(self, data: bytes) -> None:
-        self._buffer += data
+    def get_buffer(self, sizehint: int) -> memoryview:
+        owner = self._owner
+        return owner.read_buffer if owner.has_time() else owner.read_buffer[:SHORT_READ_BYTES]
+
+    @override
+    def buffer_updated(self, nbytes: int) -> None:
+        self._buffer += self._owner.read_buffer[:nbytes]
         if not self._busy:
             self._next()
 
@@ -300,14 +310,14 @@ class _Stream(asyncio.Protocol):
     def _next(self) -> None:
         client.set(self._client)
         while self._transport is not None and not self._busy:
+            if self._buffer and not self._owner.has_time():
+                self._read(more=False)
+                self._busy = True
+                self._owner.waiting_streams.later(self._continue)
+                return
             size = int.from_bytes(self._buffer[:2], "big")
             if len(self._buffer) < 2 + size:
                 self._read(more=True)
-                return
-            if not self._owner.has_time():
-                self._read(more=False)
-                self._busy = True
-                self._loop.call_soon(self._continue)
                 return
             message = bytes(self._buffer[2 : 2 + size])
             del self._buffer[: 2 + size]

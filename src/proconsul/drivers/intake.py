@@ -11,6 +11,7 @@ Work that tasks do with the bytes is only estimated here. `drivers.pace` measure
 from __future__ import annotations
 
 import asyncio
+import mmap
 import time
 from collections import deque
 from collections.abc import Callable
@@ -21,6 +22,8 @@ SLICE_S = 0.002
 """The time for received bytes in one turn of the loop. The last portion may exceed it."""
 READ_S, BYTE_S = 0.0001, 4e-9
 """The estimated cost of each read and of each byte, for the system call and for the task that it wakes."""
+READ_BYTES, SHORT_READ_BYTES = 256 * 1024, 16 * 1024
+"""How much is read at once while there is time, and otherwise. Hundreds of long reads take 30 ms."""
 _MERGED_BYTES = 4096
 """Shorter reads are combined, since a peer that sends one byte at a time would multiply their memory."""
 
@@ -84,6 +87,8 @@ class Intake:
         """The keys of `_waiting`: those that have not been served yet, and the others. Both alternate."""
         self._is_scheduled = False
         self._next = 0
+        self.buffer = memoryview(mmap.mmap(-1, READ_BYTES, mmap.MAP_PRIVATE))
+        """All streams read into it, one after the other. Only the pages that they use need memory."""
 
     def spend(self, seconds: float) -> None:
         """Counts time. Small amounts are carried into later turns, since noticing a turn's end has a cost."""

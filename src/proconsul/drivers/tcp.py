@@ -10,8 +10,18 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import cast
 
+from typing_extensions import override
+
 from proconsul.drivers.buffer import ReceiveBuffer, StreamError, WaiterSet
-from proconsul.drivers.intake import BYTE_S, READ_S, Backlog, Intake, Portioned, running_intake
+from proconsul.drivers.intake import (
+    BYTE_S,
+    READ_S,
+    SHORT_READ_BYTES,
+    Backlog,
+    Intake,
+    Portioned,
+    running_intake,
+)
 from proconsul.drivers.loops import EventLoop
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PeerInfo, Receiver
@@ -24,7 +34,7 @@ READ_HIGH_WATER = 256 * 1024
 READ_LOW_WATER = 64 * 1024
 CLOSE_TIMEOUT_S = 5.0
 """How long `aclose` waits until queued bytes are sent."""
-BACKLOG_BYTES_MAX = 16 * 1024
+BACKLOG_BYTES_MAX = SHORT_READ_BYTES
 """While so many bytes wait for their turn, nothing more is read. uvloop would read 8 MB at once."""
 UNACKED_S_MAX = 20.0
 KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_COUNT = 15, 15, 4
@@ -38,10 +48,10 @@ class ConnectError(StreamError):
         self.refused = refused
 
 
-class TcpStream:
+class TcpStream(asyncio.BufferedProtocol):
     """A TCP connection as a `PushStream`. `connect` and `Server` create it.
 
-    The first methods are those of `asyncio.Protocol`, which the event loop calls. Received bytes pass
+    The first methods are those of `asyncio.BufferedProtocol`, which the event loop calls. Received bytes pass
     through the loop's `Intake` before they reach the receiver or the buffer.
     """
 
@@ -65,8 +75,9 @@ class TcpStream:
         self.bytes_received = 0
         self.bytes_sent = 0
 
-    # -- asyncio.Protocol
+    # -- asyncio.BufferedProtocol
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._intake = running_intake()
@@ -77,16 +88,27 @@ class TcpStream:
         if self._on_connect is not None:
             self._on_connect(self)
 
-    def data_received(self, data: bytes) -> None:
-        self.bytes_received += len(data)
-        self._backlog.append(data)
+    @override
+    def get_buffer(self, sizehint: int) -> memoryview:
+        intake = self._intake
+        assert intake is not None
+        has_time = intake.left_s > 0 and not self._is_queued
+        return intake.buffer if has_time else intake.buffer[:SHORT_READ_BYTES]
+
+    @override
+    def buffer_updated(self, nbytes: int) -> None:
+        assert self._intake is not None
+        self.bytes_received += nbytes
+        self._backlog.append(bytes(self._intake.buffer[:nbytes]))
         self._deliver()
 
+    @override
     def eof_received(self) -> bool:
         self._eof_waits = True
         self._deliver()
         return True  # keeps the other direction open until we close it
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         self._lost = True
         error = StreamError(
@@ -109,9 +131,11 @@ class TcpStream:
         # They refer to this stream, and cycles are freed late.
         self._receiver = self._cutter = self.on_lost = None
 
+    @override
     def pause_writing(self) -> None:
         self._write_paused = True
 
+    @override
     def resume_writing(self) -> None:
         self._write_paused = False
         self._drained.wake()
@@ -147,9 +171,7 @@ class TcpStream:
 
     async def _arrive(self, sock: socket.socket) -> None:
         try:
-            _ = await asyncio.get_running_loop().connect_accepted_socket(
-                lambda: cast("asyncio.Protocol", self), sock
-            )
+            _ = await asyncio.get_running_loop().connect_accepted_socket(lambda: self, sock)
         except OSError as error:
             sock.close()
             raise StreamError(f"connection to {self._name} lost: {error}") from error
@@ -359,7 +381,7 @@ async def connect(
         async with asyncio.timeout_at(deadline):
             stream = TcpStream()
             transport, _ = await loop.create_connection(
-                lambda: cast("asyncio.Protocol", stream), host, port, local_addr=local_address
+                lambda: stream, host, port, local_addr=local_address
             )
             if (sock := transport.get_extra_info("socket")) is not None:
                 limit_ms = int(unacked_s_max * 1000)
@@ -415,7 +437,7 @@ class Server:
         """Begins to listen. Raises OSError, which names the address, if it cannot be bound."""
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(
-            lambda: cast("asyncio.Protocol", TcpStream(self._accepted)), host, port, backlog=1024
+            lambda: TcpStream(self._accepted), host, port, backlog=1024
         )
 
     def stop_listening(self) -> None:

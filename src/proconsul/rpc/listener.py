@@ -49,6 +49,8 @@ BUDGET = Budget(96 << 20, 96 << 20)
 """For one multiplexed connection: a few requests of the largest size, and many normal ones beside them."""
 STREAMS_PER_CONNECTION = 200
 """A client's limit of streams, on all its connections together, is this times its limit of connections."""
+MOVES_MAX = 6
+"""How many connections move to the main loop at once. Each costs it a third of a millisecond."""
 ENDING_S = 10.0
 """How long the streams of a closed connection may take to end one after the other."""
 
@@ -107,6 +109,7 @@ class RpcListener:
         self._streams = ConnectionLimiter(0)
         """Counts multiplexed streams by the keys of `limiter`, on the main loop."""
         self._crowd = Crowd()
+        self._moves = asyncio.Semaphore(MOVES_MAX)
         self._server = Server(self._handle, name="rpc", admit=self._admit)
 
     async def start(self, host: str, port: int) -> None:
@@ -272,7 +275,7 @@ class RpcListener:
             finally:
                 await stream.aclose()  # here, because its transport now belongs to this loop
 
-        async with asyncio.timeout(self._config.handshake_timeout_s):
+        async with self._moves, asyncio.timeout(self._config.handshake_timeout_s):
             await connection.tcp.move_to(self._home)
         await self._home.run(serve())
 

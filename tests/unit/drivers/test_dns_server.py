@@ -100,7 +100,9 @@ def test_questions_of_many_streams_share_the_time_of_a_turn() -> None:
         streams = [dns_server._Stream(listener) for _ in range(30)]
         for stream in streams:
             stream.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
-            stream.data_received((len(QUESTION).to_bytes(2, "big") + QUESTION) * 2)
+            data = (len(QUESTION).to_bytes(2, "big") + QUESTION) * 2
+            listener.read_buffer[: len(data)] = data
+            stream.buffer_updated(len(data))
         assert answered <= UNTIMED + dns_server.STREAMS_S / 0.001
         await until(lambda: answered == 60)
         for stream in streams:

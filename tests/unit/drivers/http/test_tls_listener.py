@@ -1,4 +1,4 @@
-"""HTTPS: handshakes are made one after the other, and bounded."""
+"""HTTPS: handshakes are made one after the other and bounded, and connections end cleanly."""
 
 from __future__ import annotations
 
@@ -28,6 +28,7 @@ def serve(
     *,
     loop: Callable[..., Any] = uvloop.run,
     handshake_timeout_s: float = 5.0,
+    body: bytes = b"",
     **limits: Any,
 ) -> None:
     files = TestAuthority(directory).issue("agent", ["localhost"])
@@ -36,7 +37,8 @@ def serve(
 
     async def run() -> None:
         server = HttpServer(
-            lambda request: Response(200, request.peer[0].encode()), limits=HttpLimits(**limits)
+            lambda request: Response(200, body or request.peer[0].encode()),
+            limits=HttpLimits(**limits),
         )
         _, port = await server.listen_tcp(
             "127.0.0.1", 0, tls=lambda: context, handshake_timeout_s=handshake_timeout_s
@@ -74,6 +76,35 @@ def test_requests_are_answered(tmp_path: Path, loop: Callable[..., Any]) -> None
         writer.close()
 
     serve(tmp_path, test, loop=loop)
+
+
+@pytest.mark.parametrize("loop", [asyncio.run, uvloop.run])
+def test_a_slow_client_gets_all_of_a_large_last_answer(
+    tmp_path: Path, loop: Callable[..., Any]
+) -> None:
+    body = bytes(range(256)) * 80_000
+
+    async def test(server: HttpServer, port: int) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
+        writer.write(b"GET / HTTP/1.1\r\nConnection: close\r\n\r\n")
+        await until(lambda: any(c._outgoing._drained for c in server._connections))
+        assert (await reader.read()).partition(b"\r\n\r\n")[2] == body
+        writer.close()
+        await until(lambda: server.connections == 0)
+
+    serve(tmp_path, test, loop=loop, body=body)
+
+
+def test_a_client_that_vanishes_during_its_answer_leaves_no_connection(tmp_path: Path) -> None:
+    async def test(server: HttpServer, port: int) -> None:
+        _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
+        writer.write(b"GET / HTTP/1.1\r\n\r\n")
+        await until(lambda: any(c._outgoing._drained for c in server._connections))
+        writer.transport.abort()
+        (listener,) = server._tls_listeners
+        await until(lambda: server.connections == listener.server.connections == 0)
+
+    serve(tmp_path, test, body=bytes(20 << 20))
 
 
 def test_many_handshakes_at_once_do_not_hold_the_loop(tmp_path: Path) -> None:

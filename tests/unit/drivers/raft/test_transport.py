@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
+from unittest.mock import Mock
 
 import pytest
 from raft_support import soon
@@ -365,6 +366,21 @@ def test_a_heartbeat_does_not_wait_behind_floods_of_requests_on_other_connection
 
     asyncio.run(run())
     assert terms.index(7) < 20
+
+
+def test_no_more_requests_are_handled_once_an_answer_cannot_be_written() -> None:
+    class Gone(MemoryStream):
+        @override
+        def write_nowait(self, data: bytes) -> None:
+            raise StreamError("stream is closed")
+
+    async def run() -> int:
+        stream, handler = Gone(PeerInfo(("192.0.2.1", 1))), Mock(wraps=_Handler())
+        stream._buffer.feed(encode_request(AppendEntriesRequest(1, b"a:1")) * 100)
+        await Transport(_nowhere).serve(stream, handler)
+        return int(handler.handle.call_count)
+
+    assert asyncio.run(run()) == 2
 
 
 def test_the_largest_configuration_can_be_received_together_with_its_snapshot() -> None:

@@ -1,0 +1,121 @@
+"""Received bytes are handled in portions, within the time of a turn, and hosts take turns."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable
+from functools import partial
+from itertools import accumulate, pairwise
+from typing import Any
+
+import pytest
+import uvloop
+from hypothesis import given
+from hypothesis import strategies as st
+
+from proconsul.drivers.intake import SLICE_S, Backlog, Intake, running_intake
+from proconsul.drivers.stream import StreamError, memory_pair
+from proconsul.drivers.tcp import Server, TcpStream, connect
+from proconsul.drivers.tls import TlsStream
+from proconsul.testing.waiting import until
+
+
+def test_a_host_that_begins_to_wait_overtakes_those_that_send_all_the_time() -> None:
+    order: list[str] = []
+
+    async def run() -> None:
+        intake = Intake()
+
+        def serve(host: str) -> None:
+            order.append(host)
+            intake.spend(SLICE_S)
+
+        for host in [f"busy{number}" for number in range(20)] * 5:
+            intake.later(host, partial(serve, host))
+        while len(order) < 45:  # noqa: ASYNC110 - one is served in each turn
+            await asyncio.sleep(0)
+        order.clear()
+        intake.later("honest", partial(serve, "honest"))
+        await until(lambda: not intake._waiting)
+
+    asyncio.run(run())
+    assert order.index("honest") <= 1
+
+
+def portions(reads: list[bytes]) -> list[bytes]:
+    """Returns what a TLS stream gets if each read is handled before the next one comes."""
+
+    async def run() -> list[bytes]:  # noqa: ASYNC124 - streams need a running loop
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls, backlog, found = TlsStream(memory_pair()[0], context, server_side=True), Backlog(), []
+        for data in reads:
+            backlog.append(data)
+            while backlog.size:
+                found.append(backlog.take(tls))
+        return found
+
+    return asyncio.run(run())
+
+
+@given(st.lists(st.integers(0, 300), min_size=1, max_size=8), st.integers(1, 700))
+def test_no_portion_has_bytes_of_two_tls_records(sizes: list[int], read_bytes: int) -> None:
+    records = [b"\x17\x03\x03" + size.to_bytes(2, "big") + bytes(size) for size in sizes]
+    data = b"".join(records)
+    found = portions([data[at : at + read_bytes] for at in range(0, len(data), read_bytes)])
+    assert b"".join(found) == data
+    ends = set(accumulate(map(len, records))) | set(range(read_bytes, len(data), read_bytes))
+    assert set(accumulate(map(len, found))) == ends
+
+
+def test_a_record_of_ssl_2_cannot_hide_thousands_of_records_in_one_portion() -> None:
+    assert max(map(len, portions([b"\x80\x10\x01\xff\xff" + bytes(70_000)] * 2))) == 512
+
+
+class SlowReceiver:
+    """Takes one byte at a time, and each uses up the time of a turn."""
+
+    def __init__(self) -> None:
+        self.received: list[bytes | None] = []
+        self.now = 0.0
+
+    def portion_end(self, _data: bytes, start: int) -> int:
+        return start + 1
+
+    def data_received(self, data: bytes) -> None:
+        self.received.append(data)
+        self.now += SLICE_S
+
+    def eof_received(self) -> None:
+        self.received.append(None)
+
+    def connection_lost(self, error: StreamError) -> None:
+        """Of no interest."""
+
+
+@pytest.mark.parametrize("loop", [asyncio.run, uvloop.run])
+def test_a_turn_handles_one_slow_portion_and_the_end_comes_last(loop: Callable[..., Any]) -> None:
+    receiver, counts = SlowReceiver(), [0]
+
+    async def handle(stream: TcpStream) -> None:
+        await stream.peek()  # these bytes are in the buffer already, and count nevertheless
+        stream.attach(receiver)
+        await asyncio.Event().wait()
+
+    async def run() -> None:
+        running_intake().clock = lambda: receiver.now
+        server = Server(handle)
+        await server.start("127.0.0.1", 0)
+        client = await connect(server.address, asyncio.get_running_loop().time() + 30)
+        await client.write(bytes(range(100)))
+        await client.write_eof()
+        async with asyncio.timeout(30):
+            while None not in receiver.received:
+                await asyncio.sleep(0)
+                counts.append(len(receiver.received))
+        client.abort()
+        await server.aclose()
+
+    loop(run())
+    assert receiver.received == [*(bytes((byte,)) for byte in range(100)), None]
+    assert max(later - earlier for earlier, later in pairwise(counts)) <= 2
