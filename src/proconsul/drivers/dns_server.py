@@ -43,7 +43,7 @@ STREAM_QUERIES_MAX = 128
 STREAMS_S = 2 * SLICE_S
 """How much of one turn of the loop may be spent on questions of all TCP connections."""
 STREAM_READ_BYTES, SHORT_READ_BYTES = 32 * 1024, 2048
-"""How much is read from a stream at once while the turn has time, and otherwise."""
+"""The size of a stream's read while the turn has time left, and after it has run out."""
 STREAMS_MAX = 1024
 STREAMS_PER_CLIENT_MAX = 256
 _PKTINFO, _RECVPKTINFO6, _PKTINFO6 = 8, 49, 50
@@ -286,7 +286,7 @@ class _Stream(asyncio.BufferedProtocol):
         self._transport = None
 
     @override
-    def get_buffer(self, sizehint: int) -> memoryview:
+    def get_buffer(self, _size_hint: int, /) -> memoryview:
         owner = self._owner
         return owner.read_buffer if owner.has_time() else owner.read_buffer[:SHORT_READ_BYTES]
 

@@ -23,9 +23,7 @@ SLICE_S = 0.002
 READ_S, BYTE_S = 0.0001, 4e-9
 """The estimated cost of each read and of each byte, for the system call and for the task that it wakes."""
 READ_BYTES, SHORT_READ_BYTES = 256 * 1024, 16 * 1024
-"""How much is read at once while there is time, and otherwise. Hundreds of long reads take 30 ms."""
-_MERGED_BYTES = 4096
-"""Shorter reads are combined, since a peer that sends one byte at a time would multiply their memory."""
+"""The size of a read while the turn has time left, and after it has run out."""
 
 
 @runtime_checkable
@@ -40,38 +38,27 @@ class Portioned(Protocol):
 class Backlog:
     """The received bytes of one stream that have not been handled yet."""
 
-    __slots__ = ("_at", "_reads", "size")
+    __slots__ = ("_data", "size")
 
     def __init__(self) -> None:
-        self._reads: deque[bytes] = deque()
-        self._at = 0
-        """Where the unhandled bytes begin in the first read."""
+        self._data = b""
         self.size = 0
+        """The number of unhandled bytes, which are at the end of `_data`."""
 
     def append(self, data: bytes) -> None:
         """Adds the bytes of a read."""
-        if self._reads and len(self._reads[-1]) < _MERGED_BYTES:
-            self._reads[-1] += data
-        else:
-            self._reads.append(data)
-        self.size += len(data)
+        self._data = self.take(None) + data if self.size else data
+        self.size = len(self._data)
 
     def take(self, cutter: Portioned | None) -> bytes:
-        """Removes and returns the next portion. Without `cutter`, that is a whole read."""
-        data, start = self._reads[0], self._at
-        end = self._at = len(data) if cutter is None else cutter.portion_end(data, start)
-        self.size -= end - start
-        if end == len(data):
-            self._reads.popleft()
-            self._at = 0
+        """Removes and returns the next portion; all bytes if there is no `cutter`."""
+        data = self._data
+        start = len(data) - self.size
+        end = len(data) if cutter is None else cutter.portion_end(data, start)
+        self.size = len(data) - end
+        if not self.size:
+            self._data = b""
         return data[start:end]
-
-    def take_all(self) -> bytes:
-        """Removes and returns all bytes."""
-        data = b"".join(self._reads)[self._at :]
-        self._reads.clear()
-        self._at = self.size = 0
-        return data
 
 
 class Intake:
@@ -84,7 +71,7 @@ class Intake:
         self._waiting: dict[str, deque[Callable[[], None]]] = {}
         """The calls that continue the streams, by host."""
         self._hosts = deque[str](), deque[str]()
-        """The keys of `_waiting`: those that have not been served yet, and the others. Both alternate."""
+        """The hosts that have not been served yet, and the other waiting ones. Both are used in turn."""
         self._is_scheduled = False
         self._next = 0
         self.buffer = memoryview(mmap.mmap(-1, READ_BYTES, mmap.MAP_PRIVATE))
@@ -130,7 +117,7 @@ _OF_LOOPS = WeakKeyDictionary[asyncio.AbstractEventLoop, Intake]()
 
 
 def running_intake() -> Intake:
-    """Returns the intake of the running loop. All its streams need the same one, whoever opened them."""
+    """Returns the intake of the running loop. All streams of a loop share it."""
     loop = asyncio.get_running_loop()
     if (intake := _OF_LOOPS.get(loop)) is None:
         intake = _OF_LOOPS[loop] = Intake()

@@ -93,8 +93,8 @@ class Receiver(Protocol):
 class PushStream(Stream, Protocol):
     """A stream on which another protocol can run without a task in between.
 
-    In such a stack (TCP, TLS, yamux), a record passes from the socket to its reader in a single chain of
-    calls, without switching tasks. All streams in this package and all yamux streams are `PushStream`s.
+    In such a stack (TCP, TLS, yamux), a record passes from the TCP stream to its reader in a single chain
+    of calls, without switching tasks. All streams in this package and all yamux streams are `PushStream`s.
     """
 
     def attach(self, receiver: Receiver) -> None:

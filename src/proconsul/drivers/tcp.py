@@ -7,6 +7,7 @@ import logging
 import os
 import socket
 from collections.abc import Awaitable, Callable
+from contextvars import Context, copy_context
 from functools import partial
 from typing import cast
 
@@ -34,8 +35,6 @@ READ_HIGH_WATER = 256 * 1024
 READ_LOW_WATER = 64 * 1024
 CLOSE_TIMEOUT_S = 5.0
 """How long `aclose` waits until queued bytes are sent."""
-BACKLOG_BYTES_MAX = SHORT_READ_BYTES
-"""While so many bytes wait for their turn, nothing more is read. uvloop would read 8 MB at once."""
 UNACKED_S_MAX = 20.0
 KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_COUNT = 15, 15, 4
 
@@ -64,6 +63,8 @@ class TcpStream(asyncio.BufferedProtocol):
         self._cutter: Portioned | None = None
         self._intake: Intake | None = None
         """None while the stream belongs to no event loop."""
+        self._context: Context
+        """Bytes that have waited are handled in it, and not in the context of another connection."""
         self._backlog = Backlog()
         self._eof_waits = self._is_queued = self._is_throttled = False
         self._drained = WaiterSet()
@@ -80,7 +81,7 @@ class TcpStream(asyncio.BufferedProtocol):
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        self._intake = running_intake()
+        self._intake, self._context = running_intake(), copy_context()
         name = transport.get_extra_info("peername")
         self._peer = PeerInfo((str(name[0]), int(name[1])) if name else ("", 0))
         if (sock := transport.get_extra_info("socket")) is not None:
@@ -89,7 +90,7 @@ class TcpStream(asyncio.BufferedProtocol):
             self._on_connect(self)
 
     @override
-    def get_buffer(self, sizehint: int) -> memoryview:
+    def get_buffer(self, _size_hint: int, /) -> memoryview:
         intake = self._intake
         assert intake is not None
         has_time = intake.left_s > 0 and not self._is_queued
@@ -114,8 +115,8 @@ class TcpStream(asyncio.BufferedProtocol):
         error = StreamError(
             f"connection to {self._name} lost: {exc}" if exc else "stream is closed"
         )
-        # A reader may still get the backlog. A receiver loses it, as it loses the bytes in the kernel.
-        if (rest := self._backlog.take_all()) and self._receiver is None and not self._closing:
+        # There is a backlog only if a write has failed. A reader may still get it.
+        if (rest := self._backlog.take(None)) and self._receiver is None and not self._closing:
             self._buffer.feed(rest)
         if self._eof_waits and self._receiver is None:
             self._buffer.feed_eof()
@@ -140,6 +141,11 @@ class TcpStream(asyncio.BufferedProtocol):
         self._write_paused = False
         self._drained.wake()
 
+    async def flushed(self) -> None:
+        """Waits until the kernel has taken everything that was written."""
+        while self.write_buffer_size:  # noqa: ASYNC110 - a few bytes of a handshake, soon sent
+            await asyncio.sleep(0.001)
+
     async def move_to(self, loop: EventLoop) -> None:
         """Moves the connection and its buffer to another event loop. Do not read or write in the meantime.
 
@@ -147,8 +153,7 @@ class TcpStream(asyncio.BufferedProtocol):
         """
         if loop.is_here:
             return
-        while self.write_buffer_size:  # noqa: ASYNC110 - a few bytes of a handshake, soon sent
-            await asyncio.sleep(0.001)
+        await self.flushed()
         transport = self._transport
         if transport is None or self._lost or self._closing:
             raise StreamError("stream is closed")
@@ -247,7 +252,7 @@ class TcpStream(asyncio.BufferedProtocol):
             return
         self._cutter = receiver if isinstance(receiver, Portioned) else None
         self._eof_waits |= self._buffer.ended and not self._closing
-        if unread := self._buffer.take_all() + self._backlog.take_all():
+        if unread := self._buffer.take_all() + self._backlog.take(None):
             self._backlog.append(unread)
         self._deliver()
 
@@ -296,7 +301,7 @@ class TcpStream(asyncio.BufferedProtocol):
         if intake is None:
             return
         if self._closing:
-            backlog.take_all()
+            backlog.take(None)
         if not self._is_queued and intake.left_s > 0:
             size, began = backlog.size, intake.clock()
             until = began + intake.left_s
@@ -305,7 +310,7 @@ class TcpStream(asyncio.BufferedProtocol):
                 self._pass_on(backlog.take(self._cutter))
                 now = intake.clock()
             intake.spend(now - began + READ_S + BYTE_S * (size - backlog.size))
-            if self._eof_waits and not backlog.size:
+            if self._eof_waits and not backlog.size and not self._read_paused:
                 self._pass_on_eof()
         if backlog.size or self._eof_waits or self._is_throttled:
             self._pace()
@@ -326,20 +331,20 @@ class TcpStream(asyncio.BufferedProtocol):
             self._buffer.feed_eof()
 
     def _pace(self) -> None:
-        """Reads from the socket only if there is room, and asks for a turn if something waits."""
+        """Asks for a turn if something waits. Meanwhile nothing is read, so that no reset overtakes it."""
         transport, intake, size = self._transport, self._intake, self._backlog.size
         if transport is None or intake is None or transport.is_closing():
             return
         was_throttled = self._is_throttled
-        self._is_throttled = self._read_paused or size >= BACKLOG_BYTES_MAX
+        self._is_throttled = self._read_paused or size > 0
         if self._is_throttled:
             transport.pause_reading()
         elif was_throttled:
             transport.resume_reading()
-        has_work = not self._read_paused if size else self._eof_waits
+        has_work = not self._read_paused and (size > 0 or self._eof_waits)
         if has_work and not self._is_queued:
             self._is_queued = True
-            intake.later(self._peer.address[0], partial(self._continue, intake))
+            intake.later(self._peer.address[0], partial(self._context.run, self._continue, intake))
 
     def _continue(self, intake: Intake) -> None:
         if intake is not self._intake:  # the stream has ended, or moved to another loop

@@ -1,8 +1,8 @@
 """TLS on any `PushStream`, with `ssl.SSLObject` and two memory BIOs.
 
 The TLS of asyncio and uvloop cannot close only one side, which the snapshot RPC needs. Here, `write_eof`
-sends close_notify, and reading continues. Records are decrypted in the socket's callback and passed on at
-once. OpenSSL verifies the certificate chain, and `client_handshake` the peer's name, before any application
+sends close_notify, and reading continues. Records are decrypted one at a time, when `drivers.intake` has
+time. OpenSSL verifies the certificate chain, and `client_handshake` the peer's name, before any application
 data.
 """
 
@@ -120,7 +120,7 @@ class TlsStream:
     ) -> None:
         self._lower, self.context = lower, context
         self._head, self._record_left = b"", 0
-        """The received part of the next record's header, and the bytes that the present record lacks."""
+        """The received part of the next record's header, and how many bytes the current record lacks."""
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._ssl = context.wrap_bio(
             self._incoming, self._outgoing, server_side=server_side, server_hostname=server_name
@@ -157,9 +157,8 @@ class TlsStream:
         if not self._record_left:
             known = len(self._head)
             head = self._head = self._head + data[start : start + _HEADER_BYTES - known]
-            if (
-                head[0] & _SSL2_BIT
-            ):  # it stays in `_head`, because the ends of records are now unknown
+            # Such a header stays in `_head`, because the ends of records are now unknown.
+            if head[0] & _SSL2_BIT:
                 return min(start + _BLIND_PORTION_BYTES, len(data))
             if len(head) < _HEADER_BYTES:
                 return len(data)
@@ -303,7 +302,7 @@ class TlsStream:
         except ssl.SSLError as error:
             self._flush()
             failure = translate(error)
-            failure.__cause__ = error
+            failure.__cause__ = error.with_traceback(None)  # this frame would form a cycle
             self._fail(failure)
             return
         self._handshaking = False

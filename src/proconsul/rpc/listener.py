@@ -275,14 +275,17 @@ class RpcListener:
             finally:
                 await stream.aclose()  # here, because its transport now belongs to this loop
 
+        async with asyncio.timeout(self._config.handshake_timeout_s):
+            await connection.tcp.flushed()
         async with self._moves, asyncio.timeout(self._config.handshake_timeout_s):
+            if connection.tcp.write_buffer_size:  # waiting for this peer would keep all others out
+                raise StreamError("the peer does not read")
             await connection.tcp.move_to(self._home)
         await self._home.run(serve())
 
     async def _multiplex(self, client: str, stream: PushStream) -> None:
-        await (
-            self._crowd.turn()
-        )  # the session handles bytes that are already there as soon as it begins
+        # The session handles bytes that are already there as soon as it begins.
+        await self._crowd.turn()
         async with TaskScope("rpc-multi") as scope:
 
             def accepted(substream: YamuxStream) -> None:

@@ -1,6 +1,6 @@
 """Runs `core.yamux` on a stream. The streams within it are `yamux_stream.YamuxStream`s.
 
-It is attached directly to the stream below and needs no task: bytes are parsed in the socket's callback,
+It is attached directly to the stream below and needs no task: bytes are parsed as they are delivered,
 and the event loop runs its timers.
 """
 

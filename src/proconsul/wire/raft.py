@@ -37,7 +37,7 @@ _CONFIGURATION_BYTES_MAX: Final = 256 << 10
 """The limit for a list of servers, which is decoded in one call."""
 
 ENTRIES_MAX: Final = 1024
-"""The limit for one AppendEntries. Consul sends 64, and hashicorp/raft refuses a higher setting than this."""
+"""The limit for one AppendEntries. Consul sends 64, and hashicorp/raft allows at most 1,024."""
 
 SERVERS_MAX: Final = 1024
 """The limit for one configuration."""

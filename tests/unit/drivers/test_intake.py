@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
+import struct
 from collections.abc import Callable
 from functools import partial
 from itertools import accumulate, pairwise
@@ -18,6 +20,7 @@ from proconsul.drivers.intake import SLICE_S, Backlog, Intake, running_intake
 from proconsul.drivers.stream import StreamError, memory_pair
 from proconsul.drivers.tcp import Server, TcpStream, connect
 from proconsul.drivers.tls import TlsStream
+from proconsul.drivers.turns import client as current_client
 from proconsul.testing.waiting import until
 
 
@@ -77,6 +80,7 @@ class SlowReceiver:
 
     def __init__(self) -> None:
         self.received: list[bytes | None] = []
+        self.clients: set[object] = set()
         self.now = 0.0
 
     def portion_end(self, _data: bytes, start: int) -> int:
@@ -84,6 +88,7 @@ class SlowReceiver:
 
     def data_received(self, data: bytes) -> None:
         self.received.append(data)
+        self.clients.add(current_client.get())
         self.now += SLICE_S
 
     def eof_received(self) -> None:
@@ -98,7 +103,7 @@ def test_a_turn_handles_one_slow_portion_and_the_end_comes_last(loop: Callable[.
     receiver, counts = SlowReceiver(), [0]
 
     async def handle(stream: TcpStream) -> None:
-        await stream.peek()  # these bytes are in the buffer already, and count nevertheless
+        await stream.peek()  # buffered bytes must be delivered in portions, too
         stream.attach(receiver)
         await asyncio.Event().wait()
 
@@ -119,3 +124,41 @@ def test_a_turn_handles_one_slow_portion_and_the_end_comes_last(loop: Callable[.
     loop(run())
     assert receiver.received == [*(bytes((byte,)) for byte in range(100)), None]
     assert max(later - earlier for earlier, later in pairwise(counts)) <= 2
+
+
+def received_while_busy(receivers: list[SlowReceiver], *, resets: bool) -> None:
+    """Sends ten bytes to each receiver, whose connection was opened for a client of its own."""
+
+    async def attached(listener: socket.socket, receiver: SlowReceiver) -> TcpStream:
+        current_client.set(receiver)
+        stream = await connect(listener.getsockname(), asyncio.get_running_loop().time() + 30)
+        stream.attach(receiver)
+        return stream
+
+    async def run() -> None:
+        running_intake().clock = lambda: sum(receiver.now for receiver in receivers)
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            streams = await asyncio.gather(*(attached(listener, r) for r in receivers))
+            for _ in streams:
+                with listener.accept()[0] as peer:
+                    peer.setsockopt(
+                        socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0)
+                    )
+                    peer.send(b"0123456789")
+        await until(lambda: all(len(receiver.received) >= 10 for receiver in receivers))
+        for stream in streams:
+            stream.abort()
+
+    uvloop.run(run())
+
+
+def test_a_reset_does_not_overtake_bytes_that_wait() -> None:
+    receiver = SlowReceiver()
+    received_while_busy([receiver], resets=True)
+    assert receiver.received[:10] == [b"%d" % digit for digit in range(10)]
+
+
+def test_bytes_that_waited_are_handled_in_the_context_of_their_own_connection() -> None:
+    receivers = [SlowReceiver(), SlowReceiver()]
+    received_while_busy(receivers, resets=False)
+    assert [receiver.clients for receiver in receivers] == [{receiver} for receiver in receivers]

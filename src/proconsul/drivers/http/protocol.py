@@ -57,7 +57,7 @@ class HttpConnection(asyncio.Protocol):
     def __init__(self, server: HttpServer) -> None:
         self._server = server
         self._incoming: Incoming
-        """Made in `connection_made`, since nothing would break its cycles after a failed TLS handshake."""
+        """Made in `connection_made`, because only `connection_lost` breaks its cycles."""
         self._outgoing = Outgoing(server)
         self._phase = Phase.IDLE
         """The phase for which `deadline` was set."""

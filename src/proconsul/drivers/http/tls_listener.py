@@ -45,7 +45,7 @@ class TlsListener:
         self._timeout_s, self._pending_max = handshake_timeout_s, pending_max
         self._pending = Counter[str]()
         """The number of connections whose handshake has not ended, by client."""
-        # The HTTP server limits the connections, and tells clients about that.
+        # The HTTP server limits connections itself, and answers with 429 or 503.
         self.server = Server(self._handle, name="https", max_connections=sys.maxsize)
 
     async def _handle(self, tcp: TcpStream) -> None:
@@ -120,9 +120,9 @@ class _Transport:
             self._protocol.data_received(data)
 
     def eof_received(self) -> None:
+        """Ends the connection, because clients cancel their requests in this way."""
         self._has_eof = True
-        if self._is_closing or not self._protocol.eof_received():
-            self.close()
+        self.close()
 
     def connection_lost(self, _error: StreamError) -> None:
         self._is_lost = True

@@ -35,7 +35,7 @@ _READ_BYTES = 256 * 1024
 _TEXT_BYTES_MAX = 2 * _READ_BYTES
 """The size of the unpacker's buffer. It must hold one read and a configuration, the longest other text."""
 _CHEAP_BYTES_MAX = 256
-"""The first request in a read of up to this size does not wait for a turn, so that heartbeats never wait."""
+"""The first request in a read of up to this size, such as a heartbeat, does not wait for a turn."""
 _ENTRIES = LongList(b"Entries", ENTRIES_MAX, b"Data", ENTRY_BYTES_MAX)
 _REPEATED_BYTES_MAX = 512
 """Messages up to this size, such as heartbeats, are remembered in case they are repeated."""
@@ -175,7 +175,7 @@ class Answers:
         Raises `StreamError`.
         """
         if self._is_broken:
-            raise StreamError("raft connection does not take its answers")
+            raise StreamError("cannot write an answer, because the Raft connection is closed")
         self._waiting.append(answer)
         if answer.done():
             self._write_ready()

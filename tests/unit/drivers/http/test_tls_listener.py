@@ -1,4 +1,4 @@
-"""HTTPS: handshakes are made one after the other and bounded, and connections end cleanly."""
+"""HTTPS: handshakes share the loop's time and are bounded, and connections end cleanly."""
 
 from __future__ import annotations
 
@@ -105,6 +105,29 @@ def test_a_client_that_vanishes_during_its_answer_leaves_no_connection(tmp_path:
         await until(lambda: server.connections == listener.server.connections == 0)
 
     serve(tmp_path, test, body=bytes(20 << 20))
+
+
+def test_a_client_that_closes_its_side_is_not_waited_for(tmp_path: Path) -> None:
+    """Go's clients cancel a blocking query in this way."""
+
+    async def test(server: HttpServer, port: int) -> None:
+        began, ended = asyncio.Event(), asyncio.Event()
+
+        async def wait(_request: object) -> Response:
+            began.set()
+            try:
+                return await asyncio.Future[Response]()
+            finally:
+                ended.set()
+
+        server.handler = wait
+        _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
+        writer.write(b"GET / HTTP/1.1\r\n\r\n")
+        await began.wait()
+        writer.close()
+        await ended.wait()
+
+    serve(tmp_path, test, half_close_grace_s=3600)
 
 
 def test_many_handshakes_at_once_do_not_hold_the_loop(tmp_path: Path) -> None:

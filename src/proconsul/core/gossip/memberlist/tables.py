@@ -19,7 +19,7 @@ _ENCODED_AT_ONCE, _COMPARED_AT_ONCE, _JUDGED_AT_ONCE = 250, 2000, 50
 _MERGED_AT_ONCE, _NEWS_FACTOR = 500, 25
 """How many known rows one step merges. A new or changed row takes 0.1 ms, as long as 25 known rows."""
 _MERGED_PER_CALL = 10
-"""After so many rows, the merge checks whether its step is over."""
+"""After this many rows, the merge checks whether its step is over."""
 _VERSIONS_MAX = 1000
 """How many different versions the nodes of a table may have. Real clusters have two or three."""
 
