@@ -57,7 +57,7 @@ def run(config: AgentConfig, warnings: Sequence[str] = ()) -> int:
     `warnings` are logged only to files and syslog, because the terminal has shown them already.
     """
     if (heap := memory.system_heap()) is not None:
-        heap.configure()
+        heap.share()
     try:
         logs.setup(
             config.log.level,

@@ -23,7 +23,7 @@ BLOCK_BYTES = (2 << 20, 128 << 10)
 """Free areas of at least these sizes are returned without holding the heap."""
 MAPPED_BYTES_MIN = 32 << 20
 """Allocations of this size get pages of their own. glibc raises its limit to this value over time, but not
-once `configure` has set another parameter."""
+once `keep_freed` has set another parameter."""
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 """Parameters of mallopt(3)."""
 
@@ -65,9 +65,12 @@ class GlibcHeap:
         library.sbrk.restype, library.sbrk.argtypes = ctypes.c_void_p, [ctypes.c_ssize_t]
         self._library = library
 
-    def configure(self) -> None:
-        """Leaves the return of memory to `trim`. Call it before threads start, so that they share a heap."""
+    def share(self) -> None:
+        """Makes all threads that start from now on use one heap, which `trim` can reach from any of them."""
         self._library.mallopt(_M_ARENA_MAX, 1)
+
+    def keep_freed(self) -> None:
+        """Leaves the return of memory to `trim`."""
         self._library.mallopt(_M_TRIM_THRESHOLD, -1)
         self._library.mallopt(_M_MMAP_THRESHOLD, MAPPED_BYTES_MIN)
 
@@ -122,6 +125,7 @@ def settle() -> None:
     gc.enable()
     if (heap := system_heap()) is not None:
         heap.trim()
+        heap.keep_freed()  # not earlier, because LMDB's large buffers would get pages that are in use
 
 
 def system_heap() -> GlibcHeap | None:

@@ -15,11 +15,10 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import os
+import mmap
 import sys
 import time
 from contextvars import Context
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from proconsul.drivers.memory import Trimmer, system_heap
@@ -35,7 +34,7 @@ THAW_S = 24 * 3600.0
 THRESHOLDS = (700, 3, 0)
 """For `gc.set_threshold`: a full run for each 3,500 new objects. By default, there would be 80,000."""
 _OLDEST = 2
-_STATM = Path("/proc/self/statm")
+_STATM = "/proc/self/statm"
 
 
 class RuntimeMetrics:
@@ -46,9 +45,7 @@ class RuntimeMetrics:
 
     def __init__(self, metrics: Metrics) -> None:
         self._metrics = metrics
-        self._trimmer = Trimmer(
-            system_heap(), lambda: (resident_bytes() or 0) - (shared_bytes() or 0)
-        )
+        self._trimmer = Trimmer(system_heap(), _own_bytes)
         self._began_ns = self._paused_ns = self._runs = 0
 
     async def run(self) -> None:
@@ -76,9 +73,10 @@ class RuntimeMetrics:
         gauge("consul.runtime.heap_objects", sys.getallocatedblocks())
         gauge("consul.runtime.total_gc_runs", self._runs)
         gauge("consul.runtime.total_gc_pause_ns", self._paused_ns)
-        if (resident := resident_bytes()) is not None:
+        resident, own = _memory_bytes()
+        if resident:
             gauge("consul.runtime.sys_bytes", resident)
-            gauge("consul.runtime.alloc_bytes", resident - (shared_bytes() or 0))
+            gauge("consul.runtime.alloc_bytes", own)
 
     def _collected(self, phase: str, info: dict[str, int]) -> None:
         if phase == "start":
@@ -95,17 +93,18 @@ class RuntimeMetrics:
 
 def resident_bytes() -> int | None:
     """Returns the memory of this process; None if /proc does not report it."""
-    return _memory_bytes(1)
+    return _memory_bytes()[0] or None
 
 
-def shared_bytes() -> int | None:
-    """Returns the part of the memory that belongs to files: programs, libraries and the mapped log."""
-    return _memory_bytes(2)
+def _own_bytes() -> int:
+    return _memory_bytes()[1]
 
 
-def _memory_bytes(column: int) -> int | None:
+def _memory_bytes() -> tuple[int, int]:
+    """Returns the resident memory, and its part without programs, libraries and the mapped log; or zeros."""
     try:
-        pages = int(_STATM.read_text(encoding="ascii").split()[column])
-    except (OSError, IndexError, ValueError):
-        return None
-    return pages * os.sysconf("SC_PAGE_SIZE")
+        with open(_STATM, "rb", buffering=0) as file:
+            _, resident, shared = map(int, file.read(256).split()[:3])
+    except (OSError, ValueError):
+        return 0, 0
+    return resident * mmap.PAGESIZE, (resident - shared) * mmap.PAGESIZE

@@ -98,9 +98,17 @@ class TcpStream(asyncio.BufferedProtocol):
 
     @override
     def buffer_updated(self, nbytes: int) -> None:
-        assert self._intake is not None
+        intake = self._intake
+        assert intake is not None
         self.bytes_received += nbytes
-        self._backlog.append(bytes(self._intake.buffer[:nbytes]))
+        data = intake.buffer[:nbytes].tobytes()
+        if self._receiver is None and intake.left_s > 0 and not self._is_throttled:
+            self._pass_on(
+                data
+            )  # a shortcut for heartbeats: the buffer needs no portions and no clock
+            intake.spend(READ_S + BYTE_S * nbytes)
+            return
+        self._backlog.append(data)
         self._deliver()
 
     @override

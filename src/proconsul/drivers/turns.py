@@ -33,6 +33,8 @@ SLICE_S = 0.002
 _COMMON, _BEHIND, _SPARE = range(3)
 """The shares of time for new work. Clients with waiting work have half a slice of their own. If one client
 uses up the common slice, the other clients share another half slice."""
+CARRIED_FRACTION = 0.25
+"""Less than this part of a slice is carried into later turns, because noticing a turn's end has a cost."""
 WAITING_MAX = 4096
 """How much work may wait for its turn."""
 WAITING_OF_CLIENT_MAX = 1024
@@ -246,7 +248,6 @@ class Turns:
 
     def _at_once(self, steps: Steps[Any]) -> float:
         """Runs steps while this turn has time, and returns how long. Raises `StopIteration` at their end."""
-        self._tick()
         left_s, current = self._left_s, client.get()
         if current in self._clients:
             share = _BEHIND
@@ -265,6 +266,8 @@ class Turns:
         finally:
             used_s = clock() - started
             left_s[share] -= used_s
+            if share != _COMMON or left_s[share] < self._slice_s * (1 - CARRIED_FRACTION):
+                self._tick()
         return used_s
 
     def _postpone(self, steps: Steps[T], used_s: float) -> asyncio.Future[T]:
@@ -312,6 +315,7 @@ class Turns:
             waiting = self._clients[waiting_client] = _Client(floor)
         waiting.works.append(work)
         self._waiting += 1
+        self._tick()
 
     def _turn(self) -> None:
         self._ticking = False

@@ -57,7 +57,8 @@ from proconsul.drivers.memory import GlibcHeap
 from proconsul.drivers.runtime import resident_bytes
 
 heap = GlibcHeap()
-heap.configure()
+heap.share()
+heap.keep_freed()
 heap._trim = lambda _: 0
 thread = threading.Thread(target=lambda: [b"x" * (300_000 + n) for n in range(300)])
 thread.start()

@@ -106,5 +106,5 @@ def test_what_became_garbage_meanwhile_is_found_once_a_day(monkeypatch: pytest.M
 def test_where_proc_does_not_tell(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(runtime, "_STATM", tmp_path / "statm")
     assert resident_bytes() is None
-    (tmp_path / "statm").write_text("1 2 3")
+    (tmp_path / "statm").write_text("3 2 1")
     assert resident_bytes() == 2 * os.sysconf("SC_PAGE_SIZE")
