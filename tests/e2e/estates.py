@@ -51,6 +51,8 @@ _SLOW = re.compile(
     r"timeout|timed out|deadline|failed to contact|no answer"
     # Late heartbeats cause an election.
     r"|leadership|No cluster leader|not the leader|Not ready to serve"
+    # A dialer abandons a handshake that takes longer than its probe, or than that with another gateway.
+    r"|TLS handshake failed: conn=\S+ error=EOF"
     # An agent that started before its token existed remembers that for 30 s.
     r"|update blocked by ACLs",
     re.IGNORECASE,
