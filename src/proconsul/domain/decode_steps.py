@@ -20,7 +20,7 @@ from proconsul.util.errors import WireError
 from proconsul.util.nesting import nesting_of
 from proconsul.util.steps import Steps, Tally
 from proconsul.util.untracked import untracked
-from proconsul.wire.msgpack import size_of_first, unpack
+from proconsul.wire.msgpack import LENGTH_BYTES, size_of_first, unpack
 
 T = TypeVar("T")
 
@@ -50,8 +50,7 @@ _NESTING_MAX = 48
 
 _LISTS = {**dict.fromkeys(range(0x90, 0xA0), 0), 0xDC: 2, 0xDD: 4}
 _MAPS = {**dict.fromkeys(range(0x80, 0x90), 0), 0xDE: 2, 0xDF: 4}
-_TEXTS = {0xC4: 1, 0xC5: 2, 0xC6: 4, 0xD9: 1, 0xDA: 2, 0xDB: 4}
-"""These three map the first byte of a value to the number of bytes that hold its length."""
+"""These map the first byte of a value to the number of bytes that hold its length."""
 _HEADS = bytes((*_LISTS, *_MAPS))
 _TRUNCATED = "malformed msgpack: truncated"
 
@@ -97,7 +96,7 @@ def token_in(data: bytes) -> str:
 
     Raises `WireError`.
     """
-    if data[0] not in _TEXTS:
+    if data[0] not in LENGTH_BYTES:
         return decode(data, _WithToken).text()
     values = view_of(data)  # a config entry: its kind, and then the request
     return decode(values[size_of_first(values) :], _WithToken).text()
@@ -153,7 +152,7 @@ class Reader:
             raise WireError("value nested too deeply")
         start, wanted = self._at, non_optional(type_)
         first, size = self._head()
-        if first in _TEXTS:
+        if first in LENGTH_BYTES:
             self._skip_text(size, wanted, field)
         elif first in _MAPS and isinstance(wanted, type) and issubclass(wanted, msgspec.Struct):
             return (yield from self._struct(size, wanted, depth))
@@ -238,7 +237,7 @@ class Reader:
     def _head(self) -> tuple[int, int]:
         """Reads the first byte and the length of a value that is larger than a piece."""
         first = self._data[self._at] if self._at < len(self._data) else 0
-        width = _TEXTS.get(first, _LISTS.get(first, _MAPS.get(first)))
+        width = LENGTH_BYTES.get(first, _LISTS.get(first, _MAPS.get(first)))
         if width is None or self._at + width >= len(self._data):
             raise WireError(f"{_TRUNCATED}, or a large extension")
         length = self._data[self._at + 1 : self._at + 1 + width]

@@ -71,7 +71,7 @@ class Intake:
         self._waiting: dict[str, deque[Callable[[], None]]] = {}
         """The calls that continue the streams, by host."""
         self._hosts = deque[str](), deque[str]()
-        """The hosts that have not been served yet, and the other waiting ones. Both are used in turn."""
+        """The hosts that have not been served yet, and the other waiting ones. They alternate."""
         self._is_scheduled = False
         self._next = 0
         self.buffer = memoryview(mmap.mmap(-1, READ_BYTES, mmap.MAP_PRIVATE))

@@ -34,7 +34,7 @@ _COMMON, _BEHIND, _SPARE = range(3)
 """The shares of time for new work. Clients with waiting work have half a slice of their own. If one client
 uses up the common slice, the other clients share another half slice."""
 CARRIED_FRACTION = 0.25
-"""Less than this part of a slice is carried into later turns, because noticing a turn's end has a cost."""
+"""A new slice is scheduled only once this part of the last one is used, since scheduling has a cost."""
 WAITING_MAX = 4096
 """How much work may wait for its turn."""
 WAITING_OF_CLIENT_MAX = 1024

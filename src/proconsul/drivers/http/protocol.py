@@ -488,7 +488,7 @@ class HttpConnection(asyncio.Protocol):
         asyncio.get_running_loop().call_later(self._server.limits.linger_s, transport.close)
 
     def _discard(self, data: bytes) -> None:
-        """Ignores bytes of a refused body. Without a pause, uvloop would read 8 MB of each in one turn."""
+        """Ignores bytes of a refused body, and pauses, because uvloop would read 8 MB in one turn."""
         transport = self._outgoing.transport
         is_large = len(data) >= self._server.limits.read_ahead_bytes_max
         if is_large and transport is not None and not transport.is_closing():

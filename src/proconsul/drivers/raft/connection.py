@@ -61,8 +61,6 @@ class Connection:
         """`inbound` is None for connections that this server has opened."""
         self.stream, self._inbound = stream, inbound
         self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, _ITEMS_MAX, _TEXT_BYTES_MAX, _ENTRIES)
-        self._early = b""
-        """The bytes that `answer_begins` has read."""
         self._last_request: tuple[bytes, Request] | None = None
         self._last_answer: tuple[bytes, type[Request], Response | None] | None = None
 
@@ -145,16 +143,11 @@ class Connection:
             size -= len(data)
             yield data
 
-    async def answer_begins(self) -> None:
-        """Waits for the first bytes of the next answer. Raises `StreamError`."""
-        if not self._decoder.buffered and not self._early:
-            self._early = await self._read()
-
     async def answer(self, request: Request) -> Response | None:
         """Returns the answer to `request`. Raises `RemoteError` if it is an error."""
         decoder, data = self._decoder, b""
         if not decoder.buffered:
-            data, self._early = self._early or await self._read(), b""
+            data = await self._read()
             if self._last_answer is not None and self._last_answer[:2] == (data, type(request)):
                 return self._last_answer[2]
             decoder.feed(data)

@@ -42,8 +42,6 @@ class Pipeline:
         self._sent: deque[tuple[AppendEntriesRequest, Callable[[Response | None], None]]] = deque()
         self._wake = asyncio.Event()
         self._expect = asyncio.Event()
-        self._clock, self._expected_at = asyncio.get_running_loop().time, 0.0
-        """When a request was last sent while no other one awaited its answer."""
         self._stream: PushStream | None = None
         """The stream of the connection, once there is one."""
         self.closed = False
@@ -55,7 +53,8 @@ class Pipeline:
         """
         stream = self._stream
         if stream is not None and not self._unsent and not stream.write_paused:
-            self._note_sent((request, done))
+            self._sent.append((request, done))
+            self._expect.set()
             # If the connection is lost, its reader ends, and this request fails with it.
             with contextlib.suppress(StreamError):
                 stream.write_nowait(self._encoder.encode(request))
@@ -89,44 +88,24 @@ class Pipeline:
                 self._wake.clear()
                 await self._wake.wait()
             item = self._unsent.popleft()
-            self._note_sent(item)
+            self._sent.append(item)
+            self._expect.set()
             await connection.stream.write(self._encoder.encode(item[0]))
 
     async def _read(self, connection: Connection) -> None:
-        clock = self._clock
+        clock = asyncio.get_running_loop().time
         with contextlib.closing(TimeLimit()) as limit:
             while True:
-                began = clock()
                 while not self._sent:
-                    await self._idle(connection, limit, clock() + self._timeout_s)
-                    began = self._expected_at
+                    self._expect.clear()
+                    await self._expect.wait()
                 try:
-                    with limit.until(began + self._timeout_s):
+                    with limit.until(clock() + self._timeout_s):
                         response = await connection.answer(self._sent[0][0])
                 except RemoteError as error:
                     log.warning("append entries refused: %s", error)
                     response = None
                 self._sent.popleft()[1](response)
-
-    async def _idle(self, connection: Connection, limit: TimeLimit, deadline: float) -> None:
-        """Waits for the answer to a request that is not sent yet, which saves a wake-up when it is sent."""
-        try:
-            with contextlib.suppress(StreamError), limit.until(deadline):
-                await connection.answer_begins()
-        except TimeoutError:
-            return
-        # If the connection has ended, the next request must fail, so that replication learns of it.
-        while not self._sent:
-            self._expect.clear()
-            await self._expect.wait()
-
-    def _note_sent(
-        self, item: tuple[AppendEntriesRequest, Callable[[Response | None], None]]
-    ) -> None:
-        if not self._sent:
-            self._expected_at = self._clock()
-            self._expect.set()
-        self._sent.append(item)
 
     def fail(self) -> None:
         """Calls `done(None)` for all requests without an answer."""

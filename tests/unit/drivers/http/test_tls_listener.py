@@ -121,11 +121,13 @@ def test_a_client_that_closes_its_side_is_not_waited_for(tmp_path: Path) -> None
                 ended.set()
 
         server.handler = wait
-        _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
         writer.write(b"GET / HTTP/1.1\r\n\r\n")
         await began.wait()
         writer.close()
         await ended.wait()
+        await until(lambda: server.connections == 0)
+        assert await reader.read() == b""
 
     serve(tmp_path, test, half_close_grace_s=3600)
 
