@@ -32,6 +32,8 @@ HEAD_START_S = 0.5
 ATTEMPT_S_MAX = 5.0
 """The time limit of one gateway for the TCP connection and the TLS handshake together."""
 
+_OVERTAKEN = "no answer before that of a gateway which was dialled later"
+
 TlsConnect = Callable[[tuple[str, int], str, str, float], "Awaitable[Stream]"]
 """(gateway address, server name, ALPN name, deadline) -> verified stream. Raises `HopError` without
 datacenter and gateway, which the dialer adds, or another `ProconsulError`."""
@@ -92,6 +94,8 @@ class FederationDialer:
         """Connects through one gateway and reports the result to the locator. Raises `HopError`."""
         loop = asyncio.get_running_loop()
         limit = min(deadline, loop.time() + ATTEMPT_S_MAX)
+        # A late probe of gossip leaves only milliseconds. Its failure says nothing about the gateway.
+        has_fair_time = limit - loop.time() > HEAD_START_S
         name = server_name(to.datacenter, self._domain, "" if to.node == ANY_NODE else to.node)
         labels = (("gateway", str(gateway)), ("datacenter", to.datacenter))
         self._metrics.incr("consul.federation.gateway.dial", 1, labels)
@@ -99,8 +103,8 @@ class FederationDialer:
             stream = await self._connect(gateway.address, name, purpose.alpn, limit)
         except HopError as error:
             self._metrics.incr("consul.federation.gateway.dial_failed", 1, labels)
-            if self._reports:
-                self._locator.failed(gateway, to.datacenter, loop.time())
+            if self._reports and has_fair_time:
+                self._locator.failed(gateway, to.datacenter, loop.time(), error.reason)
             raise HopError(error.hop, to.datacenter, error.reason, str(gateway)) from error
         if self._reports:
             self._locator.worked(gateway, to.datacenter)
@@ -150,7 +154,8 @@ class FederationDialer:
                 labels = (("gateway", str(gateway)), ("datacenter", datacenter))
                 self._metrics.incr("consul.federation.gateway.dial_failed", 1, labels)
                 if self._reports:
-                    self._locator.failed(gateway, datacenter, asyncio.get_running_loop().time())
+                    now = asyncio.get_running_loop().time()
+                    self._locator.failed(gateway, datacenter, now, _OVERTAKEN)
 
 
 async def _quiet(attempt: Awaitable[Stream]) -> Stream | HopError:

@@ -173,12 +173,15 @@ class GatewayLocator:
         self._replication_failures += 1
         self._explain()
 
-    def failed(self, gateway: Gateway, datacenter: str, now: float) -> None:
+    def failed(self, gateway: Gateway, datacenter: str, now: float, reason: str) -> None:
         """Reports that a dial through `gateway` towards `datacenter` failed, so that it is tried last."""
         key = (gateway.address, datacenter)
         if key not in self._failed:
             log.warning(
-                "mesh gateway %s failed towards %s and is now tried last", gateway, datacenter
+                "mesh gateway %s failed towards %s and is now tried last: %s",
+                gateway,
+                datacenter,
+                reason,
             )
         self._failed[key] = now
         if len(self._failed) > 4096:

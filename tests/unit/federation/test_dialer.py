@@ -187,6 +187,19 @@ def test_a_blackhole_costs_a_head_start_and_is_abandoned() -> None:
     run_in_memory(main)
 
 
+def test_a_gateway_is_not_blamed_if_the_caller_left_it_no_time() -> None:
+    async def main() -> None:
+        dialer, locator, _ = make(Net(g1=fails(Hop.TLS, "TLS handshake timed out")), A)
+        now = asyncio.get_running_loop().time
+        (gateway,) = locator.candidates("dc2", now())
+        for left_s, is_blamed in ((0.1, False), (2.0, True)):
+            with pytest.raises(HopError, match="timed out"):
+                await dialer.dial(TO, Purpose.WAN_GOSSIP_STREAM, now() + left_s)
+            assert locator.is_failed(gateway, "dc2", now()) is is_blamed
+
+    run_in_memory(main)
+
+
 def test_the_slow_one_may_still_win() -> None:
     async def main() -> None:
         stream = memory_pair()[0]

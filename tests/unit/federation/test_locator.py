@@ -144,8 +144,8 @@ def test_failed_gateways_are_tried_last_until_they_work_or_time_passes() -> None
     nodes = [gateway_node((f"10.2.0.{i}", 1), node=f"g{i}") for i in range(4)]
     finished(it.update([], nodes))
     one, two, *_ = (Gateway((f"10.2.0.{i}", 1)) for i in range(4))
-    it.failed(one, "dc3", 100.0)
-    it.failed(two, "dc3", 101.0)
+    it.failed(one, "dc3", 100.0, "refused")
+    it.failed(two, "dc3", 101.0, "refused")
     assert it.candidates("dc3", 102.0)[-2:] == [one, two], "longest ago first"
     assert it.is_failed(one, "dc3", 102.0)
     assert not it.is_failed(one, "dc4", 102.0), "towards that datacenter only"
@@ -223,7 +223,7 @@ def test_candidates_are_always_exactly_the_known_gateways(steps: list, target: s
             case _:
                 for gateway in it.candidates(target, now)[:1]:
                     (it.worked if value else it.failed)(
-                        gateway, target, *(() if value else (float(now),))
+                        gateway, target, *(() if value else (float(now), "refused"))
                     )
         finished(it.update(primary, local))
         found = it.candidates(target, now)
