@@ -50,6 +50,7 @@ class RaftInMemory:
     """Raft with a single server. Records what operators change."""
 
     leader = ("i", "127.0.0.1:8300")
+    last_index, last_term, last_contact_s = 3, 1, 0.0
 
     def __init__(self) -> None:
         self.refuses = False
@@ -58,9 +59,6 @@ class RaftInMemory:
 
     def configuration(self) -> tuple[Configuration, int]:
         return Configuration((Server(Suffrage.VOTER, *self.leader),)), 1
-
-    def stats(self) -> dict[str, str]:
-        return {"last_log_index": "3"}
 
     async def remove_server(self, server_id: str, _deadline: float) -> None:
         if self.refuses:

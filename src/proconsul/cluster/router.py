@@ -123,6 +123,8 @@ class Router:
     def __init__(self, local_datacenter: str, rng: Rng) -> None:
         self._local_datacenter, self._rng = local_datacenter, rng
         self._areas: dict[str, dict[str, ServerList]] = {}
+        self.changes = 0
+        """Grows whenever a server is added, changed or removed."""
 
     def add_area(self, area: str, servers: Iterable[ServerMeta] = ()) -> None:
         """Adds an area (LAN or WAN) and its known servers."""
@@ -136,12 +138,14 @@ class Router:
         if server.datacenter not in lists:
             lists[server.datacenter] = ServerList(self._rng)
         lists[server.datacenter].add(server)
+        self.changes += 1
 
     def remove_server(self, area: str, server: ServerMeta) -> None:
         """Removes a server that left."""
         lists = self._areas.get(area, {})
         if (servers := lists.get(server.datacenter)) is not None:
             servers.remove(server.name)
+            self.changes += 1
             if not servers:
                 del lists[server.datacenter]
 

@@ -177,7 +177,7 @@ def decode(data: bytes | memoryview | Raw, type_: type[T]) -> T:
     if len(data) > _MESSAGE_BYTES_MAX:
         raise WireError(f"msgpack message of {len(data)} bytes exceeds {_MESSAGE_BYTES_MAX}")
     try:
-        result: T = _decoder(cast("Any", type_)).decode(data)
+        result: T = _decoder(type_).decode(data)  # type: ignore[arg-type]  # classes are hashable
     except UnicodeDecodeError:
         return _decode_escaped(memoryview(data), type_)
     except (msgspec.MsgspecError, RecursionError) as error:

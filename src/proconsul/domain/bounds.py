@@ -28,6 +28,8 @@ REPEATED_CHARS_MAX = 64 * 1024
 SETTINGS_CHARS_MAX = 1 << 20
 """The limit for the texts in a service's proxy, which may contain Envoy's own configuration."""
 
+_WITHIN_ALL_LIMITS = min(ITEMS_MAX, NAME_CHARS_MAX)
+"""A row with so few items and characters together cannot exceed any limit. Most rows are that small."""
 _KINDS = frozenset({
     c.TYPICAL, c.CONNECT_PROXY, *c.GATEWAY_KINDS, "typical", "api-gateway", "destination", "connect-enabled",
 })  # fmt: skip
@@ -74,6 +76,8 @@ def excess_in_node(node: c.Node, meta_field: str = "Meta") -> str | None:
     """Returns what is too large in a node, or None."""
     meta, addresses = node.meta or {}, node.tagged_addresses or {}
     texts = (*meta, *meta.values(), *addresses, *addresses.values())
+    if len(texts) + len(node.node) + len(node.address) + sum(map(len, texts)) <= _WITHIN_ALL_LIMITS:
+        return None
     return (
         long_name(Node=node.node, Address=node.address)
         or excess(**{meta_field: meta}, TaggedAddresses=addresses)
@@ -87,6 +91,13 @@ def excess_in_service(service: c.NodeService) -> str | None:
     if service.kind not in _KINDS:
         return f"Kind: {go_quote(service.kind)} is unknown, leave it out for an ordinary service"
     chars = len(service.service) + len(service.id) + sum(map(len, service.tags or ()))
+    items = len(service.tags or ()) + len(service.meta or ())
+    if (
+        chars + len(service.address) + items <= _WITHIN_ALL_LIMITS
+        and not addresses
+        and proxy == _NO_PROXY
+    ):
+        return _excess_in_proxy(proxy, service.connect.sidecar_service)
     return (
         excess(
             Tags=service.tags,

@@ -25,8 +25,10 @@ _BYTES = frozenset({"raw_value", "raw_hash"})
 
 def check_loose_fields(struct: msgspec.Struct, path: str = "") -> Steps[None]:
     """Raises `WireError` with the path of the first field that a server could not read."""
-    for name, key in _loose_fields(type(struct)):
+    for name, key, default in _loose_fields(type(struct)):
         value = getattr(struct, name)
+        if value == default:
+            continue
         if isinstance(value, Raw):
             _check_raw(name, value, path + key)
         elif isinstance(value, msgspec.Struct):
@@ -50,10 +52,10 @@ def _check_raw(name: str, value: Raw, path: str) -> None:
 
 
 @cache
-def _loose_fields(type_: type[msgspec.Struct]) -> tuple[tuple[str, str], ...]:
-    """Returns (attribute, name on the wire) of the fields that are loose or contain loose ones."""
+def _loose_fields(type_: type[msgspec.Struct]) -> tuple[tuple[str, str, object], ...]:
+    """Returns (attribute, name on the wire, default) of the fields that are loose or contain loose ones."""
     return tuple(
-        (field.name, field.encode_name)
+        (field.name, field.encode_name, field.default)
         for field in msgspec.structs.fields(type_)
         if field.name.startswith("raw_") or _is_loose(field.type)
     )

@@ -86,7 +86,16 @@ class ReceiveBuffer:
     has closed its side or the stream has failed.
     """
 
-    __slots__ = ("_chunks", "_eof", "_error", "_on_consumed", "_waiter", "on_end", "size")
+    __slots__ = (
+        "_chunks",
+        "_eof",
+        "_error",
+        "_handle",
+        "_on_consumed",
+        "_waiter",
+        "on_end",
+        "size",
+    )
 
     def __init__(self, on_consumed: Callable[[int], None] | None = None) -> None:
         self._chunks: deque[bytes] = deque()
@@ -94,11 +103,15 @@ class ReceiveBuffer:
         self._eof = False
         self._error: StreamError | None = None
         self._waiter: asyncio.Future[None] | None = None
+        self._handle: Callable[[bytes], bool] | None = None
+        """The argument of `read_unhandled`, while that waits."""
         self._on_consumed = on_consumed
         self.on_end: Callable[[], None] | None = None
 
     def feed(self, data: bytes) -> None:
         """Adds bytes from the peer."""
+        if self._handle is not None and self._is_handled(self._handle, data):
+            return
         chunks = self._chunks
         if chunks and len(chunks[-1]) < _MERGE_BELOW:
             chunks[-1] += data
@@ -168,6 +181,17 @@ class ReceiveBuffer:
         self._took(len(chunk))
         return chunk
 
+    async def read_unhandled(self, handle: Callable[[bytes], bool], limit: int) -> bytes:
+        """Does the same as `read`, but first offers arriving bytes to `handle`. Raises its errors.
+
+        If `handle` returns True, the bytes count as read, and the reader goes on waiting.
+        """
+        self._handle = handle
+        try:
+            return await self.read(limit)
+        finally:
+            self._handle = None
+
     async def read_exactly(self, count: int) -> bytes:
         """Returns exactly `count` bytes. Raises `EndOfStream` if the peer closes before."""
         parts: list[bytes] = []
@@ -179,6 +203,20 @@ class ReceiveBuffer:
             parts.append(chunk)
             missing -= len(chunk)
         return parts[0] if len(parts) == 1 else b"".join(parts)
+
+    def _is_handled(self, handle: Callable[[bytes], bool], data: bytes) -> bool:
+        waiter = self._waiter
+        if waiter is None or waiter.done():  # earlier bytes are not read yet
+            return False
+        try:
+            if not handle(data):
+                return False
+        except Exception as error:  # noqa: BLE001 - raised again in the reader
+            if not waiter.done():
+                waiter.set_exception(error)
+        if self._on_consumed is not None:
+            self._on_consumed(len(data))
+        return True
 
     def _at_end(self) -> bool:
         if self._eof:

@@ -22,6 +22,8 @@ SLICE_S = 0.002
 """The time for received bytes in one turn of the loop. The last portion may exceed it."""
 READ_S, BYTE_S = 0.0001, 4e-9
 """The estimated cost of each read and of each byte, for the system call and for the task that it wakes."""
+QUIET_S = 0.05
+"""After this time without a read, nothing is carried over. An idle server thus needs no additional turns."""
 READ_BYTES, SHORT_READ_BYTES = 256 * 1024, 16 * 1024
 """The size of a read while the turn has time left, and after it has run out."""
 
@@ -74,12 +76,20 @@ class Intake:
         """The hosts that have not been served yet, and the other waiting ones. They alternate."""
         self._is_scheduled = False
         self._next = 0
+        self._ended = 0.0
+        """When the last read had been handled."""
         self.buffer = memoryview(mmap.mmap(-1, READ_BYTES, mmap.MAP_PRIVATE))
         """All streams read into it, one after the other. Only the pages that they use need memory."""
 
-    def spend(self, seconds: float) -> None:
-        """Counts time. Small amounts are carried into later turns, since noticing a turn's end has a cost."""
-        self.left_s -= seconds
+    def spend(self, began: float, ended: float, size: int) -> None:
+        """Counts a read of `size` bytes that was handled between two times on `clock`.
+
+        Small amounts are carried into later turns, since noticing the end of a turn has a cost.
+        """
+        if began - self._ended > QUIET_S and not self._is_scheduled:
+            self.left_s = SLICE_S
+        self._ended = ended
+        self.left_s -= ended - began + READ_S + BYTE_S * size
         if self.left_s < SLICE_S / 2:
             self._schedule()
 

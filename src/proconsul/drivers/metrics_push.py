@@ -38,9 +38,10 @@ def lines(interval: Interval, style: Style) -> Iterator[str]:
     """Yields the metrics of one interval in statsd's protocol."""
     for key, value in list(interval.gauges.items()):
         yield from _line(key, style, f"{value:.6f}|g", is_gauge=True)
-    for key, total in list(interval.counters.items()):
-        yield from _line(key, style, f"{total.sum:.6f}|c")
-    for key, total in list(interval.samples.items()):
+    for key, series in list(interval.counters.items()):
+        yield from _line(key, style, f"{series.aggregate().sum:.6f}|c")
+    for key, series in list(interval.samples.items()):
+        total = series.aggregate()
         values = list(total.recent or ())
         rate = f"|@{len(values) / total.count:.6f}" if len(values) < total.count else ""
         for value in values:

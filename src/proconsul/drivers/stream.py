@@ -104,6 +104,14 @@ class PushStream(Stream, Protocol):
         """
         ...
 
+    async def read_unhandled(self, handle: Callable[[bytes], bool], limit: int) -> bytes:
+        """Does the same as `read`, but bytes that arrive while it waits are first offered to `handle`.
+
+        If `handle` returns True, they count as read and the task is not woken, which is a large part of the
+        cost of a short message. `handle` must not block. Its errors are raised here.
+        """
+        ...
+
     def write_nowait(self, data: bytes) -> None:
         """Queues `data` without waiting. Raises `StreamError` if the stream is closed.
 
@@ -186,6 +194,9 @@ class MemoryStream:
             await self.drained.wait()
         if self._closed:
             raise StreamError("stream is closed")
+
+    async def read_unhandled(self, handle: Callable[[bytes], bool], limit: int) -> bytes:
+        return await self._buffer.read_unhandled(handle, limit)
 
     def attach(self, receiver: Receiver) -> None:
         self._receiver = receiver

@@ -15,8 +15,6 @@ from typing_extensions import override
 
 from proconsul.drivers.buffer import ReceiveBuffer, StreamError, WaiterSet
 from proconsul.drivers.intake import (
-    BYTE_S,
-    READ_S,
     SHORT_READ_BYTES,
     Backlog,
     Intake,
@@ -103,10 +101,9 @@ class TcpStream(asyncio.BufferedProtocol):
         self.bytes_received += nbytes
         data = intake.buffer[:nbytes].tobytes()
         if self._receiver is None and intake.left_s > 0 and not self._is_throttled:
-            self._pass_on(
-                data
-            )  # a shortcut for heartbeats: the buffer needs no portions and no clock
-            intake.spend(READ_S + BYTE_S * nbytes)
+            began = intake.clock()
+            self._pass_on(data)  # the buffer needs no portions
+            intake.spend(began, intake.clock(), nbytes)
             return
         self._backlog.append(data)
         self._deliver()
@@ -264,6 +261,9 @@ class TcpStream(asyncio.BufferedProtocol):
             self._backlog.append(unread)
         self._deliver()
 
+    async def read_unhandled(self, handle: Callable[[bytes], bool], limit: int) -> bytes:
+        return await self._buffer.read_unhandled(handle, limit)
+
     def write_nowait(self, data: bytes) -> None:
         if self._transport is None or self._lost or self._closing or self._eof_sent:
             raise StreamError("stream is closed")
@@ -317,7 +317,7 @@ class TcpStream(asyncio.BufferedProtocol):
             while backlog.size and now < until and not (self._read_paused or self._closing):
                 self._pass_on(backlog.take(self._cutter))
                 now = intake.clock()
-            intake.spend(now - began + READ_S + BYTE_S * (size - backlog.size))
+            intake.spend(began, now, size - backlog.size)
             if self._eof_waits and not backlog.size and not self._read_paused:
                 self._pass_on_eof()
         if backlog.size or self._eof_waits or self._is_throttled:

@@ -7,6 +7,7 @@ message. Use that function wherever this cost does not matter.
 from __future__ import annotations
 
 import asyncio
+import math
 from contextvars import Context
 from typing import Self
 
@@ -14,40 +15,48 @@ from typing import Self
 class TimeLimit:
     """`with limit.until(deadline):` cancels its block at the deadline and raises `TimeoutError`.
 
-    Only one block may run at a time. The timer stays set between blocks, so call `close` after the last.
+    Without `until`, a block has no deadline. Only one block may run at a time. The timer stays set between
+    blocks, so call `close` after the last.
     """
 
-    def __init__(self) -> None:
-        self._loop = asyncio.get_running_loop()
+    def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
+        """The default is the running loop, which takes a system call to find."""
+        self._loop = loop or asyncio.get_running_loop()
         self._task: asyncio.Task[object] | None = None
         """The task that is inside the block."""
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = self._deadline = 0.0
-        """Inside a block, `_timer_at <= _deadline`."""
+        self._timer_at = self._deadline = math.inf
+        """Inside a block, `_timer_at <= _deadline`. Without a timer, `_timer_at` is infinite."""
         self._earlier_cancellations = 0
-        self._expired = False
+        self.has_expired = False
 
     def until(self, deadline: float) -> Self:
         """Sets the deadline of the next block, on the event loop's clock."""
         self._deadline = deadline
         return self
 
+    def shorten(self, deadline: float) -> None:
+        """Moves the deadline of the running block forward. A later one changes nothing."""
+        if deadline < self._deadline and not self.has_expired:
+            self._deadline = deadline
+            self._set_timer()
+
     def close(self) -> None:
         """Removes the timer."""
         if self._timer is not None:
             self._timer.cancel()
-            self._timer = None
+            self._timer, self._timer_at = None, math.inf
 
     def __enter__(self) -> None:
         self._task = asyncio.current_task(self._loop)
         assert self._task is not None
-        self._earlier_cancellations, self._expired = self._task.cancelling(), False
-        if self._timer is None or self._deadline < self._timer_at:
+        self._earlier_cancellations, self.has_expired = self._task.cancelling(), False
+        if self._deadline < self._timer_at:
             self._set_timer()
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         task, self._task = self._task, None
-        if self._expired and task is not None:
+        if self.has_expired and task is not None:
             cancelled_by_others = task.uncancel() > self._earlier_cancellations
             if kind is asyncio.CancelledError and not cancelled_by_others:
                 raise TimeoutError from error
@@ -59,11 +68,11 @@ class TimeLimit:
         self._timer = self._loop.call_at(self._timer_at, self._on_timer, context=Context())
 
     def _on_timer(self) -> None:
-        self._timer = None
+        due, self._timer, self._timer_at = self._timer_at, None, math.inf
         if self._task is None:
             return
-        if self._deadline > self._timer_at:
+        if self._deadline > due:
             self._set_timer()
         else:
-            self._expired = True
+            self.has_expired = True
             self._task.cancel()

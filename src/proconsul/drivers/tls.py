@@ -246,6 +246,9 @@ class TlsStream:
         self._lower.resume_reading()
         self._buffer.hand_over(receiver)  # the receiver may pause reading again
 
+    async def read_unhandled(self, handle: Callable[[bytes], bool], limit: int) -> bytes:
+        return await self._buffer.read_unhandled(handle, limit)
+
     def write_nowait(self, data: bytes) -> None:
         if self.failure is not None:
             raise again(self.failure)

@@ -86,6 +86,8 @@ class PooledConnection:
         self.calls = 0
         """The number of calls in progress."""
         self.last_used = now
+        """When the last call ended."""
+        self._clock = asyncio.get_running_loop().time
 
     @property
     def usable(self) -> bool:
@@ -116,6 +118,7 @@ class PooledConnection:
                 return answer
         finally:
             self.calls -= 1
+            self.last_used = self._clock()
             if client is not None:
                 self._give_back(client, healthy=healthy)
 

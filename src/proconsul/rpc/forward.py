@@ -25,6 +25,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode
+from proconsul.drivers.time_limit import TimeLimit
 from proconsul.drivers.turns import BusyError, Turns, budget_s, client
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.expansion import Admission, decoded_answer
@@ -166,7 +167,7 @@ class Forwarder:
             server.turns, self._rights, server.resolve_token_later, acls=config.acls
         )
         self._changed = asyncio.Event()
-        self._under_way: dict[Destination, set[asyncio.Timeout]] = {}
+        self._under_way: dict[Destination, set[TimeLimit]] = {}
 
     def leader_changed(self) -> None:
         """Call this whenever `is_leader`, `is_whole()` or `leader()` may have changed."""
@@ -179,8 +180,7 @@ class Forwarder:
         for to, calls in self._under_way.items():
             if to.address != leader.address:
                 for call in calls:
-                    if not call.expired():
-                        call.reschedule(patience)
+                    call.shorten(patience)
 
     async def dispatch(self, name: str, body: bytes, peer: PeerInfo) -> list[bytes]:
         """Handles a call from the network. Returns the encoded answer in parts."""
@@ -347,22 +347,20 @@ class Forwarder:
         if datacenter not in ("", self._config.datacenter):
             there = partial(self._to_datacenter, method, datacenter, request)
             return await self._forwarded(method, request, body(), there), None
-        loop = asyncio.get_running_loop()
-        give_up = 0.0
+        loop, give_up = asyncio.get_running_loop(), 0.0
         while True:
             changed, began = self._changed, loop.time()
-            deadline = _deadline(request, began)
             try:
                 if self._answers(method, request):
                     return None, await self._here(endpoint, request, source)
-                leader = partial(self._to_leader, method, deadline)
+                leader = partial(self._to_leader, loop, method, _deadline(request, began))
                 return await self._forwarded(method, request, body(), leader), None
             except (ProconsulError, TimeoutError) as error:
                 now, hold_s = loop.time(), self._config.hold_s
                 if not give_up or now - began >= hold_s:
                     give_up = now + hold_s  # a query may have waited at the leader for minutes
                 again = may_repeat(method, error) and not self._server.is_leaving
-                if not again or now >= min(give_up, deadline):
+                if not again or now >= min(give_up, _deadline(request, began)):
                     # No variable may keep the error: the cycle with this frame would keep the request.
                     if error_for_caller(method, error) is error:
                         raise
@@ -387,21 +385,24 @@ class Forwarder:
             return send(body)
         return self._shared.answer((method.name, body), partial(send, body))
 
-    async def _to_leader(self, method: Method, deadline: float, body: bytes) -> bytes:
+    async def _to_leader(
+        self, loop: asyncio.AbstractEventLoop, method: Method, deadline: float, body: bytes
+    ) -> bytes:
         leader = None if self._server.is_leaving else self._server.leader()
         if leader is None or self._server.is_leader:
             raise errors.NoLeaderError
-        superseded = asyncio.timeout(None)  # `leader_changed` sets its time
+        superseded = TimeLimit(loop)  # `leader_changed` sets its time
         calls = self._under_way.setdefault(leader, set())
         calls.add(superseded)
         try:
-            async with superseded:
+            with superseded:
                 return await self._server.send(leader, method.name, body, deadline)
         except TimeoutError:
-            if superseded.expired():
+            if superseded.has_expired:
                 raise TimeoutError(f"{leader.node} does not lead any more") from None
             raise
         finally:
+            superseded.close()
             calls.discard(superseded)
             if not calls and self._under_way.get(leader) is calls:
                 del self._under_way[leader]

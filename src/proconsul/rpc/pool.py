@@ -142,8 +142,6 @@ class ConnectionPool:
     async def _call(
         self, connection: PooledConnection, method: str, body: bytes, deadline: float
     ) -> bytes:
-        loop = asyncio.get_running_loop()
-        connection.last_used = loop.time()
         try:
             return await connection.call(method, body, deadline)
         except TimeoutError:
@@ -151,8 +149,6 @@ class ConnectionPool:
             if not connection.session.closed:
                 connection.session.probe(PROBE_TIMEOUT_S)
             raise
-        finally:
-            connection.last_used = loop.time()
 
     async def _connect(self, to: Destination, deadline: float) -> PooledConnection:
         """Returns a usable connection. If several callers need a new one, they share one dial."""

@@ -32,8 +32,9 @@ ANSWER_BYTES_PER_MESSAGE_S = 4 << 20
 """The peer has `MESSAGE_S` to read an answer, and `MESSAGE_S` more for every 4 MiB of it."""
 DISCARD_S = 5.0
 """How long the rest of a refused request may take to arrive."""
-COUNTED_ANSWER_BYTES = 8192
-"""Smaller unread answers are not counted. They need less memory than their streams, which are limited."""
+COUNTED_REQUEST_BYTES, COUNTED_ANSWER_BYTES = 1024, 8192
+"""Smaller requests and unread answers are not counted. They need less memory than their streams, which
+are limited."""
 _VALUES_HINT = ": raise limits.kv_max_value_size or limits.txn_max_req_len on the servers, too"
 
 Dispatch: TypeAlias = Callable[[str, bytes, PeerInfo], Awaitable[list[bytes]]]
@@ -62,6 +63,8 @@ class RpcServerSession:
         """The time by which the current message must be complete."""
         self._task: asyncio.Task[object] | None = None
         self._abandoned = False
+        self._held = (0, 0)
+        """The last arguments of `_hold`."""
 
     async def serve(self) -> None:
         """Answers until the peer closes. Raises only if it is cancelled from outside."""
@@ -120,11 +123,12 @@ class RpcServerSession:
         if (request := decoder.next()) is None:
             return False
         self._deadline = None
-        method, seq, parts = request
-        self._hold(decoder.held_bytes, sum(map(len, parts)))
+        parts = request.parts
+        size = sum(map(len, parts))
+        self._hold(decoder.held_bytes, size if size >= COUNTED_REQUEST_BYTES else 0)
         body = parts[0] if len(parts) == 1 else await joined(parts)
         parts.clear()
-        await self._send(await self._answer(method, seq, body))
+        await self._send(await self._answer(request.method, request.seq, body))
         return True
 
     async def _send(self, parts: list[bytes]) -> None:
@@ -172,6 +176,9 @@ class RpcServerSession:
 
     def _hold(self, unfinished: int, busy: int) -> None:
         """Reports how many bytes this stream keeps, of unfinished messages and of requests in progress."""
+        if (unfinished, busy) == self._held:
+            return
+        self._held = unfinished, busy
         if isinstance(self._stream, YamuxStream):
             self._stream.hold(unfinished, busy)
         else:

@@ -138,6 +138,9 @@ class YamuxStream:
         self._receiver = receiver
         self._buffer.hand_over(receiver)
 
+    async def read_unhandled(self, handle: Callable[[bytes], bool], limit: int) -> bytes:
+        return await self._buffer.read_unhandled(handle, limit)
+
     def write_nowait(self, data: bytes) -> None:
         self._check()
         if not data:

@@ -10,7 +10,6 @@ import asyncio
 import random
 import time
 from collections.abc import Callable, Coroutine, Iterable
-from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
 from proconsul.cluster.rate import Signal
@@ -33,8 +32,6 @@ if TYPE_CHECKING:
     from proconsul.wire.raft import Server as RaftServer
 
 APPLY_S = 30.0
-_UNCOUNTED = nullcontext()
-"""Stands around writes to rows that no rights depend on."""
 COMMAND_BYTES_MAX = 8 << 20
 """The largest Raft entry. A follower that lags has to receive it within a heartbeat, or it calls an election.
 Consul splits requests above 512 KB, and its own limits keep them far below this."""
@@ -78,6 +75,7 @@ class ServerContext:
         """`spawn(name, coroutine)` starts a task that is cancelled when the server stops."""
         self._raft, self._readiness = raft, readiness
         self._servers_for = servers_for
+        self._clock = asyncio.get_running_loop().time
         self._under_way = WritesUnderWay(self._barrier)
 
     @property
@@ -122,7 +120,7 @@ class ServerContext:
         await self._under_way.settled(rows_of(type_, request, self.store, judged=True))
 
     async def _barrier(self) -> None:
-        await self._raft.barrier(asyncio.get_running_loop().time() + APPLY_S)
+        await self._raft.barrier(self._clock() + APPLY_S)
 
     async def apply(
         self, type_: MessageType, request: Any, *, may_ignore: bool = False, encoded: bytes = b""
@@ -140,10 +138,9 @@ class ServerContext:
                 f"request of {len(data)} bytes is too large: one Raft entry can hold "
                 f"{COMMAND_BYTES_MAX} bytes"
             )
-        deadline = asyncio.get_running_loop().time() + APPLY_S
         rows = rows_of(type_, request, self.store)
-        with self._under_way.making(rows) if rows else _UNCOUNTED:
-            result = await self._raft.apply(data, deadline)
+        write = self._raft.apply(data, self._clock() + APPLY_S)
+        result = await (self._under_way.make(rows, write) if rows else write)
         if isinstance(result, StateError):
             raise result
         return result

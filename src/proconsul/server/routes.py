@@ -41,6 +41,9 @@ class ServerRoutes:
             tokens.known if context.config.acl.enabled else everyone
         )
         self.resolve_token_later = tokens.resolve
+        self._leader: Destination | None = None
+        self._leader_source: object = None
+        """The leader in Raft and the router's changes from which `_leader` was found."""
 
     @property
     def is_leader(self) -> bool:
@@ -53,13 +56,17 @@ class ServerRoutes:
         return self._readiness.has_caught_up()
 
     def leader(self) -> Destination | None:
-        leader = self._raft.leader
+        source = self._raft.leader, self._router.changes
+        if source != self._leader_source:
+            self._leader_source, self._leader = source, self._destination_of(source[0])
+        return self._leader
+
+    def _destination_of(self, leader: tuple[str, str] | None) -> Destination | None:
         if leader is None:
             return None
         host, _, port = leader[1].rpartition(":")
-        if (
-            not port.isdecimal()
-        ):  # without TLS, any client can claim to be the leader, with any address
+        # Without TLS, any client can claim to be the leader, with any address.
+        if not port.isdecimal():
             return None
         address = (host.strip("[]"), int(port))
         datacenter = self._context.datacenter

@@ -10,13 +10,14 @@ needs no field in the commands, which stay as Consul's servers know them.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
-from contextlib import contextmanager
-from typing import Any
+from typing import Any, TypeVar
 
 from proconsul.cluster.rate import Signal
 from proconsul.domain.catalog import DeregisterRequest, HealthCheck, NodeService, RegisterRequest
 from proconsul.domain.messages import MessageType
 from proconsul.state.store import Store
+
+T = TypeVar("T")
 
 WAIT_S = 30.0
 """The longest time that a write may take."""
@@ -51,13 +52,12 @@ class WritesUnderWay:
         else:
             self._of_row.update(dict.fromkeys(rows, self._undecided))
 
-    @contextmanager
-    def making(self, rows: frozenset[Hashable]) -> Iterator[None]:
-        """Marks the rows while a write to them is proposed and applied."""
+    async def make(self, rows: frozenset[Hashable], write: Awaitable[T]) -> T:
+        """Returns the result of `write`, and marks its rows while it is proposed and applied."""
         for row in rows:
             self._rows[row] = self._rows.get(row, 0) + 1
         try:
-            yield
+            return await write
         except BaseException:  # it may still be applied later, although the caller got an error
             self.doubt(rows)
             raise

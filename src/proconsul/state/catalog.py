@@ -11,6 +11,7 @@ from __future__ import annotations
 import sys
 from collections import defaultdict
 from itertools import islice
+from operator import attrgetter
 
 from msgspec.structs import replace
 
@@ -42,6 +43,11 @@ from proconsul.util.steps import ROWS_PER_STEP, Steps
 
 _CHECK_EFFORT = 16
 """The microseconds that a check costs in addition to its changes."""
+_linked_fields = attrgetter(
+    "service", "tags", "address", "tagged_addresses", "kind", "proxy.destination_service_name",
+    "connect.native",
+)  # fmt: skip
+"""Returns everything that `_link_service` reads from an instance."""
 
 
 def service_index(name: str) -> str:
@@ -197,6 +203,7 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
     )
     key = (node.lower(), service.id.lower())
     existing = get_service(tx.t, node, service.id)
+    is_linked = False
     if existing is not None:
         if existing.is_same(row):
             return
@@ -205,24 +212,16 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
             create_index=existing.create_index,
             modify_index=existing.modify_index if tx.preserve else tx.index,
         )
-        _unlink_service(tx, key, existing)
-        if existing.service.lower() != row.service.lower():
+        if not (is_linked := _linked_fields(existing) == _linked_fields(row)):
+            _unlink_service(tx, key, existing)
             tx.touch(("service", existing.service.lower()))
     elif not tx.preserve:
         row = replace(row, create_index=tx.index, modify_index=tx.index)
     tx.t.node_changes(key[0])
     tx.put(tx.group(tx.t.services, key[0]), key[1], row)
-    name = sys.intern(row.service)  # queries compare the names of all instances
-    tx.put(tx.group(tx.t.service_names, row.service.lower()), key, name)
-    for tagged in _tagged(row):
-        tx.put(tx.group(tx.t.service_tags, tagged), key, name)
-    for address in own_addresses(row):
-        tx.put(tx.group(tx.t.service_addresses, address), key, None)
-    if row.kind:
-        tx.put(tx.group(tx.t.service_kinds, row.kind), key, None)
-    target = connect_target(row)
-    if target:
-        tx.put(tx.group(tx.t.connect_names, target), key, name)
+    if not is_linked:
+        _link_service(tx, key, row)
+    if target := connect_target(row):
         tx.touch(("connect", target))
     tx.raise_to(SERVICES, row.modify_index) if tx.preserve else tx.bump(SERVICES)
     tx.touch(SERVICES, ("node-services", key[0]))
@@ -241,6 +240,20 @@ def own_addresses(service: NodeService) -> set[str]:
     """The instance's addresses, tagged ones too, without those of its node."""
     tagged = (service.tagged_addresses or {}).values()
     return {service.address, *(address.address for address in tagged)} - {""}
+
+
+def _link_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None:
+    """Adds an instance to the tables in which queries look it up."""
+    name = sys.intern(row.service)  # queries compare the names of all instances
+    tx.put(tx.group(tx.t.service_names, row.service.lower()), key, name)
+    for tagged in _tagged(row):
+        tx.put(tx.group(tx.t.service_tags, tagged), key, name)
+    for address in own_addresses(row):
+        tx.put(tx.group(tx.t.service_addresses, address), key, None)
+    if row.kind:
+        tx.put(tx.group(tx.t.service_kinds, row.kind), key, None)
+    if target := connect_target(row):
+        tx.put(tx.group(tx.t.connect_names, target), key, name)
 
 
 def _unlink_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None:

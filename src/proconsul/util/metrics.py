@@ -2,14 +2,14 @@
 
 As in Consul, `/v1/agent/metrics` shows the newest finished interval. The last minute is kept. Prometheus gets
 totals since the start. Names are Consul's full names (`consul.rpc.request`), and labels are a tuple of (name,
-value) pairs. An instance is passed to all code that counts. A call costs about 0.5 microseconds. Several
-threads may count: if two of them add to the same value at the same moment, one addition may be lost, but each
-interval is ended only once.
+value) pairs. An instance is passed to all code that counts. Several threads may count: if two of them add
+to the same value at the same moment, an addition may be lost, but each interval is ended only once.
 """
 
 from __future__ import annotations
 
 import math
+import operator
 import re
 from collections import deque
 from collections.abc import Callable
@@ -30,6 +30,8 @@ INTERVAL_S = 10.0
 RETAIN_S = 60.0
 SERIES_MAX = 20_000
 RECENT_VALUES = 256
+PENDING_MAX = 32
+"""How many values of a series are collected before they are added up."""
 PROMETHEUS_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 _QUANTILES = (0.5, 0.9, 0.99)
 _PROMETHEUS_FORBIDDEN = re.compile(r"[^a-zA-Z0-9_:]")
@@ -62,6 +64,15 @@ class Aggregate:
         if self.recent is not None:
             self.recent.append(value)
 
+    def ingest_all(self, values: list[float]) -> None:
+        """Adds at least one value."""
+        self.count += len(values)
+        self.sum += sum(values)
+        self.squares += sum(map(operator.mul, values, values))
+        self.least, self.greatest = min(self.least, *values), max(self.greatest, *values)
+        if self.recent is not None:
+            self.recent.extend(values)
+
     def totals(self) -> tuple[int, float]:
         """Returns the count and the sum since the start."""
         return self.earlier[0] + self.count, self.earlier[1] + self.sum
@@ -78,6 +89,27 @@ class Aggregate:
         return math.sqrt(max(0.0, numerator) / (self.count * (self.count - 1)))
 
 
+class Series:
+    """The values of one name in one interval. They are added up in batches, since a write has seven."""
+
+    __slots__ = ("_aggregate", "pending")
+
+    def __init__(self, aggregate: Aggregate) -> None:
+        self._aggregate = aggregate
+        self.pending: list[float] = []
+
+    def add(self, value: float, times: int) -> None:
+        """Adds a value as often as `times` says, at once."""
+        self._aggregate.ingest(value, times)
+
+    def aggregate(self) -> Aggregate:
+        """Returns the aggregate of all values so far."""
+        values, self.pending = self.pending, []
+        if values:
+            self._aggregate.ingest_all(values)
+        return self._aggregate
+
+
 class Interval:
     """The metrics of `[start, start + INTERVAL_S)`. `start` is in seconds since the Unix epoch."""
 
@@ -85,9 +117,9 @@ class Interval:
 
     def __init__(self, start: float) -> None:
         self.start = start
-        self.counters: dict[_Key, Aggregate] = {}
+        self.counters: dict[_Key, Series] = {}
         self.gauges: dict[_Key, float] = {}
-        self.samples: dict[_Key, Aggregate] = {}
+        self.samples: dict[_Key, Series] = {}
 
 
 class Metrics:
@@ -119,13 +151,25 @@ class Metrics:
         """Adds `value` to a counter."""
         if (notes := counted.current()) is not None and notes.has_room:
             notes.counters.append((self._count, name, value, labels))
-        self._count(name, value, labels, 1)
+        key, interval = (name, labels) if labels else name, self._current
+        series = interval.counters.get(key)
+        if series is None or not interval.start <= self._wall() < self._ends:
+            series = self._counter(key)
+        series.pending.append(value)
+        if len(series.pending) >= PENDING_MAX:
+            series.aggregate()
 
     def sample(self, name: str, value: float, labels: Labels = ()) -> None:
         """Records one value. Consul's timers are in milliseconds."""
         if (notes := counted.current()) is not None and notes.has_room:
             notes.timers.append((self._record, name, labels))
-        self._record(name, value, labels, 1)
+        key, interval = (name, labels) if labels else name, self._current
+        series = interval.samples.get(key)
+        if series is None or not interval.start <= self._wall() < self._ends:
+            series = self._timer(key)
+        series.pending.append(value)
+        if len(series.pending) >= PENDING_MAX:
+            series.aggregate()
 
     def gauge(self, name: str, value: float, labels: Labels = ()) -> None:
         """Sets a value that stays until it is set again."""
@@ -148,7 +192,7 @@ class Metrics:
         """Returns the total of a counter, for tests."""
         key: _Key = (name, labels) if labels else name
         newest = self._newest.counters.get(key)
-        return newest.totals()[1] if newest else 0.0
+        return newest.aggregate().totals()[1] if newest else 0.0
 
     def finished(self, since: float) -> list[Interval]:
         """Returns the finished intervals that began after `since`, the oldest first."""
@@ -185,8 +229,8 @@ class Metrics:
             head = "" if flat in seen else f"# HELP {flat} {flat}\n# TYPE {flat} {kind}\n"
             seen.add(flat)
             if kind == "summary":
-                return head + _quantiles(flat, labels, value)
-            shown = value if kind == "gauge" else value.totals()[1]
+                return head + _quantiles(flat, labels, value.aggregate())
+            shown = value if kind == "gauge" else value.aggregate().totals()[1]
             return f"{head}{flat}{_braces(labels)} {_number(shown)}\n"
 
         newest = self._newest
@@ -215,36 +259,40 @@ class Metrics:
         return rows
 
     def _count(self, name: str, value: float, labels: Labels, times: int) -> None:
-        series, key = self._interval().counters, (name, labels) if labels else name
-        (series.get(key) or self._added(series, self._newest.counters, key, Aggregate())).ingest(
-            value, times
-        )
+        self._counter((name, labels) if labels else name).add(value, times)
 
     def _record(self, name: str, value: float, labels: Labels, times: int) -> None:
-        series, key = self._interval().samples, (name, labels) if labels else name
-        found = series.get(key) or self._added(
-            series, self._newest.samples, key, Aggregate(keep_recent=True)
+        self._timer((name, labels) if labels else name).add(value, times)
+
+    def _counter(self, key: _Key) -> Series:
+        counters = self._interval().counters
+        return counters.get(key) or self._added(counters, self._newest.counters, key, Aggregate())
+
+    def _timer(self, key: _Key) -> Series:
+        samples = self._interval().samples
+        return samples.get(key) or self._added(
+            samples, self._newest.samples, key, Aggregate(keep_recent=True)
         )
-        found.ingest(value, times)
 
     def _added(
         self,
-        series: dict[_Key, Aggregate],
-        newest: dict[_Key, Aggregate],
+        current: dict[_Key, Series],
+        newest: dict[_Key, Series],
         key: _Key,
-        new: Aggregate,
-    ) -> Aggregate:
-        """Returns `new`, and keeps it if there is room. It takes over the totals of its series."""
-        if len(series) >= SERIES_MAX:
+        aggregate: Aggregate,
+    ) -> Series:
+        """Returns a new series, and keeps it if there is room. It takes over the totals of its name."""
+        new = Series(aggregate)
+        if len(current) >= SERIES_MAX:
             self.dropped += 1
             return new
         with self._lock:  # another thread may add the same series
-            if series.setdefault(key, new) is new:
+            if current.setdefault(key, new) is new:
                 if (last := newest.get(key)) is not None:
-                    new.earlier = last.totals()
+                    aggregate.earlier = last.aggregate().totals()
                 if last is not None or len(newest) < SERIES_MAX:
                     newest[key] = new
-        return series[key]
+        return current[key]
 
     def _interval(self) -> Interval:
         now = self._wall()
@@ -279,7 +327,8 @@ def _gauged(name: str, labels: Labels, value: float) -> dict[str, Any]:
     return {"Name": name, "Value": _number(value), "Labels": dict(labels)}
 
 
-def _sampled(name: str, labels: Labels, total: Aggregate) -> dict[str, Any]:
+def _sampled(name: str, labels: Labels, series: Series) -> dict[str, Any]:
+    total = series.aggregate()
     return {
         "Name": name,
         "Count": total.count,

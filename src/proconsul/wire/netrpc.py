@@ -11,9 +11,10 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Generic, NamedTuple, TypeVar
+from typing import Annotated, Generic, NamedTuple, TypeVar
 
 import msgpack
+import msgspec
 
 from proconsul.util.errors import WireError
 
@@ -48,7 +49,7 @@ class TooLargeError(WireError):
         self.method, self.seq = method, seq
 
 
-class Request(NamedTuple):
+class Request(msgspec.Struct, frozen=True):
     """One call. Together, `parts` are its body, which is one msgpack value."""
 
     method: str
@@ -56,7 +57,7 @@ class Request(NamedTuple):
     parts: list[bytes]
 
 
-class Response(NamedTuple):
+class Response(msgspec.Struct, frozen=True):
     """One answer. If `error` is not empty, ignore the `parts` of its body."""
 
     method: str
@@ -116,6 +117,17 @@ class _Limits(NamedTuple):
     header_bytes_max: int
     bytes_max_of: SizeOf | None = None
     text_bytes_max: int | None = None
+
+
+class _Header(msgspec.Struct, rename="pascal", forbid_unknown_fields=True, gc=False):
+    service_method: str = ""
+    seq: Annotated[int, msgspec.Meta(ge=0)] = 0
+    error: str = ""
+
+
+_PAIR = b"\x92"
+"""The start of a list with two items. It turns a header and a body into one value."""
+_SHORT_MESSAGE = msgspec.msgpack.Decoder(tuple[_Header, msgspec.Raw])
 
 
 class _Splitter:
@@ -237,28 +249,52 @@ class MessageDecoder(Generic[T]):
     `request_decoder` and `response_decoder` create it.
     """
 
-    def __init__(self, build: Callable[[Header, list[bytes]], T], limits: _Limits) -> None:
-        self._build = build
+    def __init__(self, build: Callable[[_Header, list[bytes]], T], limits: _Limits) -> None:
+        self._build, self._limits = build, limits
         self._splitter = _Splitter(limits)
-
-    @property
-    def idle(self) -> bool:
-        """True if no message is incomplete."""
-        return self._splitter.idle
+        self._short: T | None = None
+        """A message that arrived alone and in one piece. It precedes everything in the splitter."""
+        self.idle = True
+        """True between two messages, when no bytes are kept."""
 
     @property
     def held_bytes(self) -> int:
-        """The received bytes that `next` has not returned yet, and the fixed memory for parsing them."""
-        return self._splitter.held_bytes
+        """The received bytes that `next` has not parsed yet, and the fixed memory for parsing them."""
+        return 0 if self.idle else self._splitter.held_bytes
 
     def feed(self, data: bytes) -> None:
         """Adds received bytes."""
-        self._splitter.feed(data)
+        if not data:
+            return
+        was_idle, self.idle = self.idle, False
+        if not (was_idle and len(data) <= READ_BYTES and self._take_short(data)):
+            self._splitter.feed(data)
+
+    def _take_short(self, data: bytes) -> bool:
+        """Returns True if `data` is exactly one valid message, as most reads are. That needs no unpacker."""
+        try:
+            header, body = _SHORT_MESSAGE.decode(_PAIR + data)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+            return False
+        bytes_max, header_bytes_max, bytes_max_of, _ = self._limits
+        if bytes_max_of is not None:
+            bytes_max = bytes_max_of(header.service_method)
+        if len(body) > bytes_max or len(data) - len(body) > header_bytes_max:
+            return False
+        self._short = self._build(header, [data[-len(body) :]])
+        return True
 
     def next(self) -> T | None:
         """Returns the next message; None if more bytes are needed."""
-        pair = self._splitter.next()
-        return None if pair is None else self._build(*pair)
+        if self.idle:
+            return None
+        message, self._short = self._short, None
+        if message is None and (pair := self._splitter.next()) is not None:
+            fields, parts = pair
+            header = _Header(_text(fields, "ServiceMethod"), _seq(fields), _text(fields, "Error"))
+            message = self._build(header, parts)
+        self.idle = self._splitter.idle
+        return message
 
 
 def request_decoder(
@@ -281,13 +317,12 @@ def response_decoder(bytes_max: int = MESSAGE_BYTES_MAX) -> MessageDecoder[Respo
     return MessageDecoder(_response, _Limits(bytes_max, 2 * HEADER_TEXT_BYTES_MAX))
 
 
-def _request(header: Header, parts: list[bytes]) -> Request:
-    return Request(_text(header, "ServiceMethod"), _seq(header), parts)
+def _request(header: _Header, parts: list[bytes]) -> Request:
+    return Request(header.service_method, header.seq, parts)
 
 
-def _response(header: Header, parts: list[bytes]) -> Response:
-    method, error = _text(header, "ServiceMethod"), _text(header, "Error")
-    return Response(method, _seq(header), error, parts)
+def _response(header: _Header, parts: list[bytes]) -> Response:
+    return Response(header.service_method, header.seq, header.error, parts)
 
 
 def _text(header: Header, key: str) -> str:

@@ -225,7 +225,7 @@ Response = (
 
 Message = TypeVar("Message", bound=Struct)
 
-_REQUESTS: Final[dict[RpcType, type[Request]]] = {
+_REQUESTS: Final[dict[int, type[Request]]] = {
     RpcType.APPEND_ENTRIES: AppendEntriesRequest,
     RpcType.REQUEST_VOTE: RequestVoteRequest,
     RpcType.INSTALL_SNAPSHOT: InstallSnapshotRequest,
@@ -255,16 +255,19 @@ def encode_response(response: Response | None, error: str = "") -> bytes:
 
 def decode_request(rpc_type: int, value: Any) -> Request:
     """Converts an unpacked body, whose keys are `bytes`, to a request. Raises `WireError`."""
-    try:
-        type_ = _REQUESTS[RpcType(rpc_type)]
-    except ValueError as error:
-        raise WireError(f"unknown raft rpc type {rpc_type}") from error
+    if (type_ := _REQUESTS.get(rpc_type)) is None:
+        raise WireError(f"unknown raft rpc type {rpc_type}")
     return _decode(value, type_)
 
 
 def decode_response(request: Request, value: Any) -> Response | None:
     """Converts an unpacked body to the answer to `request`; None if it is nil. Raises `WireError`."""
     return None if value is None else _decode(value, _RESPONSES[type(request)])
+
+
+def decode_append_response(value: Any) -> AppendEntriesResponse:
+    """Converts an unpacked body to the answer to an AppendEntries. Raises `WireError`."""
+    return _decode(value, AppendEntriesResponse)
 
 
 @cache
@@ -395,7 +398,7 @@ def _entries(value: Any) -> tuple[Entry, ...] | None:
         return None
     if not isinstance(value, list) or len(value) > ENTRIES_MAX:
         raise WireError("raft AppendEntries: Entries is no list, or too long")
-    return tuple(_entry(entry) for entry in value)
+    return tuple(map(_entry, value))
 
 
 _LOG_TYPES: Final[dict[int, LogType]] = {int(kind): kind for kind in LogType}

@@ -7,7 +7,8 @@ additional window in `WINDOW_UPDATE`, an arbitrary value in `PING`, and a reason
 from __future__ import annotations
 
 import struct
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from proconsul.util.errors import WireError
 
@@ -23,7 +24,7 @@ GO_AWAY_NORMAL, GO_AWAY_PROTOCOL_ERROR, GO_AWAY_INTERNAL_ERROR = range(3)
 _HEADER = struct.Struct(">BBHII")
 
 
-class Header(NamedTuple):
+class Header(Struct, frozen=True, gc=False):
     """A frame's header."""
 
     kind: int

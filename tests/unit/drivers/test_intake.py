@@ -32,7 +32,7 @@ def test_a_host_that_begins_to_wait_overtakes_those_that_send_all_the_time() -> 
 
         def serve(host: str) -> None:
             order.append(host)
-            intake.spend(SLICE_S)
+            intake.spend(0.0, SLICE_S, 0)
 
         for host in [f"busy{number}" for number in range(20)] * 5:
             intake.later(host, partial(serve, host))

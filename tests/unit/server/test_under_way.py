@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
+from collections.abc import Hashable
 from typing import Any
 
 import pytest
@@ -34,16 +34,29 @@ class Log:
         self.barriers += 1
 
 
+async def _abandon(writes: WritesUnderWay, rows: frozenset[Hashable]) -> None:
+    """Makes a write whose caller gives up."""
+
+    async def write() -> None:
+        raise TimeoutError
+
+    with pytest.raises(TimeoutError):
+        await writes.make(rows, write())
+
+
 def test_who_is_judged_waits_for_writes_to_the_same_rows_alone() -> None:
     async def main() -> None:
         writes = WritesUnderWay(Log().barrier)
-        with writes.making(ROW):
+
+        async def write() -> asyncio.Task[None]:
             await asyncio.wait_for(writes.settled(frozenset({("node", "other")})), 5)
             judged = asyncio.create_task(writes.settled(ROW))
             for _ in range(10):
                 await asyncio.sleep(0)
             assert not judged.done()
-        await asyncio.wait_for(judged, 5)
+            return judged
+
+        await asyncio.wait_for(await writes.make(ROW, write()), 5)
 
     asyncio.run(main())
 
@@ -54,8 +67,7 @@ def test_a_write_that_nobody_waited_for_is_waited_for_by_a_barrier() -> None:
         writes = WritesUnderWay(log.barrier)
         await writes.settled(ROW)
         assert log.barriers == 1  # former leaders' writes
-        with pytest.raises(TimeoutError), writes.making(ROW):
-            raise TimeoutError
+        await _abandon(writes, ROW)
         await writes.settled(ROW)
         await writes.settled(ROW)
         assert log.barriers == 2
@@ -70,8 +82,7 @@ def test_writes_to_other_rows_that_nobody_waited_for_hold_up_nobody() -> None:
         others = iter(range(10**6))
 
         async def barrier() -> None:
-            with contextlib.suppress(TimeoutError), writes.making(frozenset({next(others)})):
-                raise TimeoutError
+            await _abandon(writes, frozenset({next(others)}))
             await asyncio.sleep(0)
 
         writes = WritesUnderWay(barrier)
@@ -86,8 +97,7 @@ def test_of_very_many_writes_that_nobody_waited_for_no_rows_are_remembered() -> 
         writes = WritesUnderWay(log.barrier)
         await writes.settled(ROW)
         for number in range(DOUBTED_ROWS_MAX + 1):
-            with contextlib.suppress(TimeoutError), writes.making(frozenset({number})):
-                raise TimeoutError
+            await _abandon(writes, frozenset({number}))
         await writes.settled(ROW)
         assert log.barriers == 2
 

@@ -51,7 +51,7 @@ def test_pipelined_requests_in_any_pieces() -> None:
         Request(f"KVS.Get{i}", i, [b"\xdb" + (i * 1000).to_bytes(4, "big") + b"x" * (i * 1000)])
         for i in range(5)
     ]
-    data = b"".join(encode_request(method, seq, body) for method, seq, (body,) in requests)
+    data = b"".join(encode_request(each.method, each.seq, *each.parts) for each in requests)
     for size in (1, 7, 64, len(data)):
         decoder = request_decoder()
         got = []

@@ -50,8 +50,9 @@ def _append(state: State, request: AppendEntriesRequest) -> tuple[bool, bool]:
     log = state.log
     prev = request.prev_log_index
     entries = request.entries or ()
-    if any(entry.index != prev + 1 + i for i, entry in enumerate(entries)):
-        return False, False
+    for index, entry in enumerate(entries, prev + 1):
+        if entry.index != index:
+            return False, False
     if prev > 0 and (prev > log.last_index or not _agrees(state, prev, request.prev_log_term)):
         return False, True
     if _diverges(state, request):
@@ -96,10 +97,9 @@ def _diverges(state: State, request: AppendEntriesRequest) -> bool:
     the snapshot could not have later terms. We would acknowledge such entries without having them.
     """
     log = state.log
-    if (
-        0 < request.prev_log_index < log.snapshot_index
-        and request.prev_log_term > log.snapshot_term
-    ):
+    if request.prev_log_index >= log.snapshot_index:
+        return False
+    if request.prev_log_index and request.prev_log_term > log.snapshot_term:
         return True
     return any(
         entry.term > log.snapshot_term

@@ -368,8 +368,9 @@ class Raft:
         """Returns when `handle_timer` must be called; None if only an input can change anything."""
         if self._leadership is not None:
             return self._leadership.deadline()
-        refusals_until = None if self._pre_vote is None else self._pre_vote.deadline()
-        deadlines = (self._election_at(), refusals_until)
+        if self._pre_vote is None:
+            return self._election_at()
+        deadlines = (self._election_at(), self._pre_vote.deadline())
         return min((at for at in deadlines if at is not None), default=None)
 
     def _election_at(self) -> float | None:

@@ -212,8 +212,10 @@ class Replication:
     def deadline(self) -> float:
         """Returns when `tick` must be called; infinity if never."""
         inflight_max = self._state.config.inflight_max
-        at = min([progress.heartbeat_at for progress in self.progress.values()], default=inf)
+        at = inf
         for progress in self._everyone:
+            if progress.heartbeat_at < at and progress.stop_at is None:
+                at = progress.heartbeat_at
             # Ignore what `tick` cannot act on: while requests await answers, those come first.
             if progress.flow is Flow.PIPELINE:
                 if progress.commit_at is not None and progress.inflight < inflight_max:

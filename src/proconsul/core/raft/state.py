@@ -43,6 +43,8 @@ class State:
     ) -> None:
         self.config, self.rng = config, rng
         self.local_id, self.local_address = local_id, local_address
+        self.candidate_name = local_address.encode()
+        """This server's name in requests. As in hashicorp/raft, it is the address."""
         self.log, self.hard = log, hard
         self.members = Membership()
         self.role = Role.FOLLOWER
@@ -69,11 +71,6 @@ class State:
     def term(self) -> int:
         """The current term."""
         return self.hard.term
-
-    @property
-    def candidate_name(self) -> bytes:
-        """This server's name in requests. As in hashicorp/raft, it is the address."""
-        return self.local_address.encode()
 
     def next_rid(self) -> int:
         """Returns a new request number."""
@@ -189,11 +186,11 @@ class State:
     def take_output(self) -> Output | None:
         """Returns this step's output; None if there is nothing to do."""
         out = self.out
-        if not (out.writes or out.send or out.send_durable or out.commit_index or out.events):
-            return None
-        self.out = Output(out.seq + 1)
         if out.writes or out.send_durable:
             self._unsynced.append([out.seq, self.log.last_index])
+        elif not (out.send or out.commit_index or out.events):
+            return None
+        self.out = Output(out.seq + 1)
         return out
 
     def synced(self, seq: int) -> int:

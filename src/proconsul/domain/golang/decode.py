@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import types
 from functools import cache
-from typing import Any, TypeVar, Union, cast, get_args, get_origin
+from typing import Any, TypeVar, Union, get_args, get_origin
 
 import msgspec
 
@@ -41,6 +41,8 @@ from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.steps import ROWS_PER_STEP, Steps, finished, mapped
 
 T = TypeVar("T")
+_Field = tuple[str, Any, str, type | None]
+"""The attribute, its type, its name for error texts, and the type of JSON values that need no conversion."""
 
 _SNAKE_TYPES = (
     CheckType, CheckDefinition, ConnectProxyConfig, ExposeConfig, ExposePath, MeshGatewayConfig,
@@ -80,29 +82,34 @@ def struct_steps(value: Any, type_: type[T], where: str = "") -> Steps[T]:
         return type_()
     if not isinstance(value, dict):
         raise _mismatch(value, where, f"structs.{type_.__name__}")
-    fields = _fields(cast(Any, type_))
-    anonymous = cast(Any, type_) in _OWN_DECODER
-    prefix = "." if anonymous else f"{type_.__name__}."
-    path = "" if anonymous or not where else where.partition(".")[2] + "."
-    ignored = _IGNORED.get(type_, frozenset())
+    fields = _fields(type_)  # type: ignore[arg-type]  # mypy does not know that classes are hashable
     kwargs: dict[str, Any] = {}
     for at, (key, item) in enumerate(value.items(), 1):
         if not at % ROWS_PER_STEP:
             yield
         found = fields.get(key.lower())
         if found is None:
-            if key.lower() in ignored or is_unset(key, item):
+            if key.lower() in _IGNORED.get(type_, ()) or is_unset(key, item):
                 continue
             raise GoDecodeError(f'json: unknown field "{key}"')
-        name, annotation, shown = found
-        if type(item) is annotation and annotation in _UNCHANGED:
+        name, annotation, shown, plain = found
+        kind: object = type(item)
+        if kind is plain and (kind is not int or 0 <= item < 1 << _INT_BITS):
             kwargs[name] = item
         elif isinstance(item, (dict, list)):
-            kwargs[name] = yield from _value(item, annotation, prefix + path + shown, name)
+            kwargs[name] = yield from _value(item, annotation, _place(type_, where, shown), name)
         elif item is not None:
-            kwargs[name] = _convert(item, annotation, prefix + path + shown, name)
+            kwargs[name] = _convert(item, annotation, _place(type_, where, shown), name)
     yield
     return type_(**kwargs)
+
+
+def _place(type_: type, where: str, field: str) -> str:
+    """Returns the name of a field in Go's error texts. `where` is that of the struct which has it."""
+    if type_ in _OWN_DECODER:
+        return f".{field}"
+    path = where.partition(".")[2] + "." if where else ""
+    return f"{type_.__name__}.{path}{field}"
 
 
 def body_steps(body: bytes, type_: type[T]) -> Steps[T]:
@@ -124,11 +131,11 @@ def has_too_many_fields(value: Any) -> bool:
 
 
 @cache
-def _fields(type_: type) -> dict[str, tuple[str, Any, str]]:
-    """Returns (attribute, type, name for error texts) by the JSON name in lower case."""
-    table: dict[str, tuple[str, Any, str]] = {}
+def _fields(type_: type) -> dict[str, _Field]:
+    """Returns the fields by their JSON names in lower case."""
+    table: dict[str, _Field] = {}
     known = {
-        field.name: (field.name, field.type, field.encode_name)
+        field.name: (field.name, field.type, field.encode_name, _plain_type(field.type))
         for field in msgspec.structs.fields(type_)
     }
     for name, entry in known.items():
@@ -138,6 +145,12 @@ def _fields(type_: type) -> dict[str, tuple[str, Any, str]]:
     for alias, name in _ALIASES.get(type_, {}).items():
         table[alias] = known[name]
     return table
+
+
+def _plain_type(annotation: Any) -> type | None:
+    if annotation in (int, Int64, Uint64):
+        return int
+    return annotation if annotation in _UNCHANGED else None
 
 
 def _value(value: Any, annotation: Any, shown: str, name: str) -> Steps[Any]:

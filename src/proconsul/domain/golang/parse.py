@@ -65,7 +65,8 @@ def json_steps(body: bytes) -> Steps[Any]:
         raise GoDecodeError(f"more than {VALUES_MAX} values in one request")
     if not body.strip():
         raise GoDecodeError("EOF")
-    yield
+    if len(body) > VALUES_AT_ONCE_MAX:
+        yield
     if values <= VALUES_AT_ONCE_MAX:
         try:
             value = msgspec.json.decode(body)

@@ -1,6 +1,8 @@
 """One connection of Raft's transport: a stream with msgpack values and raw bytes.
 
-Idle servers exchange the same bytes again and again. A message that equals the last one is not decoded again.
+Most reads contain exactly one short message. It is decoded in one call and handled at once, without waking
+the task that reads all other messages. Idle servers exchange the same bytes again and again, so a message
+that equals the last one is not even decoded.
 """
 
 from __future__ import annotations
@@ -8,20 +10,24 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 
 from proconsul.drivers.stream import EndOfStream, PushStream, StreamError
 from proconsul.drivers.turns import SLICE_S, Crowd, TurnTime
 from proconsul.drivers.unfinished import Unfinished
-from proconsul.util.errors import RemoteError
-from proconsul.wire.msgpack import as_text
+from proconsul.util.errors import RemoteError, WireError
+from proconsul.wire.msgpack import as_text, unpack_small
 from proconsul.wire.msgpack_long import LongList
 from proconsul.wire.msgpack_stream import StreamDecoder
 from proconsul.wire.raft import (
     ENTRIES_MAX,
     ENTRY_BYTES_MAX,
     MESSAGE_BYTES_MAX,
+    AppendEntriesResponse,
     Request,
     Response,
+    RpcType,
+    decode_append_response,
     decode_request,
     decode_response,
     encode_response,
@@ -37,6 +43,11 @@ _TEXT_BYTES_MAX = 2 * _READ_BYTES
 _CHEAP_BYTES_MAX = 256
 """The first request in a read of up to this size, such as a heartbeat, does not wait for a turn."""
 _ENTRIES = LongList(b"Entries", ENTRIES_MAX, b"Data", ENTRY_BYTES_MAX)
+_SHORT_BYTES_MAX, _SHORT_ITEMS_MAX = 64 * 1024, 64
+"""The size and the number of entries up to which a message is decoded in one call."""
+_APPEND, _NO_ERROR = bytes((RpcType.APPEND_ENTRIES,)), b"\xa0"
+"""The first byte of an AppendEntries, and of an answer that is not an error."""
+_CLOSED = "raft connection closed by peer"
 _REPEATED_BYTES_MAX = 512
 """Messages up to this size, such as heartbeats, are remembered in case they are repeated."""
 
@@ -62,41 +73,47 @@ class Connection:
         self.stream, self._inbound = stream, inbound
         self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, _ITEMS_MAX, _TEXT_BYTES_MAX, _ENTRIES)
         self._last_request: tuple[bytes, Request] | None = None
-        self._last_answer: tuple[bytes, type[Request], Response | None] | None = None
+        self._last_answer: tuple[bytes, AppendEntriesResponse] | None = None
 
     async def _read(self) -> bytes:
         data = await self.stream.read(_READ_BYTES)
         if not data:
-            raise EndOfStream("raft connection closed by peer")
+            raise EndOfStream(_CLOSED)
         return data
 
-    async def request(self, timeout_s: float) -> Request | None:
+    async def request(
+        self, timeout_s: float, at_once: Callable[[Request], bool] = lambda _: False
+    ) -> Request | None:
         """Returns the next request; None if the peer has closed.
 
-        Raises `WireError`, and TimeoutError if it is not complete `timeout_s` after its first byte.
+        Short AppendEntries are offered to `at_once` as they arrive, and are skipped if it returns True.
+        Raises `WireError`, and TimeoutError if a request is not complete `timeout_s` after its first byte.
         """
         decoder, data = self._decoder, b""
-        if not decoder.buffered and not (data := await self.stream.read(_READ_BYTES)):
-            return None
+        if not decoder.buffered:
+            offer = partial(self._offer_request, at_once)
+            if not (data := await self.stream.read_unhandled(offer, _READ_BYTES)):
+                return None
         if self._inbound is not None and not 0 < len(data) <= _CHEAP_BYTES_MAX:
             await self._inbound.turn()
         if data:
-            if self._last_request is not None and self._last_request[0] == data:
-                return self._last_request[1]
             decoder.feed(data)
         (kind,) = decoder.next_raw(1) or b""
         found, value = decoder.next_map()
         if not found:
             async with asyncio.timeout(timeout_s):
-                return decode_request(kind, await self._rest(decoder.next_map))
-        request = decode_request(kind, value)
-        if self._is_one_message(data):
-            self._last_request = data, request
-        return request
+                value = await self._rest(decoder.next_map)
+        return decode_request(kind, value)
 
-    def _is_one_message(self, data: bytes) -> bool:
-        """Returns True if `data`, which began with the last message, is short and has nothing else."""
-        return 0 < len(data) <= _REPEATED_BYTES_MAX and not self._decoder.buffered
+    def _offer_request(self, at_once: Callable[[Request], bool], data: bytes) -> bool:
+        if self._last_request is not None and self._last_request[0] == data:
+            return at_once(self._last_request[1])
+        if (fields := _single_value(data, _APPEND)) is None:
+            return False
+        request = decode_request(RpcType.APPEND_ENTRIES, fields)
+        if len(data) <= _REPEATED_BYTES_MAX:
+            self._last_request = data, request
+        return at_once(request)
 
     async def value(self) -> object:
         """Returns the next msgpack value."""
@@ -145,20 +162,40 @@ class Connection:
 
     async def answer(self, request: Request) -> Response | None:
         """Returns the answer to `request`. Raises `RemoteError` if it is an error."""
-        decoder, data = self._decoder, b""
-        if not decoder.buffered:
-            data = await self._read()
-            if self._last_answer is not None and self._last_answer[:2] == (data, type(request)):
-                return self._last_answer[2]
-            decoder.feed(data)
-        end = decoder.consumed + decoder.buffered
         error = as_text(await self.value())
         response = decode_response(request, await self.value())
         if error:
             raise RemoteError(error)
-        if decoder.consumed == end and self._is_one_message(data):
-            self._last_answer = data, type(request), response
         return response
+
+    async def until_answer(self, at_once: Callable[[AppendEntriesResponse], None]) -> None:
+        """Returns once an answer has begun that must be read with `answer`. Raises `StreamError`.
+
+        All requests must be AppendEntries. Answers that arrive alone are passed to `at_once` in the meantime.
+        """
+        if not self._decoder.buffered:
+            offer = partial(self._offer_answer, at_once)
+            if not (data := await self.stream.read_unhandled(offer, _READ_BYTES)):
+                raise EndOfStream(_CLOSED)
+            self._decoder.feed(data)
+
+    def _offer_answer(self, at_once: Callable[[AppendEntriesResponse], None], data: bytes) -> bool:
+        if self._last_answer is None or self._last_answer[0] != data:
+            if (fields := _single_value(data, _NO_ERROR)) is None:
+                return False
+            self._last_answer = data, decode_append_response(fields)
+        at_once(self._last_answer[1])
+        return True
+
+
+def _single_value(data: bytes, first_byte: bytes) -> object:
+    """Returns the value after `first_byte`; None unless `data` is short and ends exactly with that value."""
+    if len(data) > _SHORT_BYTES_MAX or not data.startswith(first_byte):
+        return None
+    try:
+        return unpack_small(data[1:], _SHORT_ITEMS_MAX)
+    except WireError:
+        return None
 
 
 class Answers:
@@ -169,11 +206,13 @@ class Answers:
         self._waiting: deque[asyncio.Future[tuple[Response | None, str]]] = deque()
         self._is_broken = False
 
-    async def add(self, answer: asyncio.Future[tuple[Response | None, str]]) -> None:
-        """Takes a future with (answer, error text). Returns when the next request may be read.
+    @property
+    def is_full(self) -> bool:
+        """True if no further request may be handled for now."""
+        return len(self._waiting) >= UNANSWERED_MAX or self._stream.write_paused
 
-        Raises `StreamError`.
-        """
+    def add(self, answer: asyncio.Future[tuple[Response | None, str]]) -> None:
+        """Takes a future with (answer, error text). Raises `StreamError`."""
         if self._is_broken:
             raise StreamError("cannot write an answer, because the Raft connection is closed")
         self._waiting.append(answer)
@@ -181,6 +220,9 @@ class Answers:
             self._write_ready()
         else:
             answer.add_done_callback(self._write_ready)
+
+    async def until_room(self) -> None:
+        """Returns when the next request may be handled. Raises `StreamError`."""
         while len(self._waiting) >= UNANSWERED_MAX:
             await asyncio.wait([self._waiting[0]])
         if self._stream.write_paused:

@@ -102,7 +102,8 @@ class Engine:
         """True while another server is asked to lead for that reason."""
         self._hand_over_at = 0.0
         self._retry: asyncio.TimerHandle | None = None
-        self._closed = False
+        self.stopped = False
+        """True if it was closed or halted."""
 
     def start(self, core: Raft) -> None:
         """Starts the machine."""
@@ -113,7 +114,7 @@ class Engine:
 
     async def aclose(self) -> None:
         """Stops, and finishes the present write."""
-        self._closed = True
+        self.stopped = True
         for timer in (self._timer, self._retry):
             if timer is not None:
                 timer.cancel()
@@ -128,7 +129,7 @@ class Engine:
         """Stops voting and answering, because the disk or the state machine has failed."""
         if self.stopped:
             return
-        self._failure = error
+        self._failure, self.stopped = error, True
         if self._timer is not None:
             self._timer.cancel()
         self.applier.fail_all(Halted(f"raft halted: {error}"))
@@ -145,38 +146,34 @@ class Engine:
         if self._hooks.on_leadership is not None:
             self._home.post(self._hooks.on_leadership, self._leading)
 
-    @property
-    def stopped(self) -> bool:
-        """True if it was closed or halted."""
-        return self._closed or self._failure is not None
-
     def running(self) -> Raft:
         """Returns the machine. Raises `Halted`."""
         if self._failure is not None:
             raise Halted(f"raft halted: {self._failure}")
-        if self.core is None or self._closed:
+        if self.core is None or self.stopped:
             raise Halted("raft is not running")
         return self.core
 
     def pump(self) -> None:
         """Executes all outputs of the machine. Callbacks may call it again."""
-        if self._pumping or self.stopped or self.core is None:
+        core = self.core
+        if self._pumping or self.stopped or core is None:
             return
         self._pumping = True
         try:
-            while not self.stopped and (out := self.core.take_output()) is not None:
+            while not self.stopped and (out := core.take_output()) is not None:
                 self._carry_out(out)
         finally:
             self._pumping = False
         if not self.stopped:
-            self._arm_timer()
+            self._arm_timer(core.get_timer())
 
     def _carry_out(self, out: Output) -> None:
         self._dispatch(out.send)
         if not self._store.blocking:
             self._store.write([out])
             self._written([out])
-        elif out.writes or out.send_durable:
+        elif out.send_durable or out.writes:
             self._unwritten.append(out)
             self._write()
         if out.commit_index:
@@ -308,8 +305,7 @@ class Engine:
                 if isinstance(token, asyncio.Future):
                     settle(token, error)
 
-    def _arm_timer(self) -> None:
-        at = self.running().get_timer()
+    def _arm_timer(self, at: float | None) -> None:
         if self._timer is not None:
             # Not `TimerHandle.when`, which uvloop lacks for times in the past.
             if at is not None and self._timer_at <= at and not self._timer.cancelled():

@@ -198,12 +198,17 @@ class RaftNode:
         return self._engine.running().state.log.last_index
 
     @property
+    def last_term(self) -> int:
+        """The term of the last entry in the log or the snapshot."""
+        return self._engine.running().state.log.last_term
+
+    @property
     def last_contact_s(self) -> float | None:
         """Seconds since the last contact with a leader; 0 on the leader, None if there was none."""
         if self.is_leader:
             return 0.0
         heard = self._engine.running().state.last_contact
-        return None if heard is None else max(0.0, asyncio.get_running_loop().time() - heard)
+        return None if heard is None else max(0.0, self._loop.time() - heard)
 
     def measure(self) -> None:
         """Updates the metrics that describe a state. Call it every few seconds."""
@@ -352,15 +357,13 @@ class RaftNode:
         self._check_room()
         if len(self._applier) + len(self._proposals) >= PROPOSALS_MAX:
             raise RaftError("too many raft proposals in progress, try again later")
-        future: asyncio.Future[object] = self._future()
+        future: asyncio.Future[object] = self._loop.create_future()
+        started = self._loop.time()
         if not self._proposals and not self._held:
-            self._gathered, self._gather_until = 1, self._loop.time() + GATHER_S
+            self._gathered, self._gather_until = 1, started + GATHER_S
             self._loop.call_soon(self._flush_proposals)
         self._proposals.append(Proposal(kind, data, future))
-        self._metrics.incr(
-            "consul.raft.apply" if kind is LogType.COMMAND else "consul.raft.barrier"
-        )
-        started = self._loop.time()
+        self._metrics.incr(f"consul.raft.{what}")
         self._deadlines.add(future, deadline, what)
         result = await future
         self._metrics.sample("consul.raft.commitTime", (self._loop.time() - started) * 1000)

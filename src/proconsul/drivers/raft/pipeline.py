@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -11,11 +10,12 @@ from collections.abc import Awaitable, Callable
 from proconsul.drivers.raft.connection import Connection
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PushStream, StreamError
-from proconsul.drivers.time_limit import TimeLimit
-from proconsul.util.errors import ProconsulError, RemoteError
+from proconsul.util.errors import ProconsulError, RemoteError, WireError
 from proconsul.wire.raft import AppendEntriesRequest, Response, encode_request
 
 log = logging.getLogger("proconsul.raft")
+
+_UNASKED = "an answer arrived without a request"
 
 
 class Encoder:
@@ -41,7 +41,9 @@ class Pipeline:
         self._unsent = deque()
         self._sent: deque[tuple[AppendEntriesRequest, Callable[[Response | None], None]]] = deque()
         self._wake = asyncio.Event()
-        self._expect = asyncio.Event()
+        self._clock = asyncio.get_running_loop().time
+        self._waits_since = 0.0
+        """When the first request in `_sent` became the first."""
         self._stream: PushStream | None = None
         """The stream of the connection, once there is one."""
         self.closed = False
@@ -53,14 +55,24 @@ class Pipeline:
         """
         stream = self._stream
         if stream is not None and not self._unsent and not stream.write_paused:
-            self._sent.append((request, done))
-            self._expect.set()
-            # If the connection is lost, its reader ends, and this request fails with it.
-            with contextlib.suppress(StreamError):
-                stream.write_nowait(self._encoder.encode(request))
-            return
-        self._unsent.append((request, done))
-        self._wake.set()
+            self._send(stream, request, done)
+        else:
+            self._unsent.append((request, done))
+            self._wake.set()
+
+    def _send(
+        self,
+        stream: PushStream,
+        request: AppendEntriesRequest,
+        done: Callable[[Response | None], None],
+    ) -> None:
+        if not self._sent:
+            self._waits_since = self._clock()
+        self._sent.append((request, done))
+        try:
+            stream.write_nowait(self._encoder.encode(request))
+        except StreamError:
+            stream.abort()  # the reader ends, and this request fails with it
 
     async def run(self, connection: Connection) -> None:
         """Writes and reads until something fails."""
@@ -69,6 +81,7 @@ class Pipeline:
                 tasks = (
                     scope.spawn("writer", self._ended(self._write(connection))),
                     scope.spawn("reader", self._ended(self._read(connection))),
+                    scope.spawn("time limit", self._ended(self._watch())),
                 )
                 await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -87,25 +100,34 @@ class Pipeline:
             while not self._unsent:
                 self._wake.clear()
                 await self._wake.wait()
-            item = self._unsent.popleft()
-            self._sent.append(item)
-            self._expect.set()
-            await connection.stream.write(self._encoder.encode(item[0]))
+            self._send(connection.stream, *self._unsent.popleft())
+            await connection.stream.drain()
 
     async def _read(self, connection: Connection) -> None:
-        clock = asyncio.get_running_loop().time
-        with contextlib.closing(TimeLimit()) as limit:
-            while True:
-                while not self._sent:
-                    self._expect.clear()
-                    await self._expect.wait()
-                try:
-                    with limit.until(clock() + self._timeout_s):
-                        response = await connection.answer(self._sent[0][0])
-                except RemoteError as error:
-                    log.warning("append entries refused: %s", error)
-                    response = None
-                self._sent.popleft()[1](response)
+        while True:
+            await connection.until_answer(self._answered)
+            if not self._sent:
+                raise WireError(_UNASKED)
+            try:
+                response = await connection.answer(self._sent[0][0])
+            except RemoteError as error:
+                log.warning("append entries refused: %s", error)
+                response = None
+            self._answered(response)
+
+    def _answered(self, response: Response | None) -> None:
+        if not self._sent:
+            raise WireError(_UNASKED)
+        self._waits_since = self._clock()
+        self._sent.popleft()[1](response)
+
+    async def _watch(self) -> None:
+        """Raises TimeoutError once an answer is overdue. This costs less than a timer for each request."""
+        left_s = self._timeout_s
+        while left_s > 0:
+            await asyncio.sleep(left_s)
+            left_s = self._timeout_s - (self._clock() - self._waits_since if self._sent else 0.0)
+        raise TimeoutError
 
     def fail(self) -> None:
         """Calls `done(None)` for all requests without an answer."""

@@ -6,8 +6,12 @@ Callers may be on another loop. They pass in their futures, which get the result
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from heapq import heappop, heappush
+from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct
 
 from proconsul.core.raft.types import ChangePending, RaftError
 from proconsul.drivers.loops import settle
@@ -19,14 +23,10 @@ if TYPE_CHECKING:
     from proconsul.drivers.raft.engine import Engine
     from proconsul.util.metrics import Metrics
 
-import itertools
-from heapq import heappop, heappush
-from typing import Any
-
 _CHANGE_RETRY_S = 0.01
 
 
-class Proposal(NamedTuple):
+class Proposal(Struct, frozen=True):
     """An entry for the log. `future` gets the state machine's result."""
 
     kind: LogType

@@ -10,7 +10,9 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
-from typing import TYPE_CHECKING, BinaryIO, NamedTuple, Protocol
+from typing import TYPE_CHECKING, BinaryIO, Protocol
+
+from msgspec import Struct
 
 from proconsul.core.raft.membership import of_entry
 from proconsul.core.raft.types import SnapshotMeta
@@ -68,14 +70,14 @@ class Fsm(Protocol):
         ...
 
 
-class Committed(NamedTuple):
+class Committed(Struct, frozen=True):
     """An entry to apply, and the future that waits for its result."""
 
     entry: Entry
     future: asyncio.Future[object] | None
 
 
-class Restored(NamedTuple):
+class Restored(Struct, frozen=True):
     """A loaded snapshot that must be put in place."""
 
     meta: SnapshotMeta
@@ -130,7 +132,7 @@ class StateMachine:
                 if isinstance(work, Restored):
                     self._restore(work)
                     waiting.popleft()
-                elif self._apply(work):
+                elif self._apply(work, loop):
                     applied += 1
                     waiting.popleft()
                 # This applies even if nothing waits, because `take` may be called again in this turn.
@@ -152,9 +154,9 @@ class StateMachine:
             self.on_progress = None
             progress()
 
-    def _apply(self, committed: Committed) -> bool:
+    def _apply(self, committed: Committed, loop: asyncio.AbstractEventLoop) -> bool:
         """Does one step of an entry. Returns True if that was its last."""
-        entry, future = committed
+        entry, future = committed.entry, committed.future
         result: object = None
         if entry.type is LogType.COMMAND:
             if self._applying is None:
@@ -170,8 +172,13 @@ class StateMachine:
         elif (configuration := of_entry(entry)) is not None:
             self._configuration, self._configuration_index = configuration, entry.index
         self.index, self.term = entry.index, entry.term
-        if future is not None:
-            settle(future, result)
+        if future is not None and not future.done():
+            if future.get_loop() is loop:
+                future.set_result(
+                    result
+                )  # `settle` would need a system call to find the running loop
+            else:
+                settle(future, result)
         while self._freezing:
             self._freeze(self._freezing.pop())
         return True

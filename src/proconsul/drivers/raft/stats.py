@@ -29,9 +29,6 @@ def collect(state: State, applier: Applier, last_contact_s: float | None) -> dic
         f"{{Suffrage:{s.suffrage.name.capitalize()} ID:{s.id} Address:{s.address}}}"
         for s in latest.servers
     )
-    contact = "never" if last_contact_s is None else "0"
-    if last_contact_s:
-        contact = format_duration(last_contact_s)
     return {
         "state": state.role.value,
         "term": str(state.term),
@@ -50,5 +47,12 @@ def collect(state: State, applier: Applier, last_contact_s: float | None) -> dic
         "latest_configuration_index": str(state.members.latest_index),
         "latest_configuration": f"[{servers}]",
         "num_peers": str(len(ids) - 1 if state.local_id in ids else 0),
-        "last_contact": contact,
+        "last_contact": contact_text(last_contact_s),
     }
+
+
+def contact_text(last_contact_s: float | None) -> str:
+    """Returns the time since the last contact with a leader in hashicorp/raft's format."""
+    if last_contact_s is None:
+        return "never"
+    return format_duration(last_contact_s) if last_contact_s else "0"

@@ -259,19 +259,29 @@ class Transport:
 
 async def _read(connection: Connection, handler: Handler, timeout_s: float) -> None:
     answers, leader = Answers(connection.stream), b""
+
+    def handled(request: Request) -> bool:
+        nonlocal leader
+        if answers.is_full:
+            return False
+        if isinstance(request, AppendEntriesRequest):
+            leader = request.leader
+        answers.add(handler.handle(request))
+        return True
+
     try:
-        while (request := await connection.request(REQUEST_S)) is not None:
-            if isinstance(request, AppendEntriesRequest):
-                leader = request.leader
+        while (request := await connection.request(REQUEST_S, handled)) is not None:
             if isinstance(request, InstallSnapshotRequest):
+                await answers.until_room()
                 result = asyncio.get_running_loop().create_future()
                 chunks = connection.raw(request.size, timeout_s)
                 result.set_result(await handler.install(request, chunks))
                 async for _ in chunks:  # reads the rest, which the handler did not need
                     pass
-                await answers.add(result)
+                answers.add(result)
             else:
-                await answers.add(handler.handle(request))
+                while not handled(request):
+                    await answers.until_room()
     except WireError as error:
         log.error(
             "failed to decode incoming command from %s: %s",

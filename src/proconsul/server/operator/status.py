@@ -8,6 +8,7 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain import operator as op
 from proconsul.domain import options as o
 from proconsul.drivers.raft.node import RaftNode
+from proconsul.drivers.raft.stats import contact_text
 from proconsul.rpc.methods import METHODS, Empty, RaftStats
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.util.address import host_port
@@ -58,11 +59,11 @@ class RaftViews:
 
     def log_position(self) -> RaftStats:
         """Returns how long this server's log is, and when it last heard from the leader."""
-        stats = self._raft.stats()
+        raft = self._raft
         return RaftStats(
-            last_contact=stats.get("last_contact", ""),
-            last_index=int(stats.get("last_log_index", "0")),
-            last_term=int(stats.get("last_log_term", "0")),
+            last_contact=contact_text(raft.last_contact_s),
+            last_index=raft.last_index,
+            last_term=raft.last_term,
         )
 
 

@@ -108,10 +108,10 @@ def _series(intervals: Sequence[Interval], name: str, unit: str, metric: str) ->
     for interval in intervals:
         if unit == "1/s":
             counter = interval.counters.get(metric)
-            value: float | None = counter.sum / INTERVAL_S if counter else 0.0
+            value: float | None = counter.aggregate().sum / INTERVAL_S if counter else 0.0
         else:
             timer = interval.samples.get(metric)
-            value = timer.mean() if timer else interval.gauges.get(metric)
+            value = timer.aggregate().mean() if timer else interval.gauges.get(metric)
         if value is not None:
             points.append((int(interval.start), round(value, 3)))
     return reports.Series(name, unit, points)

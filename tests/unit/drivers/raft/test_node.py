@@ -241,9 +241,7 @@ def test_a_state_machine_that_fails_halts_the_server(tmp_path: Path) -> None:
     asyncio.run(run())
 
 
-def test_a_timer_that_is_due_already_is_armed_twice_under_uvloop(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_timer_that_is_due_already_is_armed_twice_under_uvloop() -> None:
     """uvloop's `call_at` gives a handle without `when` for a time that is past."""
 
     async def scenario() -> None:
@@ -251,13 +249,11 @@ def test_a_timer_that_is_due_already_is_armed_twice_under_uvloop(
         node = RaftNode(config, fsm, Transport(nowhere), MemoryStore(), MemorySnapshotStore())
         await node.start()
         engine = node._engine
-        monkeypatch.setattr(engine.running(), "get_timer", lambda: 0.0)
-        engine._arm_timer()
+        engine._arm_timer(0.0)
         first = engine._timer
-        engine._arm_timer()
+        engine._arm_timer(0.0)
         assert first is not None
         assert engine._timer is first
-        monkeypatch.undo()
         await node.aclose()
 
     uvloop.run(scenario())

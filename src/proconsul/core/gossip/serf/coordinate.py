@@ -9,6 +9,7 @@
 from __future__ import annotations
 
 import math
+import operator
 from collections import deque
 from collections.abc import Sequence
 from typing import Final
@@ -43,7 +44,7 @@ class Coordinate(msgspec.Struct, frozen=True):
     def valid(self) -> bool:
         """True if all parts are finite."""
         parts = (*self.vec, self.error, self.adjustment, self.height)
-        return all(math.isfinite(part) for part in parts)
+        return all(map(math.isfinite, parts))
 
     def distance_to(self, other: Coordinate) -> float:
         """Returns the estimated round-trip time in seconds. Both must have the same number of dimensions."""
@@ -133,7 +134,7 @@ class CoordinateClient:
         self, to: Sequence[float], source: Sequence[float]
     ) -> tuple[list[float], float]:
         """Returns the direction and the distance; a random direction and 0 for two equal points."""
-        difference = [a - b for a, b in zip(to, source, strict=True)]
+        difference = list(map(operator.sub, to, source))
         if (magnitude := math.hypot(*difference)) > _ZERO:
             return [part / magnitude for part in difference], magnitude
         difference = [self._rng.random() - 0.5 for _ in to]
