@@ -5,7 +5,7 @@ Clients do not load this module, since it brings most of the program.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 from proconsul.agent.call_limit import CallLimit
@@ -47,11 +47,11 @@ class ServerCore:
         if not is_wan:
             self.on_lan_event(event)
 
-    async def rpc(self, method: str, request: Any) -> Any:
+    def rpc(self, method: str, request: Any) -> Coroutine[Any, Any, Any]:
         """Does the same as `call`, but refuses calls above the limits for clients."""
         self.limit.admit()
         self._request_limits.admit(METHODS[method])
-        return await self.server.call(method, request)
+        return self.server.call(method, request)
 
     def try_rpc(self, method: str, request: Any) -> Any | None:
         """The answer, if it follows from our own state at once."""

@@ -21,6 +21,8 @@ from proconsul.wire.netrpc import PART_BYTES, encode_request, response_decoder
 
 RESPONSE_BYTES_MAX = 256 * 1024 * 1024
 """An answer may contain a whole catalog."""
+PROBE_TIMEOUT_S = 3.0
+"""After a call timed out, the server must answer a ping within this time."""
 
 S = TypeVar("S", bound=PushStream)
 
@@ -116,6 +118,11 @@ class PooledConnection:
                 answer = await client.call(method, body)
                 healthy = True
                 return answer
+        except TimeoutError:
+            # A slow call, or a broken route? Packets may be dropped silently, so check the connection.
+            if not self.session.closed:
+                self.session.probe(PROBE_TIMEOUT_S)
+            raise
         finally:
             self.calls -= 1
             self.last_used = self._clock()

@@ -87,11 +87,11 @@ class Admission:
         Sets the current `client`. Raises `BusyError`, `DomainError` if the token may not send a request of
         this size, and `WireError` if the request is malformed or would be unreadable in the log.
         """
-        client.set((host,))
-        if self._acls and _is_counted(method, body):
-            self._identify(host, await self._token_in(body))
         with Account(self._memory) as account:
-            request = await self._decoded(method, body, account)
+            if _is_counted(method, body) or not is_plain(body):
+                request = await self._decoded(method, body, host, account)
+            else:  # The tasks of streams are paced already.
+                request = finished(_checked(body, method, None))
             self._identify(host, getattr(request, "token", ""))
             if not account.size or not getattr(request, "min_query_index", 0):
                 return await answer(request, body)
@@ -113,17 +113,21 @@ class Admission:
         """Sets the current `client`. Unknown tokens count as none, or each would get a share of its own."""
         if self._acls and token and self._cached_authorizer(token) is None:
             token = ""
-        client.set(caller(host, token, acls=self._acls))
+        if client.get() != (current := caller(host, token, acls=self._acls)):
+            client.set(current)
 
-    async def _decoded(self, method: Method, body: bytes, account: Account) -> Any:
+    async def _decoded(self, method: Method, body: bytes, host: str, account: Account) -> Any:
+        client.set((host,))
         if _is_counted(method, body):
+            if self._acls:
+                self._identify(host, await self._token_in(body))
             tally = Tally()
             tally.size = 2 * len(body) - FREE_BYTES  # the body, and its texts once more
             account.grow_to(tally.size, client.get())
             steps = account.charged(_checked(body, method, tally), tally, client.get())
         else:
             steps = _checked(body, method, None)
-        if is_plain(body):  # the tasks of streams are paced already
+        if is_plain(body):
             return finished(steps)
         async with self._decoding.slot() if len(body) > QUEUED_BYTES_MIN else nullcontext():
             request = await self._turns.run(steps)

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
@@ -283,11 +283,22 @@ class Forwarder:
             return msgspec.structs.replace(request, datacenter=primary)
         return request
 
-    async def _here(self, endpoint: Endpoint, request: Any, source: tuple[str, int] | None) -> Any:
+    def _here(
+        self, endpoint: Endpoint, request: Any, source: tuple[str, int] | None
+    ) -> Coroutine[Any, Any, Any]:
+        """Answers on this server, with the rights of the request's token."""
         if not endpoint.needs_token or (
             endpoint.resolves is not None and not endpoint.resolves(request)
         ):
-            return await self._handled(endpoint, request, Call(NOBODY, source))
+            return self._handled(endpoint, request, Call(NOBODY, source))
+        if not endpoint.method.is_read and (known := self._rights(getattr(request, "token", ""))):
+            return self._handled(endpoint, request, Call(known, source))
+        return self._authorized(endpoint, request, source)
+
+    async def _authorized(
+        self, endpoint: Endpoint, request: Any, source: tuple[str, int] | None
+    ) -> Any:
+        """Resolves the token before the handler runs, and again after a blocking query."""
         server, token = self._server, getattr(request, "token", "")
         refusal: errors.DomainError | None = None
         try:
@@ -325,11 +336,13 @@ class Forwarder:
     async def _handled(self, endpoint: Endpoint, request: Any, call: Call) -> Any:
         timer = _TIMERS.get(endpoint.method.name)
         started = time.perf_counter()  # `timing.timed` would cost every write a generator
-        before = budget_s.set(endpoint.cost.computing_s)
+        limit_s = endpoint.cost.computing_s
+        before = None if budget_s.get() == limit_s else budget_s.set(limit_s)
         try:
             return await endpoint.handler(request, call)
         finally:
-            budget_s.reset(before)
+            if before is not None:
+                budget_s.reset(before)
             if timer is not None:
                 self._metrics.sample(timer, (time.perf_counter() - started) * 1000)
 

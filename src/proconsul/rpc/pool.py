@@ -31,8 +31,6 @@ IDLE_STREAMS_MAX = 32
 DIAL_TIMEOUT_S = 10.0
 BROKEN_MAX = 1024
 """How many servers are remembered because their connection broke."""
-PROBE_TIMEOUT_S = 3.0
-"""After a call timed out, the server must answer a ping within this time."""
 
 Key: TypeAlias = Destination
 
@@ -72,7 +70,15 @@ class ConnectionPool:
         if len(body) > (size_max := request_bytes_max(method)):  # our servers would refuse it
             raise RemoteError(str(TooLargeError(method, 0, size_max)))
         try:
-            return await self._rpc(to, method, body, deadline)
+            connection = self._connections.get(to)
+            if connection is not None and connection.usable:
+                try:
+                    return await connection.call(method, body, deadline)
+                except TransportError as error:
+                    # The peer may have closed the session long ago without our noticing.
+                    if not error.safe_to_retry:
+                        raise
+            return await (await self._connect(to, deadline)).call(method, body, deadline)
         except RemoteError:
             raise
         except TimeoutError:
@@ -126,29 +132,6 @@ class ConnectionPool:
             connection.session.abort()
 
     # -- inner workings
-
-    async def _rpc(self, to: Destination, method: str, body: bytes, deadline: float) -> bytes:
-        connection = self._connections.get(to)
-        if connection is not None and connection.usable:
-            try:
-                return await self._call(connection, method, body, deadline)
-            except TransportError as error:
-                # The peer may have closed the session long ago without our noticing.
-                if not error.safe_to_retry:
-                    raise
-        connection = await self._connect(to, deadline)
-        return await self._call(connection, method, body, deadline)
-
-    async def _call(
-        self, connection: PooledConnection, method: str, body: bytes, deadline: float
-    ) -> bytes:
-        try:
-            return await connection.call(method, body, deadline)
-        except TimeoutError:
-            # A slow call, or a broken route? Packets may be dropped silently, so check the connection.
-            if not connection.session.closed:
-                connection.session.probe(PROBE_TIMEOUT_S)
-            raise
 
     async def _connect(self, to: Destination, deadline: float) -> PooledConnection:
         """Returns a usable connection. If several callers need a new one, they share one dial."""

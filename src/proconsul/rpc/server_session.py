@@ -128,17 +128,17 @@ class RpcServerSession:
         self._hold(decoder.held_bytes, size if size >= COUNTED_REQUEST_BYTES else 0)
         body = parts[0] if len(parts) == 1 else await joined(parts)
         parts.clear()
-        await self._send(await self._answer(request.method, request.seq, body))
+        answer = await self._answer(request.method, request.seq, body)
+        self._stream.write_nowait(answer[0])
+        if len(answer) > 1 or self._stream.write_paused:
+            await self._send_rest(answer)
         return True
 
-    async def _send(self, parts: list[bytes]) -> None:
-        """Writes an answer. Raises `StreamError`, also if the peer does not read it in time."""
-        self._stream.write_nowait(parts[0])
-        if len(parts) > 1 or self._stream.write_paused:
-            await self._send_rest(parts)
-
     async def _send_rest(self, parts: list[bytes]) -> None:
-        """Writes all parts but the first as the peer reads them, and counts their memory meanwhile."""
+        """Writes all parts but the first as the peer reads them, and counts their memory meanwhile.
+
+        Raises `StreamError`, also if the peer does not read them in time.
+        """
         stream, size = self._stream, sum(map(len, parts))
         if size >= COUNTED_ANSWER_BYTES:
             # The parts in the middle are rows, which all callers with the same answer share.
@@ -169,8 +169,8 @@ class RpcServerSession:
         self._hold(0, 0)
         text = str(error) + (_VALUES_HINT if methods.has_values(error.method) else "")
         with suppress(StreamError, TimeoutError):
-            await self._send([encode_response(error.method, error.seq, b"", text)])
             async with asyncio.timeout(DISCARD_S):
+                await stream.write(encode_response(error.method, error.seq, b"", text))
                 while left > 0 and (data := await stream.read()):
                     left -= len(data)
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any
 
 from proconsul.core.yamux.session import SessionClosedError
 from proconsul.drivers.buffer import ReceiveBuffer, StreamError, WaiterSet, again
@@ -88,8 +88,8 @@ class YamuxStream:
         """Returns the first byte without consuming it, or None if the peer has closed."""
         return await self._buffer.peek()
 
-    async def read(self, limit: int = 65536) -> bytes:
-        return await self._buffer.read(limit)
+    def read(self, limit: int = 65536) -> Coroutine[Any, Any, bytes]:
+        return self._buffer.read(limit)
 
     async def read_exactly(self, count: int) -> bytes:
         return await self._buffer.read_exactly(count)

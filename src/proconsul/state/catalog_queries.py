@@ -174,6 +174,10 @@ class CatalogQueries:
 
     # --- one row as it is now, for those who decide on a write
 
+    def node_row(self, name: str) -> Node | None:
+        """Returns a node, without the index and the watch that `node` adds."""
+        return self._tables().nodes.get(name.lower())
+
     def instance(self, node: str, service_id: str) -> NodeService | None:
         """A service of a node; both names in any case of letters, as writes find them."""
         return get_service(self._tables(), node, service_id)

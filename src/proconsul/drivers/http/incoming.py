@@ -38,13 +38,17 @@ class Phase(Enum):
     BODY = auto()
 
 
+_IDLE, _HEADERS, _BODY = Phase.IDLE, Phase.HEADERS, Phase.BODY
+"""Looking up a member of an enum is slow."""
+
+
 class Incoming:
     """Parses what one client sends. The connection takes `requests` and `refusal` from it."""
 
     __slots__ = (
-        "_announced", "_body", "_header_bytes", "_kept", "_left", "_limits", "_parser",
-        "_received", "_request", "_server", "_url", "expects", "peer", "phase", "refusal",
-        "requests",
+        "_announced", "_body", "_body_max", "_header_bytes", "_kept", "_left", "_limits",
+        "_parser", "_received", "_request", "_server", "_url", "expects", "peer", "phase",
+        "refusal", "requests",
     )  # fmt: skip
 
     def __init__(self, server: HttpServer, kept: Callable[[OSError | None], None]) -> None:
@@ -64,6 +68,7 @@ class Incoming:
         self._url = b""
         self._header_bytes = 0
         self._body: bytes | bytearray = b""
+        self._body_max = 0
         self._received = 0
         """How many bytes of the body have arrived, including those in a file."""
         self._left = 0
@@ -119,7 +124,7 @@ class Incoming:
                 self.refuse(plain_error(400))
         except httptools.HttpParserError:
             self.refuse(plain_error(400))
-        if self.phase is Phase.HEADERS:
+        if self.phase is _HEADERS:
             self._header_bytes += len(data)
             if self._header_bytes > self._limits.header_bytes_max:
                 self.refuse(plain_error(431))
@@ -145,7 +150,7 @@ class Incoming:
     # -- called by the parser
 
     def on_message_begin(self) -> None:
-        self.phase = Phase.HEADERS
+        self.phase = _HEADERS
         self._url = b""
         self._announced = []
         self._header_bytes = 0
@@ -162,7 +167,7 @@ class Incoming:
         request = Request(parser.get_method().decode("ascii"), self._url, self.peer)
         request.keep_alive = parser.should_keep_alive()
         self._request = request
-        self.phase = Phase.BODY
+        self.phase = _BODY
         size, headers = len(self._url), request.headers
         for name, value in self._announced:
             size += len(name) + len(value) + 4
@@ -184,7 +189,7 @@ class Incoming:
         self._received += len(body)
         if self._left:
             self._left -= len(body)
-        if self._received > self._body_max(spooled=request.spool is not None):
+        if self._received > self._body_max:
             self.refuse(plain_error(413))
         elif request.spool is not None:
             request.spool.feed(body)
@@ -197,7 +202,7 @@ class Incoming:
 
     def on_message_complete(self) -> None:
         request, self._request = self._request, None
-        self.phase = Phase.IDLE
+        self.phase = _IDLE
         if request is None or self.refusal is not None:
             return
         if self._body:
@@ -207,14 +212,12 @@ class Incoming:
 
     # -- bodies
 
-    def _body_max(self, *, spooled: bool) -> int:
-        return self._limits.spooled_bytes_max if spooled else self._limits.body_bytes_max
-
     def _announce_body(self, request: Request, *, expects: bool) -> None:
         spools, admit = self._server.spools, self._server.admit
         spooled = spools is not None and spools(request)
         refusal = admit(request) if admit is not None else None
-        if refusal is None and request.content_length > self._body_max(spooled=spooled):
+        self._body_max = self._limits.spooled_bytes_max if spooled else self._limits.body_bytes_max
+        if refusal is None and request.content_length > self._body_max:
             refusal = plain_error(413)
         elif refusal is None and spooled:
             refusal = self._open_spool(request)

@@ -235,7 +235,8 @@ class HttpConnection(asyncio.Protocol):
             self._unread -= len(chunk) + CHUNK_COST_BYTES
             self._at = 0
             self._receive(chunk, start)
-            self._resume_reading()
+            if self._paused_reading:
+                self._resume_reading()
         else:
             self._proceed()
 
@@ -284,7 +285,7 @@ class HttpConnection(asyncio.Protocol):
         """Sets the time limit for the present phase."""
         incoming, limits = self._incoming, self._server.limits
         self._phase = incoming.phase
-        if self._phase is Phase.IDLE:
+        if self._phase is _IDLE:
             self.deadline = self._server.now() + limits.idle_timeout_s
         elif self._phase is Phase.HEADERS:
             self.deadline = self._server.now() + limits.header_timeout_s

@@ -238,7 +238,10 @@ class HttpServer:
         self._turn_comes = False
         later, self._later = self._later, {}
         for connection in later:
-            self._waiting.setdefault(connection.client, OrderedDict())[connection] = None
+            client = connection.client
+            if (connections := self._waiting.get(client)) is None:
+                connections = self._waiting[client] = OrderedDict()
+            connections[connection] = None
         self._until = time.perf_counter() + TURN_S
         while self._waiting and time.perf_counter() < self._until:
             client, connections = self._waiting.popitem(last=False)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 
 from msgspec import Struct, field
@@ -22,6 +23,7 @@ from proconsul.drivers.loops import EventLoop
 from proconsul.drivers.raft import stats
 from proconsul.drivers.raft.applier import Applier, Fsm
 from proconsul.drivers.raft.engine import Engine, Hooks
+from proconsul.drivers.raft.gathering import Gathering
 from proconsul.drivers.raft.loading import load
 from proconsul.drivers.raft.requests import Deadlines, Proposal, Requests
 from proconsul.drivers.raft.snapshots import FileSnapshotStore, Snapshot
@@ -48,12 +50,6 @@ T = TypeVar("T")
 
 PROPOSALS_MAX = 65536
 """How many calls of `apply` and `barrier` may be in progress."""
-GATHER_S = 0.01
-"""How long a proposal may wait for others, as long as each turn of the event loop brings more.
-
-A busy server answers a few requests at a time. If each few were replicated separately, the server and its
-followers would do up to half as much work again.
-"""
 
 
 class RestoreUndecided(RaftError):
@@ -114,12 +110,9 @@ class RaftNode:
         self._deadlines = Deadlines()
         self._unverified: list[asyncio.Future[bool]] = []
         """Callers of `verify_leader` for whom the quorum has not been asked yet."""
-        self._proposals: list[Proposal] = []
-        self._gathered, self._gather_until = 0, 0.0
-        """The number of proposals in the last turn of the loop, and when to stop waiting for more."""
+        submit = partial(self._own.post, self._requests.propose)
+        self._gathering = Gathering(submit, partial(len, self._applier))
         self._closed = False
-        self._held = 0
-        """Restores in progress. Proposals wait until they have ended."""
 
     # -- life cycle
 
@@ -309,13 +302,8 @@ class RaftNode:
         that is unknown at the deadline. After any other `RaftError`, nothing has changed.
         """
         future: asyncio.Future[object] = self._future()
-        self._held += 1
-        try:
+        with self._gathering.held():
             await self._own.run(self._snapshotter.restore(index, source, future))
-        finally:
-            self._held -= 1
-            if self._proposals:
-                self._flush_proposals()
         try:
             await self._wait(future, deadline, "restore")
         except RaftError as error:
@@ -355,14 +343,11 @@ class RaftNode:
             self._engine.running()
             raise NotLeader(self.leader)
         self._check_room()
-        if len(self._applier) + len(self._proposals) >= PROPOSALS_MAX:
+        if len(self._applier) + len(self._gathering.proposals) >= PROPOSALS_MAX:
             raise RaftError("too many raft proposals in progress, try again later")
         future: asyncio.Future[object] = self._loop.create_future()
         started = self._loop.time()
-        if not self._proposals and not self._held:
-            self._gathered, self._gather_until = 1, started + GATHER_S
-            self._loop.call_soon(self._flush_proposals)
-        self._proposals.append(Proposal(kind, data, future))
+        self._gathering.add(Proposal(kind, data, future))
         self._metrics.incr(f"consul.raft.{what}")
         self._deadlines.add(future, deadline, what)
         result = await future
@@ -374,18 +359,6 @@ class RaftNode:
         full = self._engine.full
         if full is not None and not self._engine.handing_over:
             raise DiskFull(str(full))
-
-    def _flush_proposals(self) -> None:
-        """Passes on the collected proposals. A single proposal never waits."""
-        if self._held or not self._proposals:
-            return
-        count = len(self._proposals)
-        if count > self._gathered and self._loop.time() < self._gather_until:
-            self._gathered = count
-            self._loop.call_soon(self._flush_proposals)
-            return
-        proposals, self._proposals = self._proposals, []
-        self._own.post(self._requests.propose, proposals)
 
     async def _change(
         self, change: Change, server_id: str, address: str, deadline: float, prev_index: int

@@ -345,8 +345,11 @@ class HttpApi:
             refuse_other_places(ask)
         if token and not self.agent.access.has_been_valid(token):
             token = ""  # otherwise every invented token would count as another client
-        client.set(caller(request.peer[0], token, acls=acls))
-        budget_s.set(route.cost.computing_s)
+        # Most requests are like the last one on their connection, and setting copies the context.
+        if client.get() != (current := caller(request.peer[0], token, acls=acls)):
+            client.set(current)
+        if budget_s.get() != route.cost.computing_s:
+            budget_s.set(route.cost.computing_s)
         if len(request.body) > COUNTED_BYTES_MIN:
             return self._ask_large(route, ask)
         return route.handler(self, ask)

@@ -56,12 +56,12 @@ class CatalogWriter:
         names = [service.service]
         if service.kind == c.CONNECT_PROXY:
             names.append(service.proxy.destination_service_name)
-        for name in names:
-            # Queries ignore case, so an instance of `DB` gets requests for `db`, too.
+        # Queries ignore case, so an instance of `DB` gets requests for `db`, too.
+        required = {*names, *map(self._catalog.spelled, names)}
+        if (stored := self._catalog.instance(node, service.id)) is not None:
+            required.add(stored.service)
+        for name in required:
             require(self._authorizer.service_write(name))
-            require(self._authorizer.service_write(self._catalog.spelled(name)))
-        stored = self._catalog.instance(node, service.id)
-        require(stored is None or self._authorizer.service_write(stored.service))
 
     def vet_check_id(self, node: str, check_id: str, service_id: str) -> None:
         """Requires the right to write the service or node whose check has this ID now.
@@ -86,7 +86,7 @@ def vet_register(
     if authorizer.is_unrestricted():
         return
     writer = CatalogWriter(authorizer, catalog)
-    node = catalog.node(request.node).value
+    node = catalog.node_row(request.node)
     if node is None or _changes_node(request, node):
         writer.vet_node(request.node, request.id)
     if request.service is not None:
