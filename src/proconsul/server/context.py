@@ -17,7 +17,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.server.large_values import LargeValues
-from proconsul.server.under_way import WritesUnderWay, rows_of
+from proconsul.server.under_way import AWAITED_ONLY_WITH_ACLS, WritesUnderWay, rows_of
 from proconsul.state.errors import StateError
 
 if TYPE_CHECKING:
@@ -138,7 +138,8 @@ class ServerContext:
                 f"request of {len(data)} bytes is too large: one Raft entry can hold "
                 f"{COMMAND_BYTES_MAX} bytes"
             )
-        rows = rows_of(type_, request, self.store)
+        is_awaited = self.config.acl.enabled or type_ not in AWAITED_ONLY_WITH_ACLS
+        rows = rows_of(type_, request, self.store) if is_awaited else None
         write = self._raft.apply(data, self._clock() + APPLY_S)
         result = await (self._under_way.make(rows, write) if rows else write)
         if isinstance(result, StateError):

@@ -24,6 +24,8 @@ WAIT_S = 30.0
 DOUBTED_ROWS_MAX = 4096
 """If more rows are in doubt, all rows count as such."""
 _NO_ROWS: frozenset[Hashable] = frozenset()
+AWAITED_ONLY_WITH_ACLS = frozenset({MessageType.REGISTER, MessageType.DEREGISTER, MessageType.TXN})
+"""Only checks of rights wait for the rows of these commands. Without ACLs, nobody needs to know them."""
 
 
 class WritesUnderWay:

@@ -224,12 +224,12 @@ class Leadership:
     def commit(self, now: float) -> None:
         """Advances the commit index to what a quorum has."""
         state, index = self._state, self._replication.commitment.index
-        if index <= state.commit_index:
+        if (count := index - state.commit_index) <= 0:
             return
         if state.commit(index) and not has_vote(state.members.committed, state.local_id):
             self._deposed = True
             return
-        self._replication.committed(now)
+        self._replication.committed(count, now)
 
     # -- inner workings
 

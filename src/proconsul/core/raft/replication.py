@@ -24,6 +24,9 @@ REFUSALS_MAX = 4
 """A follower that refused this many appends gets a snapshot, if there is one that goes beyond its log."""
 HEARTBEATS_MAX = 3
 """Heartbeats to one follower that await an answer: the timer's, and those for verifications."""
+BUSY_ENTRIES_MIN, BUSY_FACTOR = 5, 3
+"""After a commit of this many entries, a message with only the commit index waits this many times as long.
+The leader is busy, so the next entries will probably carry the index."""
 SILENCE_S = 0.1875
 """The longest time without a message to an idle follower. It does not depend on the heartbeat timeout.
 
@@ -97,12 +100,13 @@ class Replication:
         for progress in self.progress.values():
             self._heartbeat(progress, now)
 
-    def committed(self, now: float) -> None:
-        """Plans to tell the followers about the new commit index."""
+    def committed(self, count: int, now: float) -> None:
+        """Plans to tell the followers that `count` more entries are committed."""
         state = self._state
+        delay_s = state.config.commit_timeout_s * (BUSY_FACTOR if count >= BUSY_ENTRIES_MIN else 1)
         for progress in self._everyone:
             if progress.commit_sent < state.commit_index and progress.commit_at is None:
-                progress.commit_at = now + state.config.commit_timeout_s
+                progress.commit_at = now + delay_s
 
     # -- answers
 
