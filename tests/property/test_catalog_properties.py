@@ -164,3 +164,24 @@ def test_a_session_gives_back_all_its_locks(behavior: str, locks: list[tuple[str
     for prefix in ("a", "b", "a/", "/"):
         found, wanted = (finished(one.kv.entries(prefix)) for one in (at_once, expected))
         assert (found.index, found.value) == (wanted.index, wanted.value)
+
+
+@pytest.mark.parametrize(
+    "field", ["service", "kind", "proxy", "connect", "tags", "address", "tagged_addresses"]
+)
+@_SETTINGS
+@given(_services, _services)
+def test_a_changed_instance_is_found_like_a_new_one(
+    field: str, old: NodeService, other: NodeService
+) -> None:
+    new = replace(replace(old, **{field: getattr(other, field)}), id=old.id, port=1)
+    changed = _store([("n", old, ""), ("n", new, "")]).tables
+    fresh = _store([("n", new, "")]).tables
+    for name in (
+        "service_names",
+        "service_tags",
+        "service_addresses",
+        "service_kinds",
+        "connect_names",
+    ):
+        assert getattr(changed, name) == getattr(fresh, name)

@@ -29,7 +29,7 @@ SETTINGS_CHARS_MAX = 1 << 20
 """The limit for the texts in a service's proxy, which may contain Envoy's own configuration."""
 
 _WITHIN_ALL_LIMITS = min(ITEMS_MAX, NAME_CHARS_MAX)
-"""A row with so few items and characters together cannot exceed any limit. Most rows are that small."""
+"""A row cannot exceed any limit if its items and characters add up to at most this number, as most do."""
 _KINDS = frozenset({
     c.TYPICAL, c.CONNECT_PROXY, *c.GATEWAY_KINDS, "typical", "api-gateway", "destination", "connect-enabled",
 })  # fmt: skip

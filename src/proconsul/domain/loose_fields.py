@@ -27,7 +27,7 @@ def check_loose_fields(struct: msgspec.Struct, path: str = "") -> Steps[None]:
     """Raises `WireError` with the path of the first field that a server could not read."""
     for name, key, default in _loose_fields(type(struct)):
         value = getattr(struct, name)
-        if value == default:
+        if value == default:  # defaults are always readable
             continue
         if isinstance(value, Raw):
             _check_raw(name, value, path + key)

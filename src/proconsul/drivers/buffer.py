@@ -104,13 +104,13 @@ class ReceiveBuffer:
         self._error: StreamError | None = None
         self._waiter: asyncio.Future[None] | None = None
         self._handle: Callable[[bytes], bool] | None = None
-        """The argument of `read_unhandled`, while that waits."""
+        """The callback of the waiting `read_unhandled`, or None."""
         self._on_consumed = on_consumed
         self.on_end: Callable[[], None] | None = None
 
     def feed(self, data: bytes) -> None:
         """Adds bytes from the peer."""
-        if self._handle is not None and self._is_handled(self._handle, data):
+        if self._handle is not None and self._try_handle(self._handle, data):
             return
         chunks = self._chunks
         if chunks and len(chunks[-1]) < _MERGE_BELOW:
@@ -204,16 +204,16 @@ class ReceiveBuffer:
             missing -= len(chunk)
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
-    def _is_handled(self, handle: Callable[[bytes], bool], data: bytes) -> bool:
-        waiter = self._waiter
-        if waiter is None or waiter.done():  # earlier bytes are not read yet
+    def _try_handle(self, handle: Callable[[bytes], bool], data: bytes) -> bool:
+        # No variable may keep the waiter, because it would form a cycle with an error of `handle`.
+        if self._waiter is None or self._waiter.done():  # earlier bytes are not read yet
             return False
         try:
             if not handle(data):
                 return False
         except Exception as error:  # noqa: BLE001 - raised again in the reader
-            if not waiter.done():
-                waiter.set_exception(error)
+            if not self._waiter.done():
+                self._waiter.set_exception(error)
         if self._on_consumed is not None:
             self._on_consumed(len(data))
         return True

@@ -23,7 +23,7 @@ SLICE_S = 0.002
 READ_S, BYTE_S = 0.0001, 4e-9
 """The estimated cost of each read and of each byte, for the system call and for the task that it wakes."""
 QUIET_S = 0.05
-"""After this time without a read, nothing is carried over. An idle server thus needs no additional turns."""
+"""After this time without a read, the budget is reset, so that an idle server needs no additional turns."""
 READ_BYTES, SHORT_READ_BYTES = 256 * 1024, 16 * 1024
 """The size of a read while the turn has time left, and after it has run out."""
 

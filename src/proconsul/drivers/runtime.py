@@ -32,8 +32,8 @@ SLOW_NS = 2_000_000
 THAW_S = 24 * 3600.0
 """How often a full run checks all objects again."""
 THRESHOLDS = (2000, 0, 0)
-"""For `gc.set_threshold`: a full run for each 6,000 new objects. By default, there would be 80,000. The first
-number is above the objects of a few dozen requests in progress, which therefore cause no run."""
+"""For `gc.set_threshold`: a full run for each 6,000 new objects. By default, there would be 80,000. A few
+dozen requests in progress hold fewer than 2,000 objects, so they cause no run."""
 _OLDEST = 2
 _STATM = "/proc/self/statm"
 

@@ -107,8 +107,8 @@ class PushStream(Stream, Protocol):
     async def read_unhandled(self, handle: Callable[[bytes], bool], limit: int) -> bytes:
         """Does the same as `read`, but bytes that arrive while it waits are first offered to `handle`.
 
-        If `handle` returns True, they count as read and the task is not woken, which is a large part of the
-        cost of a short message. `handle` must not block. Its errors are raised here.
+        If `handle` returns True, they count as read and the task is not woken. Waking it is a large part
+        of the cost of a short message. `handle` must not block. Its errors are raised here.
         """
         ...
 

@@ -15,12 +15,12 @@ from typing import Self
 class TimeLimit:
     """`with limit.until(deadline):` cancels its block at the deadline and raises `TimeoutError`.
 
-    Without `until`, a block has no deadline. Only one block may run at a time. The timer stays set between
-    blocks, so call `close` after the last.
+    Blocks have no deadline before the first `until` or `shorten`. Only one block may run at a time. The timer
+    stays set between blocks, so call `close` after the last.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
-        """The default is the running loop, which takes a system call to find."""
+        """Uses the running loop by default. Passing `loop` saves a system call."""
         self._loop = loop or asyncio.get_running_loop()
         self._task: asyncio.Task[object] | None = None
         """The task that is inside the block."""
@@ -29,6 +29,7 @@ class TimeLimit:
         """Inside a block, `_timer_at <= _deadline`. Without a timer, `_timer_at` is infinite."""
         self._earlier_cancellations = 0
         self.has_expired = False
+        """True if the current or last block has reached its deadline."""
 
     def until(self, deadline: float) -> Self:
         """Sets the deadline of the next block, on the event loop's clock."""
@@ -36,7 +37,7 @@ class TimeLimit:
         return self
 
     def shorten(self, deadline: float) -> None:
-        """Moves the deadline of the running block forward. A later one changes nothing."""
+        """Makes the running block end at `deadline`, unless its deadline is already earlier."""
         if deadline < self._deadline and not self.has_expired:
             self._deadline = deadline
             self._set_timer()

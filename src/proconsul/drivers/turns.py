@@ -71,6 +71,12 @@ def caller(address: str, token: str, *, acls: bool) -> Hashable:
     return (address, token) if token else ANONYMOUS
 
 
+def set_if_changed(variable: ContextVar[T], value: T) -> None:
+    """Sets a variable. That copies the context, and most requests on a connection have the same values."""
+    if variable.get() != value:
+        variable.set(value)
+
+
 @contextmanager
 def unlimited() -> Iterator[None]:
     """Removes the time limit for work that is done once for many requests."""

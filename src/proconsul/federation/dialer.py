@@ -32,7 +32,7 @@ HEAD_START_S = 0.5
 ATTEMPT_S_MAX = 5.0
 """The time limit of one gateway for the TCP connection and the TLS handshake together."""
 
-_OVERTAKEN = "no answer before that of a gateway which was dialled later"
+_OVERTAKEN = "no answer yet, although a gateway that was dialled later has answered"
 
 TlsConnect = Callable[[tuple[str, int], str, str, float], "Awaitable[Stream]"]
 """(gateway address, server name, ALPN name, deadline) -> verified stream. Raises `HopError` without
@@ -91,10 +91,12 @@ class FederationDialer:
     async def dial_through(
         self, gateway: Gateway, to: Destination, purpose: Purpose, deadline: float
     ) -> Stream:
-        """Connects through one gateway and reports the result to the locator. Raises `HopError`."""
+        """Connects through one gateway and reports the result to the locator. Raises `HopError`.
+
+        A failure is not reported if the dial had no more than `HEAD_START_S`, as a late gossip probe may.
+        """
         loop = asyncio.get_running_loop()
         limit = min(deadline, loop.time() + ATTEMPT_S_MAX)
-        # A late probe of gossip leaves only milliseconds. Its failure says nothing about the gateway.
         has_fair_time = limit - loop.time() > HEAD_START_S
         name = server_name(to.datacenter, self._domain, "" if to.node == ANY_NODE else to.node)
         labels = (("gateway", str(gateway)), ("datacenter", to.datacenter))

@@ -29,7 +29,7 @@ from proconsul.domain.loose_fields import check_loose_fields
 from proconsul.drivers.fair_slots import FairSlots
 from proconsul.drivers.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
 from proconsul.drivers.slices import in_slices
-from proconsul.drivers.turns import Turns, caller, client
+from proconsul.drivers.turns import Turns, caller, client, set_if_changed
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.util.steps import Steps, Tally, finished
@@ -90,7 +90,7 @@ class Admission:
         with Account(self._memory) as account:
             if _is_counted(method, body) or not is_plain(body):
                 request = await self._decoded(method, body, host, account)
-            else:  # The tasks of streams are paced already.
+            else:  # A short, plain body is decoded at once. The tasks of streams are paced already.
                 request = finished(_checked(body, method, None))
             self._identify(host, getattr(request, "token", ""))
             if not account.size or not getattr(request, "min_query_index", 0):
@@ -113,8 +113,7 @@ class Admission:
         """Sets the current `client`. Unknown tokens count as none, or each would get a share of its own."""
         if self._acls and token and self._cached_authorizer(token) is None:
             token = ""
-        if client.get() != (current := caller(host, token, acls=self._acls)):
-            client.set(current)
+        set_if_changed(client, caller(host, token, acls=self._acls))
 
     async def _decoded(self, method: Method, body: bytes, host: str, account: Account) -> Any:
         client.set((host,))

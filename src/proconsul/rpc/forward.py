@@ -291,8 +291,10 @@ class Forwarder:
             endpoint.resolves is not None and not endpoint.resolves(request)
         ):
             return self._handled(endpoint, request, Call(NOBODY, source))
-        if not endpoint.method.is_read and (known := self._rights(getattr(request, "token", ""))):
-            return self._handled(endpoint, request, Call(known, source))
+        if not endpoint.method.is_read and (
+            authorizer := self._rights(getattr(request, "token", ""))
+        ):
+            return self._handled(endpoint, request, Call(authorizer, source))
         return self._authorized(endpoint, request, source)
 
     async def _authorized(

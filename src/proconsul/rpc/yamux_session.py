@@ -194,7 +194,7 @@ class YamuxSession:
         """Adds to the bytes that a stream keeps. Negative numbers mean that it keeps less."""
         self._unfinished += unfinished
         self._busy += busy
-        if self.core.failure is not None:
+        if self.closed:
             return
         if self._everywhere is not None and unfinished:
             self._everywhere.hold(self, self._unfinished)

@@ -138,10 +138,10 @@ class ServerContext:
                 f"request of {len(data)} bytes is too large: one Raft entry can hold "
                 f"{COMMAND_BYTES_MAX} bytes"
             )
-        is_awaited = self.config.acl.enabled or type_ not in AWAITED_ONLY_WITH_ACLS
-        rows = rows_of(type_, request, self.store) if is_awaited else None
+        marks_rows = self.config.acl.enabled or type_ not in AWAITED_ONLY_WITH_ACLS
+        rows = rows_of(type_, request, self.store) if marks_rows else None
         write = self._raft.apply(data, self._clock() + APPLY_S)
-        result = await (self._under_way.make(rows, write) if rows else write)
+        result = await (self._under_way.track(rows, write) if rows else write)
         if isinstance(result, StateError):
             raise result
         return result

@@ -43,7 +43,7 @@ class ServerRoutes:
         self.resolve_token_later = tokens.resolve
         self._leader: Destination | None = None
         self._leader_source: object = None
-        """The leader in Raft and the router's changes from which `_leader` was found."""
+        """The values of `raft.leader` and `router.changes` for which `_leader` was computed."""
 
     @property
     def is_leader(self) -> bool:

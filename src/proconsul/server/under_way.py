@@ -25,7 +25,7 @@ DOUBTED_ROWS_MAX = 4096
 """If more rows are in doubt, all rows count as such."""
 _NO_ROWS: frozenset[Hashable] = frozenset()
 AWAITED_ONLY_WITH_ACLS = frozenset({MessageType.REGISTER, MessageType.DEREGISTER, MessageType.TXN})
-"""Only checks of rights wait for the rows of these commands. Without ACLs, nobody needs to know them."""
+"""Only ACL checks wait for these commands, so their rows are not marked if ACLs are disabled."""
 
 
 class WritesUnderWay:
@@ -54,7 +54,7 @@ class WritesUnderWay:
         else:
             self._of_row.update(dict.fromkeys(rows, self._undecided))
 
-    async def make(self, rows: frozenset[Hashable], write: Awaitable[T]) -> T:
+    async def track(self, rows: frozenset[Hashable], write: Awaitable[T]) -> T:
         """Returns the result of `write`, and marks its rows while it is proposed and applied."""
         for row in rows:
             self._rows[row] = self._rows.get(row, 0) + 1

@@ -65,11 +65,15 @@ class Aggregate:
             self.recent.append(value)
 
     def ingest_all(self, values: list[float]) -> None:
-        """Adds at least one value."""
-        self.count += len(values)
-        self.sum += sum(values)
-        self.squares += sum(map(operator.mul, values, values))
-        self.least, self.greatest = min(self.least, *values), max(self.greatest, *values)
+        """Adds all `values`. The list must not be empty."""
+        count, total, squares = len(values), sum(values), sum(map(operator.mul, values, values))
+        least, greatest = min(values), max(values)
+        # Python changes threads only at calls and loops, so that no other thread sees half of this update.
+        self.count += count
+        self.sum += total
+        self.squares += squares
+        self.least = least if least < self.least else self.least
+        self.greatest = greatest if greatest > self.greatest else self.greatest
         if self.recent is not None:
             self.recent.extend(values)
 
@@ -90,7 +94,7 @@ class Aggregate:
 
 
 class Series:
-    """The values of one name in one interval. They are added up in batches, since a write has seven."""
+    """The values of one metric in one interval. They are added up in batches, which costs less for each."""
 
     __slots__ = ("_aggregate", "pending")
 
@@ -151,6 +155,7 @@ class Metrics:
         """Adds `value` to a counter."""
         if (notes := counted.current()) is not None and notes.has_room:
             notes.counters.append((self._count, name, value, labels))
+        # The usual case is written out here and in `sample`, because each write records seven values.
         key, interval = (name, labels) if labels else name, self._current
         series = interval.counters.get(key)
         if series is None or not interval.start <= self._wall() < self._ends:
@@ -281,7 +286,7 @@ class Metrics:
         key: _Key,
         aggregate: Aggregate,
     ) -> Series:
-        """Returns a new series, and keeps it if there is room. It takes over the totals of its name."""
+        """Returns a new series that continues the key's earlier totals, and keeps it if there is room."""
         new = Series(aggregate)
         if len(current) >= SERIES_MAX:
             self.dropped += 1

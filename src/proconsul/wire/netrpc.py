@@ -119,7 +119,7 @@ class _Limits(NamedTuple):
     text_bytes_max: int | None = None
 
 
-class _Header(msgspec.Struct, rename="pascal", forbid_unknown_fields=True, gc=False):
+class _ParsedHeader(msgspec.Struct, rename="pascal", forbid_unknown_fields=True, gc=False):
     service_method: str = ""
     seq: Annotated[int, msgspec.Meta(ge=0)] = 0
     error: str = ""
@@ -127,7 +127,7 @@ class _Header(msgspec.Struct, rename="pascal", forbid_unknown_fields=True, gc=Fa
 
 _PAIR = b"\x92"
 """The start of a list with two items. It turns a header and a body into one value."""
-_SHORT_MESSAGE = msgspec.msgpack.Decoder(tuple[_Header, msgspec.Raw])
+_SHORT_MESSAGE = msgspec.msgpack.Decoder(tuple[_ParsedHeader, msgspec.Raw])
 
 
 class _Splitter:
@@ -249,7 +249,7 @@ class MessageDecoder(Generic[T]):
     `request_decoder` and `response_decoder` create it.
     """
 
-    def __init__(self, build: Callable[[_Header, list[bytes]], T], limits: _Limits) -> None:
+    def __init__(self, build: Callable[[_ParsedHeader, list[bytes]], T], limits: _Limits) -> None:
         self._build, self._limits = build, limits
         self._splitter = _Splitter(limits)
         self._short: T | None = None
@@ -271,7 +271,7 @@ class MessageDecoder(Generic[T]):
             self._splitter.feed(data)
 
     def _take_short(self, data: bytes) -> bool:
-        """Returns True if `data` is exactly one valid message, as most reads are. That needs no unpacker."""
+        """Keeps the message for `next` and returns True if `data` is exactly one, as most reads are."""
         try:
             header, body = _SHORT_MESSAGE.decode(_PAIR + data)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -291,7 +291,9 @@ class MessageDecoder(Generic[T]):
         message, self._short = self._short, None
         if message is None and (pair := self._splitter.next()) is not None:
             fields, parts = pair
-            header = _Header(_text(fields, "ServiceMethod"), _seq(fields), _text(fields, "Error"))
+            header = _ParsedHeader(
+                _text(fields, "ServiceMethod"), _seq(fields), _text(fields, "Error")
+            )
             message = self._build(header, parts)
         self.idle = self._splitter.idle
         return message
@@ -317,11 +319,11 @@ def response_decoder(bytes_max: int = MESSAGE_BYTES_MAX) -> MessageDecoder[Respo
     return MessageDecoder(_response, _Limits(bytes_max, 2 * HEADER_TEXT_BYTES_MAX))
 
 
-def _request(header: _Header, parts: list[bytes]) -> Request:
+def _request(header: _ParsedHeader, parts: list[bytes]) -> Request:
     return Request(header.service_method, header.seq, parts)
 
 
-def _response(header: _Header, parts: list[bytes]) -> Response:
+def _response(header: _ParsedHeader, parts: list[bytes]) -> Response:
     return Response(header.service_method, header.seq, header.error, parts)
 
 

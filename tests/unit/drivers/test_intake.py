@@ -16,7 +16,7 @@ import uvloop
 from hypothesis import given
 from hypothesis import strategies as st
 
-from proconsul.drivers.intake import SLICE_S, Backlog, Intake, running_intake
+from proconsul.drivers.intake import QUIET_S, SLICE_S, Backlog, Intake, running_intake
 from proconsul.drivers.stream import StreamError, memory_pair
 from proconsul.drivers.tcp import Server, TcpStream, connect
 from proconsul.drivers.tls import TlsStream
@@ -162,3 +162,14 @@ def test_bytes_that_waited_are_handled_in_the_context_of_their_own_connection() 
     receivers = [SlowReceiver(), SlowReceiver()]
     received_while_busy(receivers, resets=False)
     assert [receiver.clients for receiver in receivers] == [{receiver} for receiver in receivers]
+
+
+@pytest.mark.parametrize(("pause_s", "is_carried"), [(QUIET_S / 10, True), (2 * QUIET_S, False)])
+def test_time_is_not_carried_over_a_quiet_period(pause_s: float, is_carried: bool) -> None:
+    async def run() -> None:
+        intake = Intake()
+        for number in range(10):
+            intake.spend(number * pause_s, number * pause_s + SLICE_S / 5, 100)
+        assert (intake.left_s <= 0) is is_carried
+
+    asyncio.run(run())

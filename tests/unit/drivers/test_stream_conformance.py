@@ -290,3 +290,35 @@ def test_a_receiver_gets_what_was_buffered_and_what_follows(check) -> None:
         assert bytes(recorder.data) == b"arlylate"
 
     check(test)
+
+
+def test_handled_bytes_do_not_wake_the_reader_and_never_overtake_others(check) -> None:
+    async def test(left: PushStream, right: PushStream) -> None:
+        offered: asyncio.Queue[bytes] = asyncio.Queue()
+
+        def handle(data: bytes) -> bool:
+            offered.put_nowait(data)
+            return data == b"short"
+
+        reading = asyncio.create_task(right.read_unhandled(handle, 4))
+        await asyncio.sleep(0)
+        for data in (b"short", b"short", b"different"):
+            assert not reading.done()
+            await left.write(data)
+            assert await offered.get() == data
+        await left.write(b"short")
+        assert await reading + await right.read_exactly(10) == b"differentshort"
+        assert offered.empty()
+
+    check(test)
+
+
+def test_an_error_of_the_handler_is_raised_in_the_reader(check) -> None:
+    async def test(left: PushStream, right: PushStream) -> None:
+        reading = asyncio.create_task(right.read_unhandled(lambda data: bool(int(data)), 100))
+        await asyncio.sleep(0)
+        await left.write(b"not a number")
+        with pytest.raises(ValueError, match="not a number"):
+            await reading
+
+    check(test)

@@ -44,3 +44,16 @@ def test_a_cancellation_at_the_deadline_is_not_swallowed() -> None:
             await task
 
     virtual_time.run(scenario())
+
+
+def test_a_block_without_a_deadline_gets_the_earliest_one() -> None:
+    async def scenario() -> None:
+        limit, loop = TimeLimit(), asyncio.get_running_loop()
+        started = loop.time()
+        for after_s in (30, 20, 25):
+            loop.call_later(10, limit.shorten, started + after_s)
+        with pytest.raises(TimeoutError), limit:
+            await asyncio.sleep(60)
+        assert loop.time() - started == pytest.approx(20)
+
+    virtual_time.run(scenario())

@@ -41,7 +41,7 @@ async def _abandon(writes: WritesUnderWay, rows: frozenset[Hashable]) -> None:
         raise TimeoutError
 
     with pytest.raises(TimeoutError):
-        await writes.make(rows, write())
+        await writes.track(rows, write())
 
 
 def test_who_is_judged_waits_for_writes_to_the_same_rows_alone() -> None:
@@ -56,7 +56,7 @@ def test_who_is_judged_waits_for_writes_to_the_same_rows_alone() -> None:
             assert not judged.done()
             return judged
 
-        await asyncio.wait_for(await writes.make(ROW, write()), 5)
+        await asyncio.wait_for(await writes.track(ROW, write()), 5)
 
     asyncio.run(main())
 

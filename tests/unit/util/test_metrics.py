@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import statistics
+
+import pytest
+
 from proconsul.util import metrics as module
 from proconsul.util.metrics import Metrics
 
@@ -64,3 +68,13 @@ def test_series_are_bounded() -> None:
     for n in range(module.SERIES_MAX + 5):
         registry.incr("a", 1, (("n", str(n)),))
     assert registry.dropped == 5
+
+
+def test_values_are_added_up_in_batches_without_a_loss() -> None:
+    registry, count = Metrics(), 3 * module.PENDING_MAX + 5
+    for value in range(1, count + 1):
+        registry.sample("consul.kvs.apply", value)
+    assert len(registry._current.samples["consul.kvs.apply"].pending) == 5
+    (shown,) = registry.summary()["Samples"]
+    assert (shown["Count"], shown["Min"], shown["Max"]) == (count, 1, count)
+    assert shown["Stddev"] == pytest.approx(statistics.stdev(range(1, count + 1)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tracemalloc
 
+import msgpack
 import pytest
 
 from proconsul.util.errors import WireError
@@ -125,3 +126,35 @@ def test_streams_that_wait_for_their_answers_take_little_memory() -> None:
     held = tracemalloc.get_traced_memory()[0]
     tracemalloc.stop()
     assert held < 2000 * len(decoders)
+
+
+@pytest.mark.parametrize(
+    "header",
+    [
+        {"ServiceMethod": "KVS.Get", "Seq": (1 << 64) - 1},
+        {"ServiceMethod": "KVS.Get", "Seq": -1},
+        {"ServiceMethod": "KVS.Get", "Seq": 1.0},
+        {"ServiceMethod": "KVS.Get", "Unknown": 1},
+        {"ServiceMethod": b"KVS.Get"},
+        {"ServiceMethod": None},
+        {"ServiceMethod": "x" * 2000},
+        {},
+        ["KVS.Get", 1],
+    ],
+)
+@pytest.mark.parametrize(
+    "body", [b"\x80", b"\xc1", b"\xda\x01\x00" + bytes(256), b"\x91" * 5000 + b"\x01"]
+)
+def test_a_message_in_one_piece_is_judged_like_one_in_two(header: object, body: bytes) -> None:
+    data = msgpack.packb(header) + body
+
+    def outcome(*pieces: bytes) -> object:
+        decoder = request_decoder(bytes_max_of=lambda _: 6000 if len(body) > 300 else 100)
+        for piece in pieces:
+            decoder.feed(piece)
+        try:
+            return decoder.next(), decoder.idle
+        except WireError as error:
+            return str(error)
+
+    assert outcome(data) == outcome(data[:1], data[1:])

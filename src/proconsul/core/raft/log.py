@@ -103,9 +103,13 @@ class Log:
         """Returns entries from `first` to `last`: at least one, and no more than both limits allow."""
         entries: list[Entry] = []
         size, tail = 0, self._tail
-        start = tail[0].index if tail else last + 1
+        tail_first = tail[0].index if tail else last + 1
         for index in range(first, min(last, first + count_max - 1) + 1):
-            entry = tail[index - start] if start <= index <= self.last_index else self.get(index)
+            entry = (
+                tail[index - tail_first]
+                if tail_first <= index <= self.last_index
+                else self.get(index)
+            )
             size += len(entry.data)
             if entries and size > bytes_max:
                 break

@@ -25,8 +25,8 @@ REFUSALS_MAX = 4
 HEARTBEATS_MAX = 3
 """Heartbeats to one follower that await an answer: the timer's, and those for verifications."""
 BUSY_ENTRIES_MIN, BUSY_FACTOR = 5, 3
-"""After a commit of this many entries, a message with only the commit index waits this many times as long.
-The leader is busy, so the next entries will probably carry the index."""
+"""After a commit of at least `BUSY_ENTRIES_MIN` entries, the commit timeout is multiplied by `BUSY_FACTOR`.
+The leader is busy, so its next AppendEntries will probably carry the commit index anyway."""
 SILENCE_S = 0.1875
 """The longest time without a message to an idle follower. It does not depend on the heartbeat timeout.
 
@@ -218,6 +218,7 @@ class Replication:
         inflight_max = self._state.config.inflight_max
         at = inf
         for progress in self._everyone:
+            # Removed followers get no heartbeats.
             if progress.heartbeat_at < at and progress.stop_at is None:
                 at = progress.heartbeat_at
             # Ignore what `tick` cannot act on: while requests await answers, those come first.

@@ -72,7 +72,8 @@ class Config(Struct, frozen=True):
     leader_lease_s: float = defaults.RAFT_LEADER_LEASE_S
     """A leader that does not reach a quorum for this long stops leading."""
     commit_timeout_s: float = 0.01
-    """Without further writes, a follower learns of a commit after this time. Stale reads wait for it."""
+    """Without further writes, a follower learns of a commit after this time, or a multiple of it after a
+    large commit. Stale reads wait for it."""
     append_entries_max: int = 64
     append_bytes_max: int = 1 << 20
     """The limit for one AppendEntries, which always contains at least one entry."""

@@ -92,20 +92,22 @@ def struct_steps(value: Any, type_: type[T], where: str = "") -> Steps[T]:
             if key.lower() in _IGNORED.get(type_, ()) or is_unset(key, item):
                 continue
             raise GoDecodeError(f'json: unknown field "{key}"')
-        name, annotation, shown, plain = found
+        name, annotation, shown, plain_type = found
         kind: object = type(item)
-        if kind is plain and (kind is not int or 0 <= item < 1 << _INT_BITS):
+        if kind is plain_type and (kind is not int or 0 <= item < 1 << _INT_BITS):
             kwargs[name] = item
         elif isinstance(item, (dict, list)):
-            kwargs[name] = yield from _value(item, annotation, _place(type_, where, shown), name)
+            kwargs[name] = yield from _value(
+                item, annotation, _field_path(type_, where, shown), name
+            )
         elif item is not None:
-            kwargs[name] = _convert(item, annotation, _place(type_, where, shown), name)
+            kwargs[name] = _convert(item, annotation, _field_path(type_, where, shown), name)
     yield
     return type_(**kwargs)
 
 
-def _place(type_: type, where: str, field: str) -> str:
-    """Returns the name of a field in Go's error texts. `where` is that of the struct which has it."""
+def _field_path(type_: type, where: str, field: str) -> str:
+    """Returns a field's name as Go's errors show it. `where` is the path of the enclosing struct."""
     if type_ in _OWN_DECODER:
         return f".{field}"
     path = where.partition(".")[2] + "." if where else ""
@@ -148,6 +150,7 @@ def _fields(type_: type) -> dict[str, _Field]:
 
 
 def _plain_type(annotation: Any) -> type | None:
+    """Returns the type of JSON values that a field accepts without conversion, or None."""
     if annotation in (int, Int64, Uint64):
         return int
     return annotation if annotation in _UNCHANGED else None

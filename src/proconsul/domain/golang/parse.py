@@ -22,6 +22,8 @@ VALUES_MAX = 50_000
 it."""
 VALUES_AT_ONCE_MAX = 4096
 """Up to this many values are parsed in one call, which takes about a millisecond."""
+_COUNTED_AT_ONCE_BYTES = 4096
+"""Counting the punctuation of a shorter text is not worth a step of its own."""
 NESTING_MAX = 32
 """The limit for nested lists and maps. Data in the log must be readable on every server, however deep its
 stack is at that moment. Nothing in Consul has half as many levels."""
@@ -65,7 +67,7 @@ def json_steps(body: bytes) -> Steps[Any]:
         raise GoDecodeError(f"more than {VALUES_MAX} values in one request")
     if not body.strip():
         raise GoDecodeError("EOF")
-    if len(body) > VALUES_AT_ONCE_MAX:
+    if len(body) > _COUNTED_AT_ONCE_BYTES:
         yield
     if values <= VALUES_AT_ONCE_MAX:
         try:

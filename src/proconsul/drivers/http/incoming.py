@@ -38,8 +38,8 @@ class Phase(Enum):
     BODY = auto()
 
 
-_IDLE, _HEADERS, _BODY = Phase.IDLE, Phase.HEADERS, Phase.BODY
-"""Looking up a member of an enum is slow."""
+IDLE, HEADERS, BODY = Phase.IDLE, Phase.HEADERS, Phase.BODY
+"""These aliases exist because looking up a member of an enum is slow."""
 
 
 class Incoming:
@@ -69,6 +69,7 @@ class Incoming:
         self._header_bytes = 0
         self._body: bytes | bytearray = b""
         self._body_max = 0
+        """The limit for the current request's body, in bytes."""
         self._received = 0
         """How many bytes of the body have arrived, including those in a file."""
         self._left = 0
@@ -124,7 +125,7 @@ class Incoming:
                 self.refuse(plain_error(400))
         except httptools.HttpParserError:
             self.refuse(plain_error(400))
-        if self.phase is _HEADERS:
+        if self.phase is HEADERS:
             self._header_bytes += len(data)
             if self._header_bytes > self._limits.header_bytes_max:
                 self.refuse(plain_error(431))
@@ -150,7 +151,7 @@ class Incoming:
     # -- called by the parser
 
     def on_message_begin(self) -> None:
-        self.phase = _HEADERS
+        self.phase = HEADERS
         self._url = b""
         self._announced = []
         self._header_bytes = 0
@@ -167,7 +168,7 @@ class Incoming:
         request = Request(parser.get_method().decode("ascii"), self._url, self.peer)
         request.keep_alive = parser.should_keep_alive()
         self._request = request
-        self.phase = _BODY
+        self.phase = BODY
         size, headers = len(self._url), request.headers
         for name, value in self._announced:
             size += len(name) + len(value) + 4
@@ -202,7 +203,7 @@ class Incoming:
 
     def on_message_complete(self) -> None:
         request, self._request = self._request, None
-        self.phase = _IDLE
+        self.phase = IDLE
         if request is None or self.refusal is not None:
             return
         if self._body:

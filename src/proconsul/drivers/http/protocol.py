@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, cast
 
 from typing_extensions import override
 
-from proconsul.drivers.http.incoming import Incoming, Phase, forget, not_kept
+from proconsul.drivers.http.incoming import BODY, HEADERS, IDLE, Incoming, forget, not_kept
 from proconsul.drivers.http.message import Request, Response, plain_error
 from proconsul.drivers.http.outgoing import Outgoing
 from proconsul.drivers.http.repeats import REQUEST_BYTES_MAX
@@ -36,8 +36,6 @@ CHUNK_COST_BYTES = 64
 _RECALLED = Request("GET", b"", ("", 0))
 """Stands for all requests that are answered without parsing them."""
 _SHUTTING_DOWN = "agent is shutting down"
-_IDLE = Phase.IDLE
-"""Looking up a member of an enum is slow."""
 TASK_S, LARGE_READ_S = 0.0001, 0.0005
 """The estimated costs of a request's task, and of reading up to 256 KiB from a connection that was paused.
 Both happen in the next turn of the loop, where only the time of paced tasks is measured."""
@@ -59,7 +57,7 @@ class HttpConnection(asyncio.Protocol):
         self._incoming: Incoming
         """Made in `connection_made`, because only `connection_lost` breaks its cycles."""
         self._outgoing = Outgoing(server)
-        self._phase = Phase.IDLE
+        self._phase = IDLE
         """The phase for which `deadline` was set."""
         self._chunks: list[bytes] = []
         self._at = 0
@@ -163,7 +161,7 @@ class HttpConnection(asyncio.Protocol):
         if not (self._task or self._chunks or self._gathered or self._outgoing.busy):
             repeats, incoming = self._server.repeats, self._incoming
             is_read = data.startswith(b"GET ") and len(data) <= REQUEST_BYTES_MAX
-            if is_read and repeats and incoming.phase is _IDLE and not incoming.requests:
+            if is_read and repeats and incoming.phase is IDLE and not incoming.requests:
                 self._gathered, self.deadline = data, math.inf
                 repeats.add(self, data)
                 return
@@ -243,11 +241,11 @@ class HttpConnection(asyncio.Protocol):
     def _receive(self, data: bytes, start: int) -> None:
         """Parses up to one request, and begins to answer it if it is complete."""
         incoming = self._incoming
-        is_alone = not start and not self._chunks and incoming.phase is _IDLE
+        is_alone = not start and not self._chunks and incoming.phase is IDLE
         end = incoming.feed(data, start)
         if end < len(data):
             self._put_back(data, end)
-        is_whole = end == len(data) and len(incoming.requests) == 1 and incoming.phase is _IDLE
+        is_whole = end == len(data) and len(incoming.requests) == 1 and incoming.phase is IDLE
         if is_alone and is_whole and (request := incoming.requests[0]).keep_alive:
             request.received, request.copies = data, len(self._companions)
         else:
@@ -285,9 +283,9 @@ class HttpConnection(asyncio.Protocol):
         """Sets the time limit for the present phase."""
         incoming, limits = self._incoming, self._server.limits
         self._phase = incoming.phase
-        if self._phase is _IDLE:
+        if self._phase is IDLE:
             self.deadline = self._server.now() + limits.idle_timeout_s
-        elif self._phase is Phase.HEADERS:
+        elif self._phase is HEADERS:
             self.deadline = self._server.now() + limits.header_timeout_s
         else:
             self.deadline = self._server.now() + limits.body_timeout_s
@@ -299,7 +297,7 @@ class HttpConnection(asyncio.Protocol):
         """Continues after a part of a body was written to its file, or could not be."""
         if self._closing:
             return
-        if self._incoming.phase is Phase.BODY:
+        if self._incoming.phase is BODY:
             if error is not None:
                 self._incoming.refuse(not_kept(error))
             # A large body may take long in total, as long as it makes progress.
@@ -471,7 +469,7 @@ class HttpConnection(asyncio.Protocol):
             return
         # A client that does not receive the rest must not keep the connection open.
         self.deadline = self._server.now() + self._server.limits.write_timeout_s
-        if self._incoming.phase is Phase.BODY and not self._eof:
+        if self._incoming.phase is BODY and not self._eof:
             self._close_later(transport)
         else:
             transport.close()
@@ -482,7 +480,7 @@ class HttpConnection(asyncio.Protocol):
         The body is thrown away. Otherwise, the operating system would answer it with a reset, which can
         destroy the refusal before the client has read it.
         """
-        self._incoming.phase = Phase.IDLE
+        self._incoming.phase = IDLE
         self._server.continue_later(self)
         if transport.can_write_eof():
             transport.write_eof()
@@ -515,7 +513,7 @@ class HttpConnection(asyncio.Protocol):
         """Closes the connection after a time limit, with an error if possible."""
         if self._busy or self._closing:
             self.abort()
-        elif self._phase is Phase.IDLE:
+        elif self._phase is IDLE:
             self._close()
         else:
             self._send(plain_error(408), None)

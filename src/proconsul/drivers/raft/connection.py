@@ -1,8 +1,8 @@
 """One connection of Raft's transport: a stream with msgpack values and raw bytes.
 
-Most reads contain exactly one short message. It is decoded in one call and handled at once, without waking
-the task that reads all other messages. Idle servers exchange the same bytes again and again, so a message
-that equals the last one is not even decoded.
+Most reads contain exactly one short AppendEntries, or one answer to it. That is decoded in one call and
+handled at once, without waking the task that reads all other messages. Idle servers exchange the same bytes
+again and again, so a message that equals the last one is not even decoded.
 """
 
 from __future__ import annotations
@@ -82,16 +82,16 @@ class Connection:
         return data
 
     async def request(
-        self, timeout_s: float, at_once: Callable[[Request], bool] = lambda _: False
+        self, timeout_s: float, try_handle: Callable[[Request], bool] = lambda _: False
     ) -> Request | None:
         """Returns the next request; None if the peer has closed.
 
-        Short AppendEntries are offered to `at_once` as they arrive, and are skipped if it returns True.
+        Short AppendEntries are offered to `try_handle` as they arrive, and are skipped if it returns True.
         Raises `WireError`, and TimeoutError if a request is not complete `timeout_s` after its first byte.
         """
         decoder, data = self._decoder, b""
         if not decoder.buffered:
-            offer = partial(self._offer_request, at_once)
+            offer = partial(self._offer_request, try_handle)
             if not (data := await self.stream.read_unhandled(offer, _READ_BYTES)):
                 return None
         if self._inbound is not None and not 0 < len(data) <= _CHEAP_BYTES_MAX:
@@ -105,15 +105,15 @@ class Connection:
                 value = await self._rest(decoder.next_map)
         return decode_request(kind, value)
 
-    def _offer_request(self, at_once: Callable[[Request], bool], data: bytes) -> bool:
+    def _offer_request(self, try_handle: Callable[[Request], bool], data: bytes) -> bool:
         if self._last_request is not None and self._last_request[0] == data:
-            return at_once(self._last_request[1])
+            return try_handle(self._last_request[1])
         if (fields := _single_value(data, _APPEND)) is None:
             return False
         request = decode_request(RpcType.APPEND_ENTRIES, fields)
         if len(data) <= _REPEATED_BYTES_MAX:
             self._last_request = data, request
-        return at_once(request)
+        return try_handle(request)
 
     async def value(self) -> object:
         """Returns the next msgpack value."""
@@ -168,23 +168,26 @@ class Connection:
             raise RemoteError(error)
         return response
 
-    async def until_answer(self, at_once: Callable[[AppendEntriesResponse], None]) -> None:
-        """Returns once an answer has begun that must be read with `answer`. Raises `StreamError`.
+    async def until_answer(self, on_answer: Callable[[AppendEntriesResponse], None]) -> None:
+        """Returns once an answer has begun that must be read with `answer`.
 
-        All requests must be AppendEntries. Answers that arrive alone are passed to `at_once` in the meantime.
+        All requests must be AppendEntries. Answers that arrive alone are passed to `on_answer` in the
+        meantime. Raises `StreamError` and `WireError`.
         """
         if not self._decoder.buffered:
-            offer = partial(self._offer_answer, at_once)
+            offer = partial(self._offer_answer, on_answer)
             if not (data := await self.stream.read_unhandled(offer, _READ_BYTES)):
                 raise EndOfStream(_CLOSED)
             self._decoder.feed(data)
 
-    def _offer_answer(self, at_once: Callable[[AppendEntriesResponse], None], data: bytes) -> bool:
+    def _offer_answer(
+        self, on_answer: Callable[[AppendEntriesResponse], None], data: bytes
+    ) -> bool:
         if self._last_answer is None or self._last_answer[0] != data:
             if (fields := _single_value(data, _NO_ERROR)) is None:
                 return False
             self._last_answer = data, decode_append_response(fields)
-        at_once(self._last_answer[1])
+        on_answer(self._last_answer[1])
         return True
 
 

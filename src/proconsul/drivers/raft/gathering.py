@@ -1,8 +1,8 @@
 """Collects proposals on the server's event loop, so that they are replicated together.
 
-Each batch costs every server a sync and several messages, which is as much as ten small writes. A busy server
-answers only a few requests in each turn of its loop, so it has to collect them over several turns. A single
-writer never waits. The rule for siblings resembles PostgreSQL's `commit_delay` and `commit_siblings`.
+Each batch costs every server a sync and several messages, about as much work as ten small writes. A busy
+server answers only a few requests in each turn of its loop, so it has to collect them over several turns. A
+single writer never waits. The rule for siblings resembles PostgreSQL's `commit_delay` and `commit_siblings`.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from proconsul.drivers.raft.requests import Proposal
 GATHER_S = 0.02
 """How long a proposal may wait for others, as long as each turn of the event loop brings more."""
 SIBLINGS_MIN, SIBLINGS_S = 5, 0.005
-"""While at least this many entries are uncommitted, a batch of fewer proposals waits up to this time.
-The disks are busy with those entries, so it could hardly be written earlier."""
+"""A batch waits up to `SIBLINGS_S` while at least `SIBLINGS_MIN` earlier entries are uncommitted and they
+outnumber it. The disks are busy with those entries, so waiting costs little."""
 _POLL_S = 0.001
 
 
@@ -32,13 +32,13 @@ class Gathering:
         self._loop = asyncio.get_running_loop()
         self.proposals: list[Proposal] = []
         self._began = 0.0
-        """When the first of them was added."""
+        """When the oldest waiting proposal was added."""
         self._seen = 0
-        """Their number when `_flush` last ran."""
+        """The number of proposals when `_flush` last ran."""
         self._holders = 0
 
     def add(self, proposal: Proposal) -> None:
-        """Submits `proposal` after all earlier ones, in a later turn of the loop."""
+        """Queues `proposal`. It is submitted later, after all earlier ones."""
         if not self.proposals:
             self._seen, self._began = 1, self._loop.time()
             self._loop.call_soon(self._flush)

@@ -348,7 +348,9 @@ class RaftNode:
         future: asyncio.Future[object] = self._loop.create_future()
         started = self._loop.time()
         self._gathering.add(Proposal(kind, data, future))
-        self._metrics.incr(f"consul.raft.{what}")
+        self._metrics.incr(
+            "consul.raft.apply" if kind is LogType.COMMAND else "consul.raft.barrier"
+        )
         self._deadlines.add(future, deadline, what)
         result = await future
         self._metrics.sample("consul.raft.commitTime", (self._loop.time() - started) * 1000)

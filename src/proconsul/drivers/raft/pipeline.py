@@ -43,7 +43,7 @@ class Pipeline:
         self._wake = asyncio.Event()
         self._clock = asyncio.get_running_loop().time
         self._waits_since = 0.0
-        """When the first request in `_sent` became the first."""
+        """When the wait for the next answer began."""
         self._stream: PushStream | None = None
         """The stream of the connection, once there is one."""
         self.closed = False

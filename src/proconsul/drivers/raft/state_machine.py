@@ -174,9 +174,8 @@ class StateMachine:
         self.index, self.term = entry.index, entry.term
         if future is not None and not future.done():
             if future.get_loop() is loop:
-                future.set_result(
-                    result
-                )  # `settle` would need a system call to find the running loop
+                # `settle` would need a system call to find the running loop.
+                future.set_result(result)
             else:
                 settle(future, result)
         while self._freezing:

@@ -260,19 +260,20 @@ class Transport:
 async def _read(connection: Connection, handler: Handler, timeout_s: float) -> None:
     answers, leader = Answers(connection.stream), b""
 
-    def handled(request: Request) -> bool:
+    def handle(request: Request) -> None:
         nonlocal leader
-        if answers.is_full:
-            return False
         if isinstance(request, AppendEntriesRequest):
             leader = request.leader
         answers.add(handler.handle(request))
-        return True
+
+    def try_handle(request: Request) -> bool:
+        if has_room := not answers.is_full:
+            handle(request)
+        return has_room
 
     try:
-        while (request := await connection.request(REQUEST_S, handled)) is not None:
+        while (request := await connection.request(REQUEST_S, try_handle)) is not None:
             if isinstance(request, InstallSnapshotRequest):
-                await answers.until_room()
                 result = asyncio.get_running_loop().create_future()
                 chunks = connection.raw(request.size, timeout_s)
                 result.set_result(await handler.install(request, chunks))
@@ -280,8 +281,11 @@ async def _read(connection: Connection, handler: Handler, timeout_s: float) -> N
                     pass
                 answers.add(result)
             else:
-                while not handled(request):
-                    await answers.until_room()
+                handle(request)
+            del (
+                request
+            )  # it may be large, and the next one that wakes this task may come hours later
+            await answers.until_room()
     except WireError as error:
         log.error(
             "failed to decode incoming command from %s: %s",

@@ -25,7 +25,7 @@ from proconsul.drivers.fair_slots import FairSlots
 from proconsul.drivers.http import Request, Response
 from proconsul.drivers.http.protocol import COUNTED_BYTES_MIN
 from proconsul.drivers.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
-from proconsul.drivers.turns import budget_s, caller, client
+from proconsul.drivers.turns import budget_s, caller, client, set_if_changed
 from proconsul.interfaces.http.answers import (
     JSON_HEAD,
     NO_ANSWER_HEAD,
@@ -345,11 +345,8 @@ class HttpApi:
             refuse_other_places(ask)
         if token and not self.agent.access.has_been_valid(token):
             token = ""  # otherwise every invented token would count as another client
-        # Most requests are like the last one on their connection, and setting copies the context.
-        if client.get() != (current := caller(request.peer[0], token, acls=acls)):
-            client.set(current)
-        if budget_s.get() != route.cost.computing_s:
-            budget_s.set(route.cost.computing_s)
+        set_if_changed(client, caller(request.peer[0], token, acls=acls))
+        set_if_changed(budget_s, route.cost.computing_s)
         if len(request.body) > COUNTED_BYTES_MIN:
             return self._ask_large(route, ask)
         return route.handler(self, ask)

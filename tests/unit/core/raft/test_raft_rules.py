@@ -171,3 +171,22 @@ def _appends(send: Send | Reply) -> tuple[str, int]:
     if isinstance(send, Send) and isinstance(send.request, AppendEntriesRequest):
         return send.server_id, send.request.prev_log_index
     return "", 0
+
+
+@pytest.mark.parametrize(("count", "delay_s"), [(4, 0.01), (5, 0.03)])
+def test_a_busy_leader_waits_longer_before_it_sends_only_the_commit_index(
+    count: int, delay_s: float
+) -> None:
+    raft = _server()
+    _elected(raft, 0.0)
+
+    def confirm(now: float) -> None:
+        for send in [s for out in _outputs(raft, now) for s in out.send if isinstance(s, Send)]:
+            raft.response(send.rid, AppendEntriesResponse(raft.state.term, 0, success=True), now)
+
+    confirm(0.0)
+    raft.handle_timer(0.02)
+    confirm(0.02)
+    raft.propose([(LogType.COMMAND, b"")] * count, 0.03)
+    confirm(0.03)
+    assert raft.get_timer() == pytest.approx(0.03 + delay_s)

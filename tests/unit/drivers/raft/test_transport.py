@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import tracemalloc
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
 from unittest.mock import Mock
@@ -14,7 +15,7 @@ from typing_extensions import override
 from proconsul.drivers.buffer import StreamError
 from proconsul.drivers.loops import EventLoop
 from proconsul.drivers.raft import pipeline, transport
-from proconsul.drivers.raft.connection import Connection
+from proconsul.drivers.raft.connection import UNANSWERED_MAX, Connection
 from proconsul.drivers.raft.engine import Engine, Hooks
 from proconsul.drivers.raft.transport import Transport
 from proconsul.drivers.scope import TaskScope
@@ -419,3 +420,46 @@ def test_repeated_requests_are_read_correctly_however_they_are_cut(size: int) ->
             await sending
 
     asyncio.run(run())
+
+
+def test_short_requests_are_answered_at_once_but_only_so_many_may_wait() -> None:
+    request = encode_request(
+        AppendEntriesRequest(1, b"a:1", entries=(Entry(1, 1, LogType.COMMAND, b"x"),))
+    )
+
+    async def run() -> None:
+        (leader, stream), handler = memory_pair(), _Handler()
+        counted = Mock(wraps=handler)
+        serving = asyncio.create_task(Transport(_nowhere).serve(stream, counted))
+        await asyncio.sleep(0)
+        leader.write_nowait(request)
+        assert leader.backlog() > 0
+        handler.silent = True
+        for _ in range(2 * UNANSWERED_MAX):
+            leader.write_nowait(request)
+            await asyncio.sleep(0)
+        assert counted.handle.call_count == 2 + UNANSWERED_MAX
+        serving.cancel()
+
+    asyncio.run(run())
+
+
+def test_an_idle_connection_does_not_keep_its_last_request() -> None:
+    entry = Entry(1, 1, LogType.COMMAND, bytes(4 << 20))
+    data = encode_request(AppendEntriesRequest(1, b"a:1", entries=(entry,)))
+
+    async def run() -> int:
+        leader, stream = memory_pair()
+        serving = asyncio.create_task(Transport(_nowhere).serve(stream, _Handler()))
+        for at in range(0, len(data), 1 << 16):
+            await leader.write(data[at : at + (1 << 16)])
+        await leader.read()
+        kept_bytes, _ = tracemalloc.get_traced_memory()
+        serving.cancel()
+        return kept_bytes
+
+    tracemalloc.start()
+    try:
+        assert asyncio.run(run()) < 2 << 20
+    finally:
+        tracemalloc.stop()
