@@ -120,6 +120,12 @@ def view_of(raw: Raw | bytes | memoryview) -> memoryview:
 _RAW_HEADER = {0xC4: 2, 0xC5: 3, 0xC6: 5, 0xD9: 2, 0xDA: 3, 0xDB: 5}
 
 
+def has_same_bytes(a: Raw, b: Raw) -> bool:
+    """Returns True if two byte fields have the same content, which may be encoded in different forms."""
+    is_same_form = memoryview(a)[:1] == memoryview(b)[:1]
+    return a == b if is_same_form else bytes_of(a) == bytes_of(b)
+
+
 def is_byte_field(raw: Raw) -> bool:
     """Returns True for bytes, text and nil, which are the values that Go accepts as `[]byte`."""
     first = memoryview(raw)[0] if len(raw) else 0xC0

@@ -147,6 +147,12 @@ class ForwardConfig(Struct, frozen=True):
     """True if ACLs are enabled."""
 
 
+class _Encoded(Struct, frozen=True):
+    """The answer of another server, which is passed on unchanged."""
+
+    body: bytes
+
+
 class Forwarder:
     """Receives every RPC on a server, from the network and from this process."""
 
@@ -195,25 +201,20 @@ class Forwarder:
     ) -> list[bytes]:
         if (prepared := self._prepared(endpoint, request)) is not request:
             request, body = prepared, await self._server.turns.run(encode_joined(prepared))
-        answer, value = await self._answer(endpoint, request, lambda: body, peer.address)
-        if answer is not None:
-            return [answer]
+        answer = await self._answer(endpoint, request, body, peer.address)
+        if isinstance(answer, _Encoded):
+            return [answer.body]
         try:
-            return await self._encodings.encoded(value)
+            return await self._encodings.encoded(answer)
         except BusyError as error:
             if endpoint.method.is_read:
                 raise
             raise errors.OutcomeUnknownError(str(error)) from error
 
-    async def call(self, name: str, request: Any) -> Any:
+    def call(self, name: str, request: Any) -> Coroutine[Any, Any, Any]:
         """Handles a call from this process. Returns the decoded answer. Raises `ProconsulError`."""
         endpoint = self._table[name]
-        method = endpoint.method
-        request, body = self._prepared(endpoint, request), b""
-        if method.route is Route.PRIMARY and request.datacenter != self._config.datacenter:
-            body = await self._server.turns.run(encode_joined(request))  # it may list all gateways
-        answer, value = await self._answer(endpoint, request, lambda: body or encode(request), None)
-        return value if answer is None else await decoded_answer(self._server.turns, method, answer)
+        return self._answer(endpoint, self._prepared(endpoint, request), b"", None)
 
     def try_call(self, name: str, request: Any) -> Any | None:
         """Returns the answer to a read if this server can give it at once; None if it has to wait.
@@ -352,24 +353,30 @@ class Forwarder:
         self,
         endpoint: Endpoint,
         request: Any,
-        body: Callable[[], bytes],
+        body: bytes,
         source: tuple[str, int] | None,
-    ) -> tuple[bytes | None, Any]:
-        """Returns (encoded answer of another server, None) or (None, decoded answer of this server)."""
+    ) -> Any:
+        """Returns the answer. A caller on the network, who has a `source`, may get it as `_Encoded`.
+
+        `body` is the encoded request, or empty if it has not been encoded yet.
+        """
         method = endpoint.method
         routed = method.route is not Route.HERE
         datacenter = getattr(request, method.datacenter_field) if routed else ""
         if datacenter not in ("", self._config.datacenter):
+            if not body and method.route is Route.PRIMARY:  # it may list all gateways
+                body = await self._server.turns.run(encode_joined(request))
             there = partial(self._to_datacenter, method, datacenter, request)
-            return await self._forwarded(method, request, body(), there), None
+            answer = await self._forwarded(method, request, body or encode(request), there)
+            return await self._for_caller(method, answer, source)
         loop, give_up = asyncio.get_running_loop(), 0.0
         while True:
             changed, began = self._changed, loop.time()
             try:
                 if self._answers(method, request):
-                    return None, await self._here(endpoint, request, source)
+                    return await self._here(endpoint, request, source)
                 leader = partial(self._to_leader, loop, method, _deadline(request, began))
-                return await self._forwarded(method, request, body(), leader), None
+                answer = await self._forwarded(method, request, body or encode(request), leader)
             except (ProconsulError, TimeoutError) as error:
                 now, hold_s = loop.time(), self._config.hold_s
                 if not give_up or now - began >= hold_s:
@@ -380,7 +387,16 @@ class Forwarder:
                     if error_for_caller(method, error) is error:
                         raise
                     raise error_for_caller(method, error) from error
+            else:
+                return await self._for_caller(method, answer, source)
             await self._pause(changed)
+
+    async def _for_caller(
+        self, method: Method, answer: bytes, source: tuple[str, int] | None
+    ) -> Any:
+        if source is not None:
+            return _Encoded(answer)
+        return await decoded_answer(self._server.turns, method, answer)
 
     async def _pause(self, changed: asyncio.Event) -> None:
         """Waits until the leader has changed, or for a moment: the change may only be visible elsewhere."""

@@ -99,6 +99,10 @@ class Fsm:
                 request = yield from decode_answer(memoryview(data)[1:], type_)
             if number in _AT_ONCE:
                 return self.store.write(index, lambda tx: _AT_ONCE[number](tx, request))
+            if type_ is KVSRequest and request.op == kv_domain.KV_SET:
+                # Most commands are these, and they need no steps.
+                self.store.write(index, lambda tx: kv.set_entry(tx, request.dir_ent))
+                return None
             return (
                 yield from self.store.write_steps(index, lambda tx: _IN_STEPS[number](tx, request))
             )

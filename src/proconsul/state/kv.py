@@ -13,6 +13,7 @@ from itertools import chain, islice
 from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import Scope
+from proconsul.domain.base import has_same_bytes
 from proconsul.domain.kv import DirEntry
 from proconsul.state.errors import StateError
 from proconsul.state.sorted_rows import SortedRows
@@ -43,7 +44,7 @@ def _same(a: DirEntry, b: DirEntry) -> bool:
         a.lock_index == b.lock_index
         and a.flags == b.flags
         and a.session == b.session
-        and (a.raw_value == b.raw_value or a.value == b.value)
+        and has_same_bytes(a.raw_value, b.raw_value)
     )
 
 

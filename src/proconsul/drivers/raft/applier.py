@@ -104,14 +104,16 @@ class Applier:
         """Returns the next part of a frozen state; b"" at the end."""
         return await self._home.run(state.read())
 
-    def wait(self, index: int, future: asyncio.Future[object]) -> None:
-        """Makes `future` wait for the result of the entry that is now at `index`.
+    def wait(self, index: int, *futures: asyncio.Future[object]) -> None:
+        """Makes `futures` wait for the results of the entries from `index` on, which have the same term.
 
-        By the time of the commit, a later leader may have replaced the entry, in the same step that makes
-        this server a follower. `future` then gets `LeadershipLost`.
+        By the time of the commit, a later leader may have replaced an entry, in the same step that makes
+        this server a follower. Its future then gets `LeadershipLost`.
         """
         assert self._log is not None
-        self._waiting[index] = (self._log.term(index), future)
+        term = self._log.term(index)
+        for at, future in enumerate(futures, index):
+            self._waiting[at] = (term, future)
 
     def __len__(self) -> int:
         return len(self._waiting)

@@ -68,8 +68,7 @@ class Requests:
                 settle(proposal.future, error=error)
             return
         self._metrics.gauge("consul.raft.leader.dispatchNumLogs", len(proposals))
-        for i, proposal in enumerate(proposals):
-            engine.applier.wait(first + i, proposal.future)
+        engine.applier.wait(first, *[proposal.future for proposal in proposals])
         engine.pump()
 
     def verify(self, futures: Sequence[asyncio.Future[bool]]) -> None:
