@@ -16,6 +16,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
+from itertools import chain, cycle, islice, permutations
 
 from bench import beside, dns, federation, start
 from bench.scale import clients, growth, plot
@@ -41,7 +42,9 @@ def server_rows(options: argparse.Namespace) -> Iterator[Row]:
             program.name: stack.enter_context(quorum(program, f"127.58.{number}"))
             for number, program in enumerate(beside.programs(options), 1)
         }
-        turns = [*quorums.items()] * options.rounds
+        # The order changes, because a program may still be busy with its last load when the next one begins.
+        orders = islice(cycle(permutations(quorums.items())), options.rounds)
+        turns = [*chain.from_iterable(orders)]
         for load in loads.LOADS:
             if re.search(options.only, load.work):
                 row = Row(f"{load.work}, 1/s", load.goal)

@@ -22,6 +22,8 @@ def test_a_planted_bug_is_found(mutation: Mutation, monkeypatch: pytest.MonkeyPa
     plant(mutation, monkeypatch)
     # Frequent heartbeats mend most of what goes wrong before it shows.
     monkeypatch.setattr(replication, "SILENCE_S", 2.0**20)
+    # Two mutations about snapshots need a rare order of messages. With the longer delay, no seed here has it.
+    monkeypatch.setattr(replication, "BUSY_FACTOR", 1)
     for seed in SEEDS:
         try:
             run_seed(seed, focus=mutation.focus, old=mutation.without_pre_votes)

@@ -192,7 +192,7 @@ def test_a_gateway_is_not_blamed_if_the_caller_left_it_no_time() -> None:
         dialer, locator, _ = make(Net(g1=fails(Hop.TLS, "TLS handshake timed out")), A)
         now = asyncio.get_running_loop().time
         (gateway,) = locator.candidates("dc2", now())
-        for left_s, is_blamed in ((0.1, False), (2.0, True)):
+        for left_s, is_blamed in ((dialer_module.HEAD_START_S / 2, False), (60.0, True)):
             with pytest.raises(HopError, match="timed out"):
                 await dialer.dial(TO, Purpose.WAN_GOSSIP_STREAM, now() + left_s)
             assert locator.is_failed(gateway, "dc2", now()) is is_blamed
