@@ -356,7 +356,7 @@ class Forwarder:
         body: bytes,
         source: tuple[str, int] | None,
     ) -> Any:
-        """Returns the answer. A caller on the network, who has a `source`, may get it as `_Encoded`.
+        """Returns the answer. For a call from the network, a forwarded answer stays `_Encoded`.
 
         `body` is the encoded request, or empty if it has not been encoded yet.
         """

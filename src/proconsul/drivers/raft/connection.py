@@ -211,7 +211,7 @@ class Answers:
 
     @property
     def is_full(self) -> bool:
-        """True if no further request may be handled for now."""
+        """True while further requests must wait, because too many answers are unsent."""
         return len(self._waiting) >= UNANSWERED_MAX or self._stream.write_paused
 
     def add(self, answer: asyncio.Future[tuple[Response | None, str]]) -> None:

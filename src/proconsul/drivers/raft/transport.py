@@ -282,9 +282,8 @@ async def _read(connection: Connection, handler: Handler, timeout_s: float) -> N
                 answers.add(result)
             else:
                 handle(request)
-            del (
-                request
-            )  # it may be large, and the next one that wakes this task may come hours later
+            # The request may be large, and this task may not be woken again for hours.
+            del request
             await answers.until_room()
     except WireError as error:
         log.error(
