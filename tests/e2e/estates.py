@@ -53,6 +53,9 @@ _SLOW = re.compile(
     r"|leadership|No cluster leader|not the leader|Not ready to serve"
     # A dialer abandons a handshake that takes longer than its probe, or than that with another gateway.
     r"|TLS handshake failed: conn=\S+ error=EOF"
+    # If an answer was on its way to the abandoned connection, the server sees a reset.
+    r"|(?:TLS handshake failed|cannot decode request).*(?:reset by peer|broken pipe)"
+    r"|TLS handshake failed: conn=\S+ error=connection ended within the handshake"
     # An agent that started before its token existed remembers that for 30 s.
     r"|update blocked by ACLs",
     re.IGNORECASE,

@@ -14,6 +14,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -276,6 +277,36 @@ def test_logs_complain_of_nothing_that_consul_alone_does_not(estates: Estates) -
         more = {line: count for line, count in found.items() if line not in known}
         print(f"[measured] {name}: {sum(found.values())} complaints, {more} not of Consul's own")
         assert not more, f"{name}: {json.dumps(more, indent=1)}"
+
+
+# Floods
+
+
+@pytest.mark.parametrize(
+    ("path", "statuses"),
+    [
+        ("/v1/internal/federation-status?", {200}),
+        # Consul closes the connection at once when it refuses, and a reset may destroy the refusal.
+        ("/v1/snapshot?token=anonymous&", {403, 500}),
+    ],
+    ids=["status", "snapshot"],
+)
+def test_requests_that_need_connections_of_their_own_do_not_use_up_those_of_a_gateway(
+    world: World, path: str, statuses: set[int]
+) -> None:
+    """A server accepts 100 connections from an address, and all other datacenters share a gateway's."""
+    ours, theirs = (
+        next(host for host in run_by(world, software) if host.is_server)
+        for software in (OURS, THEIRS)
+    )
+    mark, target = LogMark.now(world), f"{path}dc={theirs.datacenter.name}"
+
+    def ask(_: int) -> int:
+        return world.api(ours, PATIENCE_S).request("GET", target)[0]
+
+    with ThreadPoolExecutor(150) as pool:
+        assert set(pool.map(ask, range(150))) <= statuses
+    assert not [line for line in mark.complaints(world, world.hosts) if "max_conns" in line]
 
 
 # Losses

@@ -31,17 +31,16 @@ from proconsul.drivers.loops import LoopThread
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.tls_config import TlsConfig, TlsContexts
 from proconsul.drivers.turns import BusyError, Turns
+from proconsul.rpc.cross_dc import CALL_S
 from proconsul.rpc.dialer import HopError
 from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.expansion import decoded_answer
-from proconsul.rpc.forward import CALL_S
 from proconsul.rpc.grounds import Grounds
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.pool import ConnectionPool
-from proconsul.rpc.snapshot_stream import Answer
-from proconsul.rpc.snapshot_stream import call as snapshot_call
+from proconsul.rpc.snapshot_stream import Answer, SnapshotRelay
 from proconsul.server.acl.remote_rows import Environment
 from proconsul.server.acl.resolver import TokenResolver
 from proconsul.server.acl.token_rows import NothingKnown
@@ -57,7 +56,6 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.client")
 
 PING_S = 3.0
-DIAL_S = 10.0
 MEASURE_S = 5.0
 LAN_SNAPSHOT = "serf/local.snapshot"
 
@@ -81,8 +79,8 @@ class Client:
         self.turns = Turns()
         self.router = Router(identity.datacenter, self._rng)
         self.router.add_area(AREA_LAN)
-        self._dialer = DirectDialer(self.tls, identity.domain, config.rpc_source)
-        self.pool = ConnectionPool(self._dialer, metrics)
+        dialer = DirectDialer(self.tls, identity.domain, config.rpc_source)
+        self.pool, self._snapshots = ConnectionPool(dialer, metrics), SnapshotRelay(dialer)
         self._gossip = LoopThread("gossip")
         """Gossip has a thread of its own, so that other members get answers even if this agent is busy."""
         self.lan = self._lan_pool()
@@ -241,11 +239,8 @@ class Client:
         self.limit.admit()
         failure: ProconsulError = errors.NoServersError()
         for server in self.router.servers(self.config.identity.datacenter):
-            deadline = asyncio.get_running_loop().time() + DIAL_S
             try:
-                return await snapshot_call(
-                    self._dialer, server.destination, request, body, deadline
-                )
+                return await self._snapshots.call(server.destination, request, body)
             except HopError as error:
                 failure = error
                 self.router.failed(server)

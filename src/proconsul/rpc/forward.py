@@ -10,10 +10,8 @@ repeated.
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -26,36 +24,29 @@ from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode
 from proconsul.drivers.time_limit import TimeLimit
-from proconsul.drivers.turns import BusyError, Turns, budget_s, client
+from proconsul.drivers.turns import BusyError, Turns, budget_s
+from proconsul.rpc.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.expansion import Admission, decoded_answer
 from proconsul.rpc.grounds import Grounds, current
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.methods import METHODS
-from proconsul.rpc.outages import SLOW_S, Outages
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.shared_calls import SharedCalls
 from proconsul.rpc.shared_reads import Encodings
 from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, Route
 from proconsul.util import defaults
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
-from proconsul.util.errors import ProconsulError, RemoteError
-from proconsul.util.throttle import News
+from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
     from proconsul.drivers.stream import PeerInfo
     from proconsul.util.clock import Rng
     from proconsul.util.metrics import Metrics
 
-log = logging.getLogger("proconsul.rpc")
-
-CALL_S = 15.0
-"""Deadline of a forwarded call. For a blocking query, its waiting time is added."""
 HOLD_STEP_FRACTION = 16
 SUPERSEDED_S = 0.5
 """How long to wait for answers of the old leader once another one is known."""
-CROSS_DC_SERVERS_MAX = 3
-"""How many servers of another datacenter one call may try."""
 _TIMERS = {
     "ACL.Apply": "consul.acl.apply",
     "ACL.PolicyDelete": "consul.acl.policy.delete",
@@ -87,14 +78,13 @@ _TIMERS = {
 """The methods that Consul measures on the server that answers. For blocking reads, this includes the wait."""
 
 
-class Forwarding(Protocol):
+class Forwarding(Peers, Protocol):
     """What the forwarder needs from its server."""
 
     @property
     def turns(self) -> Turns: ...
 
     request_limits: RequestLimits
-    outages: Outages
 
     @property
     def is_leader(self) -> bool: ...
@@ -112,20 +102,6 @@ class Forwarding(Protocol):
 
     def leader(self) -> Destination | None:
         """Returns the leader's node and address; None if unknown."""
-        ...
-
-    def servers(self, datacenter: str) -> list[Destination]:
-        """Returns servers of another datacenter, in the order to try; empty if none is alive."""
-        ...
-
-    def knows_datacenter(self, datacenter: str) -> bool: ...
-
-    def failed_server(self, to: Destination) -> None:
-        """Reports that a call to this server failed, so that others are preferred."""
-        ...
-
-    async def send(self, to: Destination, method: str, body: bytes, deadline: float) -> bytes:
-        """Sends one RPC through the connection pool. Returns the body of the answer."""
         ...
 
     def resolve_token(self, token: str) -> Authorizer | None:
@@ -166,7 +142,7 @@ class Forwarder:
     ) -> None:
         self._config, self._server, self._table = config, server, table
         self._metrics, self._rng = metrics, rng
-        self._failures = News()
+        self._cross_dc = CrossDatacenter(server, metrics)
         self._encodings = Encodings(server.turns)
         self._shared = SharedCalls()
         self._admission = Admission(
@@ -272,7 +248,7 @@ class Forwarder:
     async def call_datacenter(self, name: str, datacenter: str, request: Any) -> Any:
         """Sends the request to a server of `datacenter`, regardless of the method's route."""
         method = METHODS[name]
-        answer = await self._to_datacenter(method, datacenter, request, encode(request))
+        answer = await self._cross_dc.send(method, datacenter, request, encode(request))
         return await decoded_answer(self._server.turns, method, answer)
 
     def _prepared(self, endpoint: Endpoint, request: Any) -> Any:
@@ -366,7 +342,7 @@ class Forwarder:
         if datacenter not in ("", self._config.datacenter):
             if not body and method.route is Route.PRIMARY:  # it may list all gateways
                 body = await self._server.turns.run(encode_joined(request))
-            there = partial(self._to_datacenter, method, datacenter, request)
+            there = partial(self._cross_dc.send, method, datacenter, request)
             answer = await self._forwarded(method, request, body or encode(request), there)
             return await self._for_caller(method, answer, source)
         loop, give_up = asyncio.get_running_loop(), 0.0
@@ -375,14 +351,14 @@ class Forwarder:
             try:
                 if self._answers(method, request):
                     return await self._here(endpoint, request, source)
-                leader = partial(self._to_leader, loop, method, _deadline(request, began))
+                leader = partial(self._to_leader, loop, method, deadline_of(request, began))
                 answer = await self._forwarded(method, request, body or encode(request), leader)
             except (ProconsulError, TimeoutError) as error:
                 now, hold_s = loop.time(), self._config.hold_s
                 if not give_up or now - began >= hold_s:
                     give_up = now + hold_s  # a query may have waited at the leader for minutes
                 again = may_repeat(method, error) and not self._server.is_leaving
-                if not again or now >= min(give_up, _deadline(request, began)):
+                if not again or now >= min(give_up, deadline_of(request, began)):
                     # No variable may keep the error: the cycle with this frame would keep the request.
                     if error_for_caller(method, error) is error:
                         raise
@@ -437,67 +413,3 @@ class Forwarder:
             calls.discard(superseded)
             if not calls and self._under_way.get(leader) is calls:
                 del self._under_way[leader]
-
-    async def _to_datacenter(
-        self, method: Method, datacenter: str, request: Any, body: bytes
-    ) -> bytes:
-        servers = self._server.servers(datacenter)
-        if not servers:
-            if self._server.knows_datacenter(datacenter):
-                self._complain("no server can be reached", datacenter)
-                raise errors.DatacenterNotAvailableError
-            self._complain("no path was found", datacenter)
-            raise errors.NoPathToDatacenterError
-        outages = self._server.outages
-        if (silence := outages.error(datacenter)) is not None:
-            raise silence
-        self._metrics.incr("consul.rpc.cross-dc", 1, (("datacenter", datacenter),))
-        loop = asyncio.get_running_loop()
-        started = loop.time()
-        deadline = _deadline(request, started)
-        blocks = bool(getattr(request, "min_query_index", 0))
-        # If we give up on a write, nobody knows whether it happened. A client's blocking query may outlast
-        # a short outage. Our own replication loops ask again as soon as the datacenter answers.
-        impatient = method.is_read and not (blocks and client.get())
-        failure: ProconsulError = errors.DatacenterNotAvailableError()
-        for to in servers[:CROSS_DC_SERVERS_MAX]:
-            try:
-                async with outages.impatient(to, blocks=blocks) if impatient else nullcontext():
-                    return await self._server.send(to, method.name, body, deadline)
-            except (ProconsulError, TimeoutError) as error:
-                if isinstance(error, errors.DomainError | RemoteError | BusyError):
-                    raise
-                failure = error_for_caller(method, error)
-                self._server.failed_server(to)
-                if loop.time() - started >= SLOW_S:
-                    outages.suspect(datacenter, error)
-                again = not self._is_news(f"{to.node}.{datacenter} {failure}")
-                log.log(
-                    logging.DEBUG if again else logging.ERROR,
-                    "RPC failed to server in DC: server=%s datacenter=%s method=%s error=%s",
-                    to.node,
-                    datacenter,
-                    method.name,
-                    failure,
-                )
-                is_skipped = impatient and outages.error(datacenter) is not None
-                if is_skipped or not may_repeat(method, error):
-                    break
-        raise failure
-
-    def _complain(self, reason: str, datacenter: str) -> None:
-        if self._is_news(datacenter):
-            log.warning(
-                "RPC request for DC is currently failing as %s: datacenter=%s", reason, datacenter
-            )
-
-    def _is_news(self, what: str) -> bool:
-        return self._failures.is_news(what, asyncio.get_running_loop().time())
-
-
-def _deadline(request: Any, now: float) -> float:
-    """Returns when a call that begins now must have its answer."""
-    if getattr(request, "min_query_index", 0):
-        wait = request.max_query_time_ns / 1e9 or 300.0
-        return now + min(wait, 600.0) * (1 + 1 / 16) + CALL_S
-    return now + CALL_S

@@ -14,7 +14,9 @@ from typing import Protocol
 from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
+from proconsul.drivers.fair_slots import FairSlots
 from proconsul.drivers.stream import Stream, StreamError
+from proconsul.drivers.turns import client
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import TransportError
 from proconsul.util.errors import ProconsulError, WireError
@@ -26,6 +28,9 @@ HEADER_S = 30.0
 IDLE_S = 60.0
 """A peer must send or accept some bytes within this time, so that it cannot keep files open for ever."""
 READ_BYTES = 64 * 1024
+DIAL_S = 10.0
+UNANSWERED_MAX, UNANSWERED_OF_CLIENT_MAX = 8, 2
+"""How many requests of one agent wait for the response of another server, and how many of one client."""
 
 
 class Answer:
@@ -75,6 +80,7 @@ async def serve(stream: Stream, caller: SnapshotCaller) -> None:
         await stream.write(encode(response))
         await stream.aclose()
         return
+    client.set((stream.peer.address[0],))
     try:
         response, answer = await caller.snapshot(request, _body(stream, rest))
     except (ProconsulError, OSError, TimeoutError) as error:
@@ -86,6 +92,29 @@ async def serve(stream: Stream, caller: SnapshotCaller) -> None:
         async for chunk in answer:
             await _write(stream, chunk)
     await stream.aclose()
+
+
+class SnapshotRelay:
+    """Passes the snapshot requests of one agent on to other servers, a few at a time.
+
+    Each request needs a connection of its own, and only the last server checks its token. That server accepts
+    100 connections from an address. Raft and the federation need some of them.
+    """
+
+    def __init__(self, dialer: Dialer) -> None:
+        self._dialer = dialer
+        self._unanswered = FairSlots(UNANSWERED_MAX, of_client=UNANSWERED_OF_CLIENT_MAX)
+
+    async def call(
+        self, to: Destination, request: SnapshotRequest, body: AsyncIterator[bytes]
+    ) -> tuple[SnapshotResponse, Answer]:
+        """Waits for a slot of the current `client`, and sends the request.
+
+        Raises `HopError` (nothing was sent), `TransportError` or `SnapshotFailed`.
+        """
+        async with self._unanswered.slot():
+            deadline = asyncio.get_running_loop().time() + DIAL_S
+            return await call(self._dialer, to, request, body, deadline)
 
 
 async def call(

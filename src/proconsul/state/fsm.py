@@ -97,12 +97,9 @@ class Fsm:
                 request = decode(data[1:], type_)
             else:
                 request = yield from decode_answer(memoryview(data)[1:], type_)
-            if number in _AT_ONCE:
+            deletes_tree = type_ is KVSRequest and request.op == kv_domain.KV_DELETE_TREE
+            if number in _AT_ONCE and not deletes_tree:
                 return self.store.write(index, lambda tx: _AT_ONCE[number](tx, request))
-            if type_ is KVSRequest and request.op == kv_domain.KV_SET:
-                # Most commands are these, and they need no steps.
-                self.store.write(index, lambda tx: kv.set_entry(tx, request.dir_ent))
-                return None
             return (
                 yield from self.store.write_steps(index, lambda tx: _IN_STEPS[number](tx, request))
             )
@@ -155,7 +152,11 @@ def _deregister(tx: Transaction, request: DeregisterRequest) -> Steps[None]:
     return catalog.delete_node(tx, request.node)
 
 
-def _kvs(tx: Transaction, request: KVSRequest) -> Steps[bool | None]:
+def _delete_tree(tx: Transaction, request: KVSRequest) -> Steps[None]:
+    yield from kv.delete_tree(tx, request.dir_ent.key)
+
+
+def _change_key(tx: Transaction, request: KVSRequest) -> bool | None:
     entry = request.dir_ent
     match request.op:
         case kv_domain.KV_SET:
@@ -166,9 +167,6 @@ def _kvs(tx: Transaction, request: KVSRequest) -> Steps[bool | None]:
             return None
         case kv_domain.KV_DELETE_CAS:
             return kv.delete_cas(tx, entry.key, entry.modify_index)
-        case kv_domain.KV_DELETE_TREE:
-            yield from kv.delete_tree(tx, entry.key)
-            return None
         case kv_domain.KV_CAS:
             return kv.set_cas(tx, entry) is not None
         case kv_domain.KV_LOCK:
@@ -241,7 +239,7 @@ get the bytes, because they keep the fields that our structs lack."""
 _IN_STEPS: dict[int, Callable[[Transaction, Any], Steps[Any]]] = {
     MessageType.REGISTER: catalog.ensure_registration,
     MessageType.DEREGISTER: _deregister,
-    MessageType.KVS: _kvs,
+    MessageType.KVS: _delete_tree,
     MessageType.SESSION: _session,
     MessageType.TOMBSTONE: _tombstone,
     MessageType.TXN: _txn,
@@ -252,6 +250,7 @@ _IN_STEPS: dict[int, Callable[[Transaction, Any], Steps[Any]]] = {
 }
 """The commands that may read or change many rows."""
 _AT_ONCE: dict[int, Callable[[Transaction, Any], Any]] = {
+    MessageType.KVS: _change_key,
     MessageType.COORDINATE_BATCH_UPDATE: coordinates.batch_update,
     MessageType.AUTOPILOT: set_autopilot,
     MessageType.CONNECT_CA: connect.apply,

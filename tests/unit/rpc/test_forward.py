@@ -30,7 +30,7 @@ from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.base import decode, encode
 from proconsul.drivers.raft.errors import ApplyTimeout, Halted
 from proconsul.drivers.turns import BusyError, budget_s, client
-from proconsul.rpc import forward, outages
+from proconsul.rpc import cross_dc, forward, outages
 from proconsul.rpc.dialer import Destination, Hop, HopError
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
@@ -256,7 +256,7 @@ def test_a_query_is_held_anew_at_each_change_of_leaders_however_old_it_is() -> N
 
 
 def test_a_call_that_ran_into_its_deadline_is_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(forward, "CALL_S", 0.05)
+    monkeypatch.setattr(cross_dc, "CALL_S", 0.05)
     server = FakeServer(led_by=server_at("s1"), outcomes=[TimeoutError()])
     server.before_send = lambda _: asyncio.sleep(0.06)
     with pytest.raises(ProconsulError, match="deadline exceeded"):
@@ -309,7 +309,7 @@ def test_other_datacenters_servers_are_tried_in_turn() -> None:
     server = FakeServer(known={"dc2": servers}, outcomes=[failure])
     with pytest.raises(HopError):
         called(new_forwarder(server), "KVS.Get", THERE)
-    assert len(server.sent) == forward.CROSS_DC_SERVERS_MAX
+    assert len(server.sent) == cross_dc.CROSS_DC_SERVERS_MAX
 
     server = FakeServer(known={"dc2": servers}, outcomes=[TimeoutError()])
     with pytest.raises(ProconsulError, match="RPC deadline exceeded"):
@@ -360,7 +360,7 @@ def test_a_way_that_is_missing_is_complained_of_once_in_a_while(
 def test_nobody_waits_for_a_datacenter_that_is_known_to_be_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(forward, "SLOW_S", 0.0)
+    monkeypatch.setattr(cross_dc, "SLOW_S", 0.0)
     monkeypatch.setattr(outages, "PAUSE_S", 0.01)
     server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[TimeoutError()])
     server.answers_pings = False
@@ -467,7 +467,7 @@ def test_calls_to_other_datacenters_end() -> None:
     query = kv.KeyRequest(
         datacenter="dc2", key="a", min_query_index=5, max_query_time_ns=60 * 10**9
     )
-    for request, at_most in ((THERE, forward.CALL_S), (query, 60 * 17 / 16 + forward.CALL_S)):
+    for request, at_most in ((THERE, cross_dc.CALL_S), (query, 60 * 17 / 16 + cross_dc.CALL_S)):
 
         async def main(request: kv.KeyRequest = request) -> float:
             started = asyncio.get_running_loop().time()

@@ -12,10 +12,18 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.drivers.stream import MemoryStream, StreamError, memory_pair
+from proconsul.drivers.turns import client
 from proconsul.rpc import snapshot_stream
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
 from proconsul.rpc.errors import TransportError
-from proconsul.rpc.snapshot_stream import Answer, SnapshotFailed, call, nothing, serve
+from proconsul.rpc.snapshot_stream import (
+    Answer,
+    SnapshotFailed,
+    SnapshotRelay,
+    call,
+    nothing,
+    serve,
+)
 from proconsul.testing import virtual_time
 from proconsul.wire.msgpack import unpack_first
 
@@ -94,6 +102,35 @@ def test_refusals_come_in_the_others_words() -> None:
             await call(dialer, TO, SnapshotRequest(), nothing(), 99.0)
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(("clients", "connections"), [(1, 2), (2, 4), (100, 8)])
+def test_a_flood_of_requests_opens_few_connections_at_a_time(
+    clients: int, connections: int
+) -> None:
+    async def run() -> None:
+        caller, may_answer = _Caller(), asyncio.Event()
+        caller.error = NoLeaderError()
+
+        async def slow_server(stream: MemoryStream) -> None:
+            await may_answer.wait()
+            await serve(stream, caller)
+
+        dialer = _Dialer(slow_server)
+        relay = SnapshotRelay(dialer)
+
+        async def refused(number: int) -> None:
+            client.set(number % clients)
+            with pytest.raises(SnapshotFailed):
+                await relay.call(TO, SnapshotRequest(), nothing())
+
+        flood = asyncio.gather(*map(refused, range(200)))
+        await asyncio.sleep(1)
+        assert len(dialer.tasks) == connections
+        may_answer.set()
+        await flood
+
+    virtual_time.run(run())
 
 
 def test_a_peer_that_goes_away_or_speaks_otherwise() -> None:

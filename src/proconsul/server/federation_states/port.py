@@ -20,6 +20,7 @@ from proconsul.domain.federation import (
 )
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.drivers.shared_result import SharedResult
 from proconsul.drivers.slices import in_slices
 from proconsul.drivers.tls_config import TlsContexts
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
@@ -57,6 +58,7 @@ class FederationPort:
             # has its own counters, so that a diagnosis does not change the metrics
             self.connect = GatewayConnect(tls, GatewayTraffic())
         self.publishing_error = ""
+        self._report = SharedResult("federation-status", self._probe, context.spawn, fresh_s=0.0)
         self.replicator = (
             None
             if identity.is_primary
@@ -161,10 +163,17 @@ class FederationPort:
             return str(await self._context.call("Status.Leader", request))
 
     async def report(self) -> dict[str, Any]:
-        """Returns the report of `GET /v1/internal/federation-status`, within `STATUS_S` seconds."""
+        """Returns the report of `GET /v1/internal/federation-status`, within `STATUS_S` seconds.
+
+        Concurrent callers share one report. Each probe is a connection, and other servers accept only 100
+        from a gateway, including those that the federation needs.
+        """
+        return await self._report.get()
+
+    async def _probe(self) -> dict[str, Any]:
         return await gather(self, asyncio.get_running_loop().time() + STATUS_S)
 
     async def quiet_report(self) -> dict[str, Any]:
-        """Does the same without effects on routes and their log, so that it can be repeated for hours."""
+        """Returns a report without effects on routes and their log, so that it can be repeated for hours."""
         dialer = self._federation.dialer.for_probes() if self._federation else None
         return await gather(self, asyncio.get_running_loop().time() + STATUS_S, dialer)

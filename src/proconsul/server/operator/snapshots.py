@@ -29,7 +29,7 @@ from proconsul.drivers.snapshot_archive import (
 )
 from proconsul.drivers.stream import PushStream
 from proconsul.rpc.dialer import Dialer, HopError
-from proconsul.rpc.snapshot_stream import Answer, call, serve
+from proconsul.rpc.snapshot_stream import Answer, SnapshotRelay, serve
 from proconsul.server.intentions.entries import refuse_beside_consul
 from proconsul.state.restore import entry_kinds
 from proconsul.util.errors import ProconsulError
@@ -42,7 +42,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.server.snapshot")
 
-DIAL_S = 10.0
 RESTORE_S = 300.0
 """The time in which a quorum must receive a restored state."""
 REASSERT_S = 60.0
@@ -68,7 +67,7 @@ class Snapshots:
         dialer: Dialer,
     ) -> None:
         self._context, self._raft, self._routes = context, raft, routes
-        self._leadership, self._dialer = leadership, dialer
+        self._leadership, self._relay = leadership, SnapshotRelay(dialer)
         self._saves = asyncio.Semaphore(SAVES_MAX)
 
     async def serve(self, stream: PushStream) -> None:
@@ -86,7 +85,7 @@ class Snapshots:
             leader = routes.leader()
             if leader is None:
                 raise errors.NoLeaderError
-            return await call(self._dialer, leader, request, body, _now() + DIAL_S)
+            return await self._relay.call(leader, request, body)
         authorizer = routes.resolve_token(request.token)
         if authorizer is None:
             authorizer = await routes.resolve_token_later(request.token)
@@ -107,10 +106,9 @@ class Snapshots:
         failure: ProconsulError = errors.NoPathToDatacenterError()
         for to in self._routes.servers(request.datacenter):
             try:
-                return await call(self._dialer, to, request, body, _now() + DIAL_S)
-            except (
-                HopError
-            ) as error:  # nothing of the body was read yet, so another server can be asked
+                return await self._relay.call(to, request, body)
+            except HopError as error:
+                # Nothing of the body was read yet, so another server can be asked.
                 failure = error
                 self._routes.failed_server(to)
         raise failure

@@ -23,8 +23,8 @@ from proconsul.drivers.raft.node import RaftNode
 from proconsul.drivers.shared_result import SharedResult
 from proconsul.federation.replicator import Replicator
 from proconsul.federation.status import STATUS_S
+from proconsul.rpc.cross_dc import CROSS_DC_SERVERS_MAX
 from proconsul.rpc.dialer import Destination, HopError
-from proconsul.rpc.forward import CROSS_DC_SERVERS_MAX
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext

@@ -34,6 +34,20 @@ def test_gateways_cannot_be_used_without_certificates() -> None:
         Server(server_config("s1", mesh_gateway_federation=True), Metrics())
 
 
+def test_concurrent_callers_share_a_status_report_and_a_later_one_gets_its_own() -> None:
+    async def test() -> None:
+        server = Server(server_config("s1"), Metrics())
+        async with running(server):
+            await until(lambda: server.ready_for_consistent_reads)
+            port = server.federation_port
+            first, *others = await asyncio.gather(*(port.report() for _ in range(200)))
+            assert first["Healthy"]
+            assert all(report is first for report in others)
+            assert await port.report() is not first
+
+    _run(test)
+
+
 def test_the_leaders_federation_loops_see_their_server() -> None:
     async def test() -> None:
         server = Server(server_config("s1", federation_anti_entropy=False), Metrics())

@@ -1,0 +1,129 @@
+"""Sends a call to the servers of another datacenter, one after the other.
+
+Follows `forwardDC` in agent/consul/rpc.go, which tries only one server. `rpc.forward` decides which calls go
+there, and `rpc.outages` knows which datacenters are silent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Any, Protocol
+
+from proconsul.domain import errors
+from proconsul.drivers.turns import BusyError, client
+from proconsul.rpc.dialer import Destination
+from proconsul.rpc.outages import SLOW_S, Outages
+from proconsul.rpc.outcome import error_for_caller, may_repeat
+from proconsul.rpc.table import Method
+from proconsul.util.errors import ProconsulError, RemoteError
+from proconsul.util.throttle import News
+
+if TYPE_CHECKING:
+    from proconsul.util.metrics import Metrics
+
+log = logging.getLogger("proconsul.rpc")
+
+CALL_S = 15.0
+"""Deadline of a forwarded call. For a blocking query, its waiting time is added."""
+CROSS_DC_SERVERS_MAX = 3
+"""How many servers of another datacenter one call may try."""
+
+
+def deadline_of(request: Any, now: float) -> float:
+    """Returns when a forwarded call that begins at `now` must have its answer, on the same clock."""
+    if getattr(request, "min_query_index", 0):
+        wait = request.max_query_time_ns / 1e9 or 300.0
+        return now + min(wait, 600.0) * (1 + 1 / 16) + CALL_S
+    return now + CALL_S
+
+
+class Peers(Protocol):
+    """What a server knows about other servers, and how it calls them."""
+
+    outages: Outages
+
+    def servers(self, datacenter: str) -> list[Destination]:
+        """Returns servers of another datacenter, in the order to try; empty if none is alive."""
+        ...
+
+    def knows_datacenter(self, datacenter: str) -> bool: ...
+
+    def failed_server(self, to: Destination) -> None:
+        """Reports that a call to this server failed, so that others are preferred."""
+        ...
+
+    async def send(self, to: Destination, method: str, body: bytes, deadline: float) -> bytes:
+        """Sends one RPC through the connection pool. Returns the body of the answer."""
+        ...
+
+
+class CrossDatacenter:
+    """The calls of one server to other datacenters."""
+
+    def __init__(self, peers: Peers, metrics: Metrics) -> None:
+        self._peers, self._metrics = peers, metrics
+        self._failures = News()
+
+    async def send(self, method: Method, datacenter: str, request: Any, body: bytes) -> bytes:
+        """Sends `body`, which is the encoded `request`. Returns the body of the answer.
+
+        Raises `ProconsulError`: the remote server's error, or that of the last server that was tried.
+        """
+        servers, outages = self._servers(datacenter), self._peers.outages
+        if (silence := outages.error(datacenter)) is not None:
+            raise silence
+        self._metrics.incr("consul.rpc.cross-dc", 1, (("datacenter", datacenter),))
+        loop = asyncio.get_running_loop()
+        started = loop.time()
+        deadline = deadline_of(request, started)
+        blocks = bool(getattr(request, "min_query_index", 0))
+        # If we give up on a write, nobody knows whether it happened. A client's blocking query may outlast
+        # a short outage. Our own replication loops ask again as soon as the datacenter answers.
+        impatient = method.is_read and not (blocks and client.get())
+        failure: ProconsulError = errors.DatacenterNotAvailableError()
+        for to in servers[:CROSS_DC_SERVERS_MAX]:
+            try:
+                async with outages.impatient(to, blocks=blocks) if impatient else nullcontext():
+                    return await self._peers.send(to, method.name, body, deadline)
+            except (ProconsulError, TimeoutError) as error:
+                if isinstance(error, errors.DomainError | RemoteError | BusyError):
+                    raise
+                failure = error_for_caller(method, error)
+                self._peers.failed_server(to)
+                if loop.time() - started >= SLOW_S:
+                    outages.suspect(datacenter, error)
+                self._log_failure(to, datacenter, method, failure)
+                is_skipped = impatient and outages.error(datacenter) is not None
+                if is_skipped or not may_repeat(method, error):
+                    break
+        raise failure
+
+    def _servers(self, datacenter: str) -> list[Destination]:
+        """Returns at least one server, or raises `DomainError`."""
+        if servers := self._peers.servers(datacenter):
+            return servers
+        is_known = self._peers.knows_datacenter(datacenter)
+        if self._is_news(datacenter):
+            reason = "no server can be reached" if is_known else "no path was found"
+            log.warning(
+                "RPC request for DC is currently failing as %s: datacenter=%s", reason, datacenter
+            )
+        raise errors.DatacenterNotAvailableError if is_known else errors.NoPathToDatacenterError
+
+    def _log_failure(
+        self, to: Destination, datacenter: str, method: Method, failure: ProconsulError
+    ) -> None:
+        is_news = self._is_news(f"{to.node}.{datacenter} {failure}")
+        log.log(
+            logging.ERROR if is_news else logging.DEBUG,
+            "RPC failed to server in DC: server=%s datacenter=%s method=%s error=%s",
+            to.node,
+            datacenter,
+            method.name,
+            failure,
+        )
+
+    def _is_news(self, what: str) -> bool:
+        return self._failures.is_news(what, asyncio.get_running_loop().time())
