@@ -6,11 +6,13 @@ import collections
 import json
 import queue
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import grpc
-from bench.hold.cluster import GRPC_PORT, SERVER_NAME
+from bench.hold.cluster import GRPC_PORT, RPC_PORT, SERVER_NAME
+from bench.hold.hostile_peers import streams
 from bench.hold.http_writes import entry, in_turn
+from bench.hold.rpc_calls import call
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Send, Target, described, exchange, hold, http
 from bench.hold.state import MANAGER, NOBODY, READER, WRITER
@@ -72,6 +74,18 @@ def _monitors(target: Target) -> str:
         pool.submit(hold, target.leader, [monitor] * CROWD, seconds=3)
         time.sleep(1)
         return in_turn(target, refused, 10, NOBODY)
+
+
+def _forwarded_queries(target: Target) -> str:
+    """A follower passes the queries on to the leader. Its other clients must still get through."""
+    follower = next(host for host in target.cluster.servers if host != target.leader)
+    query = call("Catalog.ListServices", MinQueryIndex=1 << 60, MaxQueryTime=60 * 10**9)
+    with ThreadPoolExecutor(1) as pool:
+        sent = pool.submit(hold, follower, [streams(4000, query)] * 3, RPC_PORT, seconds=8)
+        while not wait([sent], timeout=0.1).done:
+            target.cluster.ask("PUT", _KEY, b"x", host=follower)
+    target.cluster.ask("DELETE", _KEY, host=follower)
+    return sent.result()
 
 
 def _upstreams(count: int) -> dict[str, object]:
@@ -152,6 +166,7 @@ CROWDS = (
     Scenario("crowd: 150 lists of 256 events", MANAGER, _events),
     Scenario("crowd: 150 reads of an entry with 1,000 sources", MANAGER, _large_entry),
     Scenario("crowd: 150 blocking reads of a value of 512 KB", READER, _large_value),
+    Scenario("crowd: 12,000 blocking queries through a follower", NOBODY, _forwarded_queries),
     Scenario("crowd: refused long URLs while 150 monitors are open", READER, _monitors),
     Scenario("crowd: 5 Envoys of a sidecar with 400 upstreams", MANAGER, _envoys(_upstreams(400))),
     Scenario("crowd: 5 Envoys of a mesh gateway for 400 services", MANAGER, _mesh_gateway),

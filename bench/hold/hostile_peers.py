@@ -51,7 +51,7 @@ def _sent(count: int, packet: Callable[[int], bytes]) -> Send:
     return send
 
 
-def _streams(count: int, data: bytes, window: int = 0) -> bytes:
+def streams(count: int, data: bytes, window: int = 0) -> bytes:
     """Returns a multiplexed connection with the same data on `count` streams."""
     return _MULTIPLEX + b"".join(
         frame(_WINDOW, _SYN, stream, window) + frame(_DATA, 0, stream, len(data), data)
@@ -111,13 +111,13 @@ def _many_entries() -> bytes:
 
 HOSTILE_PEERS = (
     Scenario("peer: 100,000 empty calls on one stream", NOBODY,
-             _held(RPC_PORT, 1, lambda: _streams(1, b"\x80\x80" * 100_000, 1 << 30)), short=True),
+             _held(RPC_PORT, 1, lambda: streams(1, b"\x80\x80" * 100_000, 1 << 30)), short=True),
     Scenario("peer: an empty call on each of 16,000 streams", NOBODY,
-             _held(RPC_PORT, 4, lambda: _streams(4000, b"\x80\x80"))),
+             _held(RPC_PORT, 4, lambda: streams(4000, b"\x80\x80"))),
     Scenario("peer: one byte on each of 16,000 streams", NOBODY,
-             _held(RPC_PORT, 4, lambda: _streams(4000, b"\x82"))),
+             _held(RPC_PORT, 4, lambda: streams(4000, b"\x82"))),
     Scenario("peer: 250 KB of method name on 300 streams", NOBODY,
-             _held(RPC_PORT, 1, lambda: _streams(300, encode_request("x" * 250_000, 1, b"\x80")))),
+             _held(RPC_PORT, 1, lambda: streams(300, encode_request("x" * 250_000, 1, b"\x80")))),
     Scenario("peer: 5 million unknown keys in Serf's state", NOBODY,
              _held(GOSSIP_PORT, 1, _unknown_keys)),
     Scenario("peer: 15 million lists as a key of Serf's state", NOBODY,

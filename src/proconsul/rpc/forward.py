@@ -23,8 +23,9 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode
+from proconsul.drivers.quota import Quota
 from proconsul.drivers.time_limit import TimeLimit
-from proconsul.drivers.turns import BusyError, Turns, budget_s
+from proconsul.drivers.turns import BUSY, BusyError, Turns, budget_s, client
 from proconsul.rpc.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.expansion import Admission, decoded_answer
@@ -47,6 +48,9 @@ if TYPE_CHECKING:
 HOLD_STEP_FRACTION = 16
 SUPERSEDED_S = 0.5
 """How long to wait for answers of the old leader once another one is known."""
+FORWARDED_QUERIES_MAX = 16_384
+"""How many blocking queries of clients may wait at other servers. By default, a server accepts 20,000 streams
+from another one, so that some remain for writes and other reads."""
 _TIMERS = {
     "ACL.Apply": "consul.acl.apply",
     "ACL.PolicyDelete": "consul.acl.policy.delete",
@@ -144,7 +148,7 @@ class Forwarder:
         self._metrics, self._rng = metrics, rng
         self._cross_dc = CrossDatacenter(server, metrics)
         self._encodings = Encodings(server.turns)
-        self._shared = SharedCalls()
+        self._shared, self._forwarded_queries = SharedCalls(), Quota(FORWARDED_QUERIES_MAX)
         self._admission = Admission(
             server.turns, self._rights, server.resolve_token_later, acls=config.acls
         )
@@ -387,10 +391,21 @@ class Forwarder:
         self, method: Method, request: Any, body: bytes, send: Callable[[bytes], Awaitable[bytes]]
     ) -> Awaitable[bytes]:
         """Returns the answer to `send(body)`. Equal reads that do not block share a request."""
-        blocks = bool(getattr(request, "min_query_index", 0))
-        if blocks or method.is_random or not method.is_read:
+        if getattr(request, "min_query_index", 0):
+            return self._blocking(send, body) if client.get() else send(body)
+        if method.is_random or not method.is_read:
             return send(body)
         return self._shared.answer((method.name, body), partial(send, body))
+
+    async def _blocking(self, send: Callable[[bytes], Awaitable[bytes]], body: bytes) -> bytes:
+        """Forwards a blocking query of the current client. Raises `BusyError` if too many wait already."""
+        owner = client.get()
+        if not self._forwarded_queries.take(owner, 1):
+            raise BusyError(BUSY)
+        try:
+            return await send(body)
+        finally:
+            self._forwarded_queries.give_back(owner, 1)
 
     async def _to_leader(
         self, loop: asyncio.AbstractEventLoop, method: Method, deadline: float, body: bytes

@@ -26,17 +26,21 @@ log = logging.getLogger("proconsul.rpc")
 IDLE_S = 120.0
 """A connection is closed after this time without a call."""
 REAP_INTERVAL_S = 5.0
+CALLS_MAX = 3072
+"""Calls in progress on one connection. Further ones take another connection, because a server resets streams
+beyond 4,096, and it also counts those that are idle or being closed."""
 IDLE_STREAMS_MAX = 32
 """Idle streams that one connection keeps for later calls."""
 DIAL_TIMEOUT_S = 10.0
 BROKEN_MAX = 1024
 """How many servers are remembered because their connection broke."""
 
-Key: TypeAlias = Destination
+Key: TypeAlias = tuple[Destination, int]
+"""A server and the number of a connection to it. A number is used only while the lower ones are full."""
 
 
 class ConnectionPool:
-    """Makes calls on shared connections, one for each server."""
+    """Makes calls on shared connections, usually one for each server."""
 
     def __init__(
         self,
@@ -70,15 +74,15 @@ class ConnectionPool:
         if len(body) > (size_max := request_bytes_max(method)):  # our servers would refuse it
             raise RemoteError(str(TooLargeError(method, 0, size_max)))
         try:
-            connection = self._connections.get(to)
-            if connection is not None and connection.usable:
+            connection = self._connections.get((to, 0))
+            if connection is not None and connection.usable and connection.calls < CALLS_MAX:
                 try:
                     return await connection.call(method, body, deadline)
                 except TransportError as error:
                     # The peer may have closed the session long ago without our noticing.
                     if not error.safe_to_retry:
                         raise
-            return await (await self._connect(to, deadline)).call(method, body, deadline)
+            return await (await self._with_room(to, deadline)).call(method, body, deadline)
         except RemoteError:
             raise
         except TimeoutError:
@@ -102,7 +106,7 @@ class ConnectionPool:
 
     def retire(self, datacenter: str) -> None:
         """Makes new calls to a datacenter open new connections. Calls in progress end on the old ones."""
-        for key in [key for key in self._connections if key.datacenter == datacenter]:
+        for key in [key for key in self._connections if key[0].datacenter == datacenter]:
             self._retired.append(self._connections.pop(key))
 
     def moved(self, to: Destination) -> None:
@@ -112,8 +116,9 @@ class ConnectionPool:
         """
 
         def is_old(key: Key) -> bool:
-            same = (key.datacenter, key.node) == (to.datacenter, to.node)
-            return same and key.address != to.address
+            known, _ = key
+            same = (known.datacenter, known.node) == (to.datacenter, to.node)
+            return same and known.address != to.address
 
         for key in [key for key in self._connections if is_old(key)]:
             self._connections.pop(key).session.abort()
@@ -133,17 +138,24 @@ class ConnectionPool:
 
     # -- inner workings
 
-    async def _connect(self, to: Destination, deadline: float) -> PooledConnection:
+    async def _with_room(self, to: Destination, deadline: float) -> PooledConnection:
+        """Returns the first connection to a server that has room for another call."""
+        number = 0
+        while (connection := await self._connect((to, number), deadline)).calls >= CALLS_MAX:
+            number += 1
+        return connection
+
+    async def _connect(self, key: Key, deadline: float) -> PooledConnection:
         """Returns a usable connection. If several callers need a new one, they share one dial."""
-        connection = self._connections.get(to)
+        to, connection = key[0], self._connections.get(key)
         if connection is not None and connection.usable:
             return connection
         if self._closed:
             raise TransportError("rpc error: shutdown", safe_to_retry=True)
-        dial = self._dials.get(to)
+        dial = self._dials.get(key)
         if dial is None:
-            dial = self._scope.spawn(f"dial {to.node}", self._dial_shared(to))
-            self._dials[to] = dial
+            dial = self._scope.spawn(f"dial {to.node}", self._dial_shared(key))
+            self._dials[key] = dial
         try:
             async with asyncio.timeout_at(deadline):
                 result = await asyncio.shield(dial)
@@ -157,22 +169,22 @@ class ConnectionPool:
             raise result.with_traceback(None)
         return result
 
-    async def _dial_shared(self, to: Destination) -> PooledConnection | ProconsulError:
+    async def _dial_shared(self, key: Key) -> PooledConnection | ProconsulError:
         try:
-            return await self._dial(to)
+            return await self._dial(key)
         except ProconsulError as error:
             return error  # returned, not raised, so that the scope does not log a crashed task
         finally:
-            self._dials.pop(to, None)
+            self._dials.pop(key, None)
 
-    async def _dial(self, to: Destination) -> PooledConnection:
-        loop = asyncio.get_running_loop()
+    async def _dial(self, key: Key) -> PooledConnection:
+        to, loop = key[0], asyncio.get_running_loop()
         stream = await self._dialer.dial(to, Purpose.RPC_MULTI, loop.time() + DIAL_TIMEOUT_S)
         self._metrics.incr("consul.rpc.pool.dial", labels=(("datacenter", to.datacenter),))
         connection = PooledConnection(cast("PushStream", stream), loop.time(), IDLE_STREAMS_MAX)
-        again = to in self._broken or to in self._connections
-        self._broken.pop(to, None)
-        self._connections[to] = connection
+        again = key in self._broken or key in self._connections
+        self._broken.pop(key, None)
+        self._connections[key] = connection
         if again and self._on_reconnected is not None:
             self._on_reconnected(to)
         if self._reaper is None or self._reaper.done():

@@ -75,6 +75,8 @@ LIMITS = [
     ("First question", "128", "drivers.dns_server:STREAM_QUERIES_MAX", 128),
     ("Requests that wait", "4,096", "drivers.turns:WAITING_MAX", 4096),
     ("Requests that wait", "1,024", "drivers.turns:WAITING_OF_CLIENT_MAX", 1024),
+    ("Calls to one server", "3,072", "rpc.pool:CALLS_MAX", 3072),
+    ("Blocking queries that a server", "16,384", "rpc.forward:FORWARDED_QUERIES_MAX", 16_384),
     ("Snapshot requests", "8,", "rpc.snapshot_stream:UNANSWERED_MAX", 8),
     ("Snapshot requests", "2 of", "rpc.snapshot_stream:UNANSWERED_OF_CLIENT_MAX", 2),
     ("Reads and writes in a second. Ten", "Ten", "rpc.limits:BURST_S", 10),

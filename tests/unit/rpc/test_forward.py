@@ -71,6 +71,35 @@ def test_the_leader_answers_itself_from_process_and_network() -> None:
     assert not server.sent
 
 
+@pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
+def test_a_client_with_too_many_forwarded_queries_keeps_nobody_else_out(
+    datacenter: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(forward, "FORWARDED_QUERIES_MAX", 8)
+    server = FakeServer(
+        led_by=server_at("s1"), known={"dc2": [server_at("s2")]}, outcomes=[encode(ANSWER)]
+    )
+    server.before_send = lambda _: asyncio.sleep(1)
+    forwarder = new_forwarder(server)
+
+    async def is_answered(owner: str, index: int) -> bool:
+        client.set(owner)
+        request = kv.KeyRequest(datacenter=datacenter, key="a", min_query_index=index)
+        try:
+            return bool(await forwarder.call("KVS.Get", request) == ANSWER)
+        except BusyError:
+            return False
+
+    async def test() -> None:
+        flood = asyncio.gather(*(is_answered("greedy", 7) for _ in range(20)))
+        others = asyncio.gather(is_answered("modest", 7), is_answered("greedy", 0))
+        assert sum(await flood) == 4
+        assert all(await others)
+        assert await is_answered("greedy", 7)
+
+    virtual_time.run(test())
+
+
 def test_malformed_calls_are_the_callers_fault() -> None:
     forwarder = new_forwarder(FakeServer(is_leader=True))
     for name, text in (

@@ -79,6 +79,19 @@ def test_one_connection_serves_many_calls_and_dials_once() -> None:
     run(test)
 
 
+def test_more_waiting_calls_than_a_connection_has_streams_keep_no_other_call_out() -> None:
+    async def test() -> None:
+        pool, dialer = build()
+        slow = [asyncio.create_task(pool.rpc(S1, "Test.Slow", b"\x80", 100.0)) for _ in range(5000)]
+        await asyncio.sleep(30)
+        assert await pool.rpc(S1, "Test.Echo", b"\x80", 100.0) == b"\x80"
+        assert await asyncio.gather(*slow) == [b"\x80"] * 5000
+        assert dialer.dialled == [S1, S1]
+        await pool.aclose()
+
+    virtual_time.run(test())
+
+
 def test_same_node_and_address_in_two_datacenters_are_two_connections() -> None:
     async def test() -> None:
         pool, dialer = build()
