@@ -16,7 +16,7 @@ from bench.hold.state import NOBODY
 
 from proconsul.wire import serf
 from proconsul.wire.memberlist import NodeRow, NodeState
-from proconsul.wire.memberlist_packet import encode_compress
+from proconsul.wire.memberlist_packet import encode_compress, make_compound
 from proconsul.wire.memberlist_stream import encode_push_pull
 
 _SECONDS = 4.0
@@ -75,6 +75,14 @@ def _invented_servers(target: Target) -> str:
     )
 
 
+def _forged_leaves(target: Target) -> str:
+    """Says again and again that the leader left, at a time that is too high to refute. A join follows."""
+    name = target.cluster.ask("GET", "/v1/agent/self", host=target.leader)["Member"]["Name"]
+    leaves = make_compound([_USER + serf.encode_leave(serf.Leave(2**63 + 5, name))] * 40)
+    join = _USER + serf.encode_join(serf.Join(time.time_ns() // 10**9, "stranger"))
+    return datagrams(target.leader, GOSSIP_PORT, [leaves] * 3000 + [join], _SECONDS)
+
+
 def _small_messages(number: int) -> bytes:
     """A datagram of 250 messages of unknown kinds."""
     parts = [b"\xfa" + bytes((number & 255,))] * 250
@@ -105,6 +113,7 @@ GOSSIP_MESSAGES = (
     Scenario("gossip: 400 datagrams of 250 unknown messages", NOBODY, _sent(400, _small_messages)),
     Scenario("gossip: 1,000 queries with slow filters", NOBODY, _sent(1000, _query)),
     Scenario("gossip: 4,000 events", NOBODY, _sent(4000, _event)),
+    Scenario("gossip: 120,000 forged leaves of the leader", NOBODY, _forged_leaves),
     Scenario("gossip: 100,000 strangers on a stream", NOBODY, _streamed(_strangers)),
 )  # fmt: skip
 INVENTED_MEMBERS = (Scenario("gossip: 9,000 invented servers", NOBODY, _invented_servers),)

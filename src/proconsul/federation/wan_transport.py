@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.wanfed")
 
-PACKET_BYTES_MAX = 4 * 1024 * 1024
-"""Far more than Serf sends. A longer frame means an attack, or that the stream is out of step."""
+PACKET_BYTES_MAX = 64 * 1024
+"""The size of memberlist's largest datagram. A longer frame is an attack, or the stream is out of step."""
 IDLE_S = 120.0
 """A packet connection is closed after this time without packets."""
 DIAL_S = 10.0

@@ -9,18 +9,20 @@ needs no field in the commands, which stay as Consul's servers know them.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
 from typing import Any, TypeVar
 
 from proconsul.cluster.rate import Signal
 from proconsul.domain.catalog import DeregisterRequest, HealthCheck, NodeService, RegisterRequest
 from proconsul.domain.messages import MessageType
+from proconsul.domain.txn import TxnRequest, writes
 from proconsul.state.store import Store
 
 T = TypeVar("T")
 
 WAIT_S = 30.0
-"""The longest time that a write may take."""
+"""The longest time that a write waits for others to the same rows."""
 DOUBTED_ROWS_MAX = 4096
 """If more rows are in doubt, all rows count as such."""
 _NO_ROWS: frozenset[Hashable] = frozenset()
@@ -71,9 +73,12 @@ class WritesUnderWay:
 
     async def settled(self, rows: frozenset[Hashable]) -> None:
         """Returns once no write to any of `rows` is in progress. Raises `TimeoutError` and Raft's errors."""
+        deadline = None
         while True:
             if not self._rows.keys().isdisjoint(rows):
-                if not await self._ended.wait(WAIT_S):
+                now = asyncio.get_running_loop().time()
+                deadline = deadline or now + WAIT_S
+                if now >= deadline or not await self._ended.wait(deadline - now):
                     raise TimeoutError("another write to the same rows is not finished")
             elif self._decided < self._last_undecided(rows):
                 seen = self._undecided
@@ -106,15 +111,7 @@ def rows_of(
     if type_ is MessageType.DEREGISTER:
         return frozenset(_deregistered(request, judged=judged))
     if type_ is MessageType.TXN:
-        rows: set[Hashable] = set()
-        for op in request.ops or ():
-            if op.node is not None:
-                rows.update(_node(op.node.node.node, op.node.node.id, store))
-            elif op.service is not None:
-                rows.add(_service(op.service.node, op.service.service))
-            elif op.check is not None:
-                rows.update(_checks(op.check.check.node.lower(), (op.check.check,), judged=judged))
-        return frozenset(rows)
+        return frozenset(_transacted(request, store, judged=judged))
     if type_ is MessageType.PREPARED_QUERY and request.query is not None:
         return frozenset((("query", request.query.id.lower()),))
     if type_ is MessageType.INTENTION and request.intention is not None:
@@ -122,6 +119,19 @@ def rows_of(
     if type_ in (MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS):
         return frozenset((("config entry", request.entry.kind, request.entry.name.lower()),))
     return _NO_ROWS
+
+
+def _transacted(request: TxnRequest, store: Store, *, judged: bool) -> Iterator[Hashable]:
+    for op in request.ops or ():
+        # A row that is only read is not marked. Otherwise its readers could keep its owner waiting.
+        if not judged and not writes(op):
+            continue
+        if op.node is not None:
+            yield from _node(op.node.node.node, op.node.node.id, store)
+        elif op.service is not None:
+            yield _service(op.service.node, op.service.service)
+        elif op.check is not None:
+            yield from _checks(op.check.check.node.lower(), (op.check.check,), judged=judged)
 
 
 def _registered(request: RegisterRequest, store: Store, *, judged: bool) -> Iterator[Hashable]:

@@ -90,7 +90,8 @@ LIMITS = [
     ("Connecting through", "10 s", "federation.wan_transport:DIAL_S", 10),
     ("A gateway that failed", "60 s", "federation.locator:FAILURE_MEMORY_S", 60),
     ("Joining again", "5 s", "cluster.rate:RETRY_S_MAX", 5),
-    ("A gossip packet", "4 MiB", "federation.wan_transport:PACKET_BYTES_MAX", 4 * MIB),
+    ("A gossip packet", "64 KiB", "federation.wan_transport:PACKET_BYTES_MAX", 64 * 1024),
+    ("Answers on streams", "64 MiB", "drivers.gossip.pump:UNREAD_BYTES_MAX", 64 * MIB),
     ("A gossip packet", "128", "federation.wan_transport:QUEUE_PACKETS", 128),
     ("An idle connection for gossip", "2 minutes", "federation.wan_transport:IDLE_S", 120),
 ]

@@ -243,7 +243,7 @@ def test_packets_that_came_in() -> None:
         peer = PeerInfo(("10.0.0.9", 40000), ("s1.server.dc2.consul",))
         ours, theirs = memory_pair(peer)
         serving = asyncio.create_task(it.transport.ingest_packets(ours))
-        frames = [b"one", b"", b"x" * 70000]
+        frames = [b"one", b"", b"x" * 65_536]
         data = b"".join(struct.pack(">I", len(f)) + f for f in frames)
         for start in range(0, len(data), 1000):
             await theirs.write(data[start : start + 1000])

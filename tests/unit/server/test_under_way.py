@@ -18,8 +18,9 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.server.acl.settings import AclSettings
 from proconsul.server.server import Server
-from proconsul.server.under_way import DOUBTED_ROWS_MAX, WritesUnderWay, rows_of
+from proconsul.server.under_way import DOUBTED_ROWS_MAX, WAIT_S, WritesUnderWay, rows_of
 from proconsul.state.fsm import Fsm
+from proconsul.testing import virtual_time
 from proconsul.util.metrics import Metrics
 
 ROW = frozenset({("node", "n")})
@@ -59,6 +60,20 @@ def test_who_is_judged_waits_for_writes_to_the_same_rows_alone() -> None:
         await asyncio.wait_for(await writes.track(ROW, write()), 5)
 
     asyncio.run(main())
+
+
+def test_an_endless_series_of_writes_makes_nobody_wait_for_ever() -> None:
+    async def main() -> None:
+        writes, clock = WritesUnderWay(Log().barrier), asyncio.get_running_loop().time
+        began = clock()
+        series = asyncio.gather(*(writes.track(ROW, asyncio.sleep(n)) for n in range(100)))
+        await asyncio.sleep(0)
+        with pytest.raises(TimeoutError, match="another write"):
+            await writes.settled(ROW)
+        assert clock() - began == pytest.approx(WAIT_S, abs=1)
+        await series
+
+    virtual_time.run(main())
 
 
 def test_a_write_that_nobody_waited_for_is_waited_for_by_a_barrier() -> None:
@@ -115,6 +130,7 @@ def _of(**fields: Any) -> c.RegisterRequest:
 
 SERVICE = c.NodeService(service="web")
 SET = txn.TxnOp(service=txn.TxnServiceOp("set", "old", SERVICE))
+GET = txn.TxnOp(service=txn.TxnServiceOp("get", "old", SERVICE))
 CHECK = c.HealthCheck(node="Old", check_id="up", service_id="WEB")
 
 
@@ -132,6 +148,8 @@ CHECK = c.HealthCheck(node="Old", check_id="up", service_id="WEB")
         (c.DeregisterRequest(node="OLD", service_id="x"), _of(service=SERVICE), False),
         (txn.TxnRequest(ops=[SET]), c.DeregisterRequest(node="old", service_id="web"), True),
         (_of(service=SERVICE), txn.TxnRequest(ops=[SET]), True),
+        (txn.TxnRequest(ops=[GET]), _of(service=SERVICE), False),
+        (_of(service=SERVICE), txn.TxnRequest(ops=[GET]), True),
     ],
 )
 def test_who_waits_for_whom(under_way: Any, judged: Any, waits: bool) -> None:

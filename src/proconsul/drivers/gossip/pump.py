@@ -23,6 +23,7 @@ from proconsul.core.gossip.serf.events import SerfOutput
 from proconsul.core.gossip.serf.machine import Output
 from proconsul.drivers.gossip.streams import GossipStream
 from proconsul.drivers.gossip.transport import GossipTransport
+from proconsul.drivers.http.limits import Unsent
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import Stream, StreamError
 from proconsul.drivers.turns import BusyError, Turns, client
@@ -40,6 +41,8 @@ REST_S_MAX = 0.01
 of large tables, and a thread that never rests delays every system call of the main thread."""
 WAITING_PACKET_BYTES_MAX = 2048
 """Members send at most 1,400 bytes. Larger datagrams are dropped while others wait for their turn."""
+UNREAD_BYTES_MAX = 64 << 20
+"""The limit for the answers on all accepted streams together. A request of 30 bytes gets our whole state."""
 
 
 class Pump:
@@ -64,6 +67,8 @@ class Pump:
         """Kept here, because uvloop returns no `when()` for a timer that is already due."""
         self._resting_until = 0.0
         self._streams: dict[int, GossipStream] = {}
+        self._accepted: dict[int, Stream] = {}
+        self._unread: Unsent[Stream] = Unsent()
         self._accepted_sid = 1
         self._turns = Turns()
 
@@ -121,6 +126,8 @@ class Pump:
                 if (stream := self._streams.get(sid)) is not None:
                     self._metrics.incr("consul.memberlist.tcp.sent", len(data), self._labels)
                     stream.write(data)
+                    if (accepted := self._accepted.get(sid)) is not None:
+                        self._count_answer(accepted, data)
             case CloseStream(sid):
                 if (stream := self._streams.pop(sid, None)) is not None:
                     stream.close()
@@ -129,6 +136,20 @@ class Pump:
                 _ = self._scope.spawn(f"stream/{output.sid}", work)
             case _:
                 self._on_output(output)
+
+    def _count_answer(self, stream: Stream, answer: bytes) -> None:
+        """Counts an answer until its stream ends. Beyond the limit, the slowest streams are closed."""
+        unread = self._unread
+        unread.release(stream)
+        unread.hold(stream, answer, len(answer))
+        while unread.total > UNREAD_BYTES_MAX and len(unread) > 1:
+            slowest = next(iter(unread))
+            log.warning(
+                "closing the slowest gossip stream, because answers are not read: from=%s",
+                host_port(slowest.peer.address),
+            )
+            unread.release(slowest)
+            slowest.abort()
 
     def packet(self, data: bytes, source: Address) -> None:
         """Handles a datagram. If there is too much work for one turn of the loop, the senders take turns."""
@@ -168,7 +189,13 @@ class Pump:
         self.serf.stream_accepted(sid, stream.peer.address, now)
         self.run()
         deadline = now + self.serf.config.memberlist.tcp_timeout_s
-        await self._run_stream(sid, gossip, stream, deadline)
+        self._accepted[sid] = stream
+        try:
+            await self._run_stream(sid, gossip, stream, deadline)
+        finally:
+            del self._accepted[sid]
+            self._unread.release(stream)
+            stream.abort()
 
     async def _run_opened(self, order: OpenStream, gossip: GossipStream) -> None:
         self._metrics.incr("consul.memberlist.tcp.connect", 1, self._labels)

@@ -15,7 +15,9 @@ from proconsul.drivers.http.message import Request
 from proconsul.util.address import host_port
 
 _HIDDEN = "<hidden>"
-_SECRET_IN_PATH = re.compile(r"^(/v1/acl/(?:create|update|destroy|info|clone|list)/)[^?]+")
+_SECRET_IN_PATH = re.compile(
+    r"(/v1/acl/+(?:create|update|destroy|info|clone|list)/).+", re.IGNORECASE
+)
 """Legacy tokens are identified by their secrets, which are therefore part of the path."""
 _SECRET_NAME = re.compile(r"token|secret|password", re.IGNORECASE)
 """Parameters that Consul does not know count, too: `?Token=` is a common mistake."""
@@ -56,20 +58,28 @@ def shown_url(target: bytes, secrets: Set[str] = frozenset()) -> str:
         return _HIDDEN
     url, _, _ = target.partition(b"#")[0].decode("latin-1").partition(" ")
     path, mark, query = url.partition("?")
-    if query.count("%") > ESCAPES_MAX:
+    if url.count("%") > ESCAPES_MAX:
         return _HIDDEN
-    found = set(secrets)
+    found, path = set(secrets), _shown_path(path)
     if _SECRET_NAME.search(unquote_plus(query)) is None:
-        return _without(found, _SECRET_IN_PATH.sub(rf"\1{_HIDDEN}", url))
+        return _without(found, path + mark + query)
     parts = re.split(r"([&;])", query)
     for index, part in enumerate(parts):
         key, equals, value = part.partition("=")
-        if _SECRET_NAME.search(unquote_plus(key)):
+        # A wrong separator or an escaped `=` puts a secret into the value or the name of another parameter.
+        if _SECRET_NAME.search(unquote_plus(part).rpartition("=")[0] or unquote_plus(key)):
             found |= {value, unquote_plus(value)}
-            parts[index] = f"{key}{equals}{_HIDDEN}"
+            is_plain_name = equals and "=" not in unquote_plus(key)
+            parts[index] = f"{key}={_HIDDEN}" if is_plain_name else _HIDDEN
             if len(found) > SECRETS_MAX:
                 return _HIDDEN
-    return _without(found, _SECRET_IN_PATH.sub(rf"\1{_HIDDEN}", path) + mark + "".join(parts))
+    return _without(found, path + mark + "".join(parts))
+
+
+def _shown_path(path: str) -> str:
+    shown, count = _SECRET_IN_PATH.subn(rf"\1{_HIDDEN}", path)
+    is_disguised = not count and "%" in path and _SECRET_IN_PATH.search(unquote_plus(path))
+    return _HIDDEN if is_disguised else shown
 
 
 def _without(secrets: Set[str], text: str) -> str:

@@ -141,6 +141,20 @@ def test_the_highest_status_time_does_not_break_later_exchanges() -> None:
     assert finished(decode_state(finished(delegate.local_state(False)))).left_members == ["x"]
 
 
+def test_a_repeated_leave_that_cannot_be_refuted_queues_one_refutation() -> None:
+    serf = started()
+    tell(serf, *[b"\x08" + wire.encode_leave(wire.Leave(2**63 + 5, "me"))] * 100)
+    assert len(serf.node.intent_broadcasts) == 1
+
+
+def test_own_events_and_queries_never_make_a_queue_longer_than_its_limit() -> None:
+    serf = started(queue_depth_min=10)
+    for _ in range(30):
+        serf.user_event("e", b"", 100.0)
+        serf.query("q", b"", 100.0)
+    assert len(serf.node.event_broadcasts) == len(serf.node.query_broadcasts) == 10
+
+
 def test_events_beyond_the_limit_of_serf_or_of_its_clock_are_ignored() -> None:
     serf = started()
     assert told(serf, event(1, bytes(9000)), UserEvent)

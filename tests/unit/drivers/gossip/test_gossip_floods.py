@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import random
 from itertools import pairwise
 
 import pytest
@@ -13,10 +14,12 @@ from proconsul.core.gossip.serf import Member, MemberEvent, MemberStatus, UserEv
 from proconsul.core.gossip.serf import MemberEventKind as Kind
 from proconsul.drivers.gossip import relay
 from proconsul.drivers.gossip.relay import EventRelay, PoolEvent
+from proconsul.drivers.stream import memory_pair
 from proconsul.drivers.turns import Turns, client
 from proconsul.testing.virtual_time import VirtualTimeLoop
 from proconsul.wire import serf as wire
 from proconsul.wire.memberlist_packet import make_compound
+from proconsul.wire.memberlist_stream import encode_push_pull
 
 
 def changed(kind: Kind, name: str, version: int = 0) -> MemberEvent:
@@ -129,5 +132,28 @@ def test_gossip_rests_after_a_long_timer_although_the_next_one_is_due(
         await eventually(lambda: len(spans) >= 5, "five timers")
         monkeypatch.undo()
         assert min(began - ended for (_, ended), (began, _) in pairwise(spans)) >= 0.0049
+
+    run(scenario)
+
+
+def test_peers_that_do_not_read_our_state_lose_their_streams_beyond_a_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("proconsul.drivers.gossip.pump.UNREAD_BYTES_MAX", 3_500_000)
+
+    async def scenario(world: World) -> None:
+        pump = (await world.pool("a"))._pump
+        assert pump is not None
+        for ltime in range(1, 112):  # the state now has a megabyte
+            event = wire.UserEventMessage(ltime, "e", random.Random(ltime).randbytes(9000))
+            pump.serf.node.hear_user_event(event)
+        peers, served = [], []
+        for _ in range(10):
+            peer, ours = memory_pair()
+            peers.append(peer)
+            served.append(asyncio.create_task(pump.accept(ours)))
+            await peer.write(encode_push_pull(False, [], b""))
+            await asyncio.sleep(0.5)
+        assert [task.done() for task in served] == [True] * 7 + [False] * 3
 
     run(scenario)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from bisect import insort
 from collections.abc import Callable
+from itertools import chain, islice
 
 
 def retransmit_limit(mult: int, nodes: int) -> int:
@@ -61,13 +62,10 @@ class _Tier:
                     break
         return free
 
-    def last(self) -> Broadcast | None:
-        """Returns the shortest message, and of several the oldest."""
-        for negated in reversed(self.lengths):
-            bucket = self.buckets[-negated]
-            if bucket:
-                return next(iter(bucket.values()))
-        return None
+    def last(self, count: int) -> list[Broadcast]:
+        """Returns up to `count` messages: the shortest first, and of several the oldest."""
+        buckets = (self.buckets[-negated].values() for negated in reversed(self.lengths))
+        return list(islice(chain.from_iterable(buckets), count))
 
 
 class BroadcastQueue:
@@ -154,10 +152,9 @@ class BroadcastQueue:
     def prune(self, keep: int) -> None:
         """Drops messages until `keep` are left: those sent most often, then the shortest, then the oldest."""
         for tier in reversed(self._tiers):
-            while self._size > keep:
-                broadcast = tier.last()
-                if broadcast is None:
-                    break
+            if self._size <= keep:
+                return
+            for broadcast in tier.last(self._size - keep):
                 self._remove(broadcast)
 
     def _tier(self, transmits: int) -> _Tier:

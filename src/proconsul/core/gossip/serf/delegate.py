@@ -116,10 +116,11 @@ class SerfDelegate:
         serf.queries.clock.witness(state.query_ltime - 1)
         left: set[str] = set()
         for at, name in enumerate(state.left_members, 1):
-            left.add(name)
-            # We know only that the node left after its last known status.
-            ltime = min(state.status_ltimes.get(name, 0) + 1, _LTIME_MAX)
-            serf.hear_leave(wire.Leave(ltime, name))
+            if name not in left:
+                left.add(name)
+                # We know only that the node left after its last known status.
+                ltime = min(state.status_ltimes.get(name, 0) + 1, _LTIME_MAX)
+                serf.hear_leave(wire.Leave(ltime, name))
             if at % _AT_ONCE == 0:
                 yield
         for at, (name, ltime) in enumerate(state.status_ltimes.items(), 1):

@@ -160,6 +160,7 @@ class Serf:
         node.hear_leave(message)
         if self.roster.others_alive():
             node.intent_broadcasts.queue(wire.encode_leave(message))
+            node.trim_broadcasts()
 
     def set_tags(self, tags: Mapping[str, str], now: float) -> None:
         """Replaces this node's tags. Raises `SerfError` if they do not fit into 512 bytes."""
@@ -182,6 +183,7 @@ class Serf:
             )
         node.hear_user_event(message)
         node.event_broadcasts.queue(raw)
+        node.trim_broadcasts()
 
     def query(
         self, name: str, payload: bytes, now: float, params: QueryParams | None = None

@@ -193,7 +193,8 @@ class SerfNode:
         """Announces that this node has joined now. Used after a join, and to refute an older leave."""
         message = wire.Join(self.clock.time, self.config.node_name)
         self.hear_join(message)
-        self.intent_broadcasts.queue(wire.encode_join(message))
+        # It replaces an earlier announcement, since every repetition of a forged leave causes one.
+        self.intent_broadcasts.queue(wire.encode_join(message), self.config.node_name)
 
     @property
     def ignoring_old_events(self) -> bool:
@@ -227,7 +228,7 @@ class SerfNode:
         return max(self.config.queue_depth_min, 2 * len(self.roster))
 
     def trim_broadcasts(self) -> None:
-        """Shortens queues that are too long. A received message shortens its queue at once."""
+        """Shortens queues that are too long, with a warning. Call it after queueing an own message."""
         depth = self.queue_depth
         queues = (self.intent_broadcasts, self.event_broadcasts, self.query_broadcasts)
         for queue in queues:

@@ -111,6 +111,7 @@ class Queries:
         )
         self.hear(query)
         node.query_broadcasts.queue(raw)
+        node.trim_broadcasts()
         return query
 
     def next_deadline(self) -> float | None:
