@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import itertools
 import os
 import struct
 import time
@@ -76,11 +77,12 @@ def _invented_servers(target: Target) -> str:
 
 
 def _forged_leaves(target: Target) -> str:
-    """Says again and again that the leader left, at a time that is too high to refute. A join follows."""
+    """Says again and again that the leader left, each time later than its refutation."""
     name = target.cluster.ask("GET", "/v1/agent/self", host=target.leader)["Member"]["Name"]
-    leaves = make_compound([_USER + serf.encode_leave(serf.Leave(2**63 + 5, name))] * 40)
-    join = _USER + serf.encode_join(serf.Join(time.time_ns() // 10**9, "stranger"))
-    return datagrams(target.leader, GOSSIP_PORT, [leaves] * 3000 + [join], _SECONDS)
+    times = itertools.count(time.time_ns(), 10)
+    leaves = (_USER + serf.encode_leave(serf.Leave(ltime, name)) for ltime in times)
+    packets = [make_compound(list(itertools.islice(leaves, 30))) for _ in range(4000)]
+    return datagrams(target.leader, GOSSIP_PORT, packets, _SECONDS)
 
 
 def _small_messages(number: int) -> bytes:

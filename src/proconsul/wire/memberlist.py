@@ -306,7 +306,7 @@ def fields_of(body: bytes) -> dict[bytes, Any]:
 
 def _name(value: object) -> str:
     name = as_text(value)
-    if len(name) > NAME_BYTES_MAX:
+    if len(name if name.isascii() else as_bytes(value)) > NAME_BYTES_MAX:
         raise WireError(f"node name longer than {NAME_BYTES_MAX} bytes")
     return name
 

@@ -9,7 +9,8 @@ import pytest
 
 from proconsul.core.gossip.memberlist import Keyring, MemberlistConfig, SendPacket, WriteStream
 from proconsul.core.gossip.memberlist.machine import PINGS_PER_PACKET_MAX
-from proconsul.core.gossip.serf import QueryEvent, Serf, SerfConfig, UserEvent
+from proconsul.core.gossip.memberlist.timers import RUN_AT_ONCE, TimerHeap
+from proconsul.core.gossip.serf import MemberStatus, QueryEvent, Serf, SerfConfig, UserEvent
 from proconsul.core.gossip.serf.delegate import SerfDelegate
 from proconsul.core.gossip.serf.lamport import RING_BYTES_MAX, RecentRing
 from proconsul.util.errors import WireError
@@ -138,13 +139,65 @@ def test_the_highest_status_time_does_not_break_later_exchanges() -> None:
     delegate = SerfDelegate(serf.node)
     state = wire.PushPull(1, {"x": 2**64 - 1}, ["x"], 1, [], 1)
     finished(delegate.merge_remote_state(finished(encode_state(state)), False))
-    assert finished(decode_state(finished(delegate.local_state(False)))).left_members == ["x"]
+    assert finished(decode_state(finished(delegate.local_state(False)))).left_members == []
 
 
-def test_a_repeated_leave_that_cannot_be_refuted_queues_one_refutation() -> None:
+def leave(ltime: int, name: str, *, prune: bool = False) -> bytes:
+    return b"\x08" + wire.encode_leave(wire.Leave(ltime, name, prune))
+
+
+def test_many_forged_leaves_queue_one_refutation() -> None:
     serf = started()
-    tell(serf, *[b"\x08" + wire.encode_leave(wire.Leave(2**63 + 5, "me"))] * 100)
+    tell(serf, *(leave(10 * number, "me") for number in range(1, 100)))
     assert len(serf.node.intent_broadcasts) == 1
+
+
+@pytest.mark.parametrize("ltime", [2**63 - 1, 2**63 + 5])
+def test_a_leave_that_nobody_could_refute_is_ignored(ltime: int) -> None:
+    serf = started()
+    tell(serf, alive("x"), leave(ltime, "x"))
+    assert {member.status for member in serf.node.roster.members()} == {MemberStatus.ALIVE}
+
+
+def test_own_events_are_delivered_after_the_highest_time_was_forged() -> None:
+    serf = started()
+    tell(serf, event(2**63 - 1, b""))
+    for _ in range(2000):
+        serf.user_event("e", b"", 100.0)
+    assert sum(isinstance(output, UserEvent) for output in serf.take_outputs()) == 2000
+
+
+def test_the_snapshot_keeps_neither_huge_names_nor_pruned_members() -> None:
+    serf = started(snapshot=True)
+    tell(serf, alive("x" * 129, 1), alive("pruned", 2))
+    assert set(serf.node.snapshot.alive) == {"me", "pruned"}
+    tell(serf, leave(5, "pruned", prune=True))
+    serf.node.roster.handle_prunes(1000.0)
+    assert set(serf.node.snapshot.alive) == {"me"}
+
+
+def test_the_length_of_a_name_is_counted_in_bytes() -> None:
+    serf = started()
+    tell(serf, alive("ä" * 512, 1), alive("ä" * 513, 2))
+    assert sorted(len(member.name) for member in serf.node.roster.members()) == [2, 512]
+
+
+def test_timers_that_are_due_together_run_a_few_at_a_time() -> None:
+    timers, ran = TimerHeap(), list[float]()
+    for _ in range(RUN_AT_ONCE + 1):
+        timers.add(1.0, ran.append)
+    timers.run(2.0)
+    assert (len(ran), timers.next_at()) == (RUN_AT_ONCE, 1.0)
+
+
+def test_cancelled_timers_do_not_pile_up() -> None:
+    timers, ran = TimerHeap(), list[float]()
+    timers.add(1.0, ran.append)
+    for _ in range(100_000):
+        timers.add(2.0, ran.append).cancel()
+    assert len(timers) < 2000
+    timers.run(3.0)
+    assert ran == [3.0]
 
 
 def test_own_events_and_queries_never_make_a_queue_longer_than_its_limit() -> None:

@@ -1,9 +1,13 @@
-"""One heap for all timers of a machine. A cancelled timer stays in it until it is due."""
+"""One heap for all timers of a machine. Cancelled timers are removed from it only now and then."""
 
 from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
+
+RUN_AT_ONCE = 16
+"""How many timers one step runs. A peer can make thousands of suspicions end at the same time."""
+_REBUILD_MIN = 1024
 
 
 class Timer:
@@ -23,17 +27,27 @@ class Timer:
 class TimerHeap:
     """Timers, ordered by time. Timers for the same time run in the order in which they were added."""
 
-    __slots__ = ("_heap", "_serial")
+    __slots__ = ("_heap", "_rebuild_at", "_serial")
 
     def __init__(self) -> None:
         self._heap: list[tuple[float, int, Timer]] = []
         self._serial = 0
+        self._rebuild_at = _REBUILD_MIN
+        """At this length, cancelled timers are removed. It is about twice the length after the last time."""
+
+    def __len__(self) -> int:
+        return len(self._heap)
 
     def add(self, when: float, callback: Callable[[float], None]) -> Timer:
         """Schedules `callback` for `when`."""
+        heap = self._heap
+        if len(heap) >= self._rebuild_at:
+            heap[:] = [item for item in heap if item[2].callback is not None]
+            heapq.heapify(heap)
+            self._rebuild_at = 2 * len(heap) + _REBUILD_MIN
         timer = Timer(when, callback)
         self._serial += 1
-        heapq.heappush(self._heap, (when, self._serial, timer))
+        heapq.heappush(heap, (when, self._serial, timer))
         return timer
 
     def next_at(self) -> float | None:
@@ -44,11 +58,12 @@ class TimerHeap:
         return heap[0][0] if heap else None
 
     def run(self, now: float) -> None:
-        """Runs all timers that are due at `now`, including those that the callbacks add."""
-        heap = self._heap
-        while heap and heap[0][0] <= now:
+        """Runs up to `RUN_AT_ONCE` timers that are due at `now`. `next_at` reports any that remain."""
+        heap, left = self._heap, RUN_AT_ONCE
+        while left and heap and heap[0][0] <= now:
             timer = heapq.heappop(heap)[2]
             callback = timer.callback
             if callback is not None:
                 timer.callback = None
+                left -= 1
                 callback(now)

@@ -54,7 +54,6 @@ def _seen(node: Node) -> Seen:
 _GONE = {NodeState.LEFT: MemberStatus.LEFT, NodeState.DEAD: MemberStatus.FAILED}
 _AT_ONCE, _EVENTS_AT_ONCE = 500, 100
 """How many names and events of a peer's state are handled in one step."""
-_LTIME_MAX = 2**64 - 1
 
 
 class SerfDelegate:
@@ -119,8 +118,7 @@ class SerfDelegate:
             if name not in left:
                 left.add(name)
                 # We know only that the node left after its last known status.
-                ltime = min(state.status_ltimes.get(name, 0) + 1, _LTIME_MAX)
-                serf.hear_leave(wire.Leave(ltime, name))
+                serf.hear_leave(wire.Leave(state.status_ltimes.get(name, 0) + 1, name))
             if at % _AT_ONCE == 0:
                 yield
         for at, (name, ltime) in enumerate(state.status_ltimes.items(), 1):

@@ -9,8 +9,11 @@ from typing import Generic, TypeVar
 
 from msgspec import Struct
 
+_FREE_MAX, _LEAD_MAX = 2**62, 2**20
+"""Beyond `_FREE_MAX`, one message advances a clock by at most `_LEAD_MAX`. Times have 64 bits, and a forged
+one could otherwise leave no room for later messages."""
 _TIME_MAX = 2**63
-"""Higher times are ignored, because accepting one would make it impossible to order later messages."""
+"""Higher times are ignored."""
 
 
 class LamportClock:
@@ -24,10 +27,11 @@ class LamportClock:
         self.time += 1
         return self.time
 
-    def witness(self, other: int) -> None:
-        """Moves the clock at least one ahead of `other`."""
+    def witness(self, other: int) -> bool:
+        """Moves the clock ahead of `other`. Returns False if that time is too high to be credible."""
         if self.time <= other < _TIME_MAX:
-            self.time = other + 1
+            self.time = min(other, max(self.time, _FREE_MAX) + _LEAD_MAX) + 1
+        return other < self.time
 
 
 T = TypeVar("T")

@@ -92,10 +92,9 @@ class SerfNode:
         self._internal = InternalQueries(self, self.queries, self.memberlist.keyring)
 
     def _restore_clocks(self, previous: Snapshot) -> None:
-        self.queries.clock.increment()
-        self.clock.witness(previous.clock)
-        self.event_clock.witness(previous.event_clock)
-        self.queries.clock.witness(previous.query_clock)
+        self.clock.time = previous.clock + 1
+        self.event_clock.time = previous.event_clock + 1
+        self.queries.clock.time = previous.query_clock + 1
         self.recent_events.min_time = previous.event_clock + 1
         self.queries.recent.min_time = previous.query_clock + 1
 
@@ -124,11 +123,15 @@ class SerfNode:
                 self._lines += [
                     snapshot.joined(member.name, member.address)
                     for member in members
-                    if member.name.isprintable()  # a line break would begin another line
+                    if snapshot.can_record(member.name)
                 ]
-            case MemberEvent(MemberEventKind.LEAVE | MemberEventKind.FAILED, members):
+            case MemberEvent(
+                MemberEventKind.LEAVE | MemberEventKind.FAILED | MemberEventKind.REAP, members
+            ):
                 self._lines += [
-                    snapshot.gone(member.name) for member in members if member.name.isprintable()
+                    snapshot.gone(member.name)
+                    for member in members
+                    if member.name in snapshot.alive
                 ]
             case UserEvent():
                 line = snapshot.event_seen(output.ltime)
@@ -171,7 +174,8 @@ class SerfNode:
 
     def hear_leave(self, leave: wire.Leave) -> bool:
         """Handles a leave intent. Returns True if it must be passed on."""
-        self.clock.witness(leave.ltime)
+        if not self.clock.witness(leave.ltime):  # it could not be refuted
+            return False
         verdict = self.roster.leave_intent(
             leave.node,
             leave.ltime,
@@ -186,14 +190,15 @@ class SerfNode:
 
     def hear_join(self, join: wire.Join) -> bool:
         """Handles a join intent. Returns True if it must be passed on."""
-        self.clock.witness(join.ltime)
+        if not self.clock.witness(join.ltime):
+            return False
         return self.roster.join_intent(join.node, join.ltime, self.now) is Verdict.NEWS
 
     def broadcast_join(self) -> None:
         """Announces that this node has joined now. Used after a join, and to refute an older leave."""
         message = wire.Join(self.clock.time, self.config.node_name)
         self.hear_join(message)
-        # It replaces an earlier announcement, since every repetition of a forged leave causes one.
+        # It replaces an earlier announcement, since each of many forged leaves causes one.
         self.intent_broadcasts.queue(wire.encode_join(message), self.config.node_name)
 
     @property

@@ -50,6 +50,14 @@ class Snapshot(Struct):
         """The file size beyond which the file should be rewritten from `lines`."""
         return max(COMPACT_BYTES_MIN, len(self.alive) * _BYTES_PER_NODE * _COMPACT_FACTOR)
 
+    def can_record(self, name: str) -> bool:
+        """Returns False for a member that would make the file unreadable, or too long even when rewritten.
+
+        A few members are enough to rejoin. A name with a line break would begin another line.
+        """
+        has_room = len(self.alive) < NODES_MAX or name in self.alive
+        return has_room and name.isprintable() and len(name.encode()) <= _BYTES_PER_NODE
+
     def lines(self) -> list[str]:
         """Returns the lines of the shortest file with this state."""
         head = [f"alive: {name} {address}" for name, address in self.alive.items()]
