@@ -38,6 +38,7 @@ class HttpInterface:
             remembered,
             admit=api.admit,
             spools=api.spools,
+            is_vetted=api.is_known_to_restore,
             repeatable=remembered,
             metrics=agent.metrics,
             limits=_limits(config),

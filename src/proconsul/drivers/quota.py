@@ -48,6 +48,10 @@ class Quota:
         self._of_clients[owner] += amount
         return True
 
+    def take_one(self, owner: Hashable) -> bool:
+        """Counts 1 if `owner` holds less than is left, so that a few owners cannot use everything."""
+        return self._of_clients[owner] < self._limit - self.used and self.take(owner, 1)
+
     def give_back(self, owner: Hashable, amount: int) -> None:
         """Stops counting an amount that `owner` has taken."""
         self.used -= amount

@@ -59,6 +59,7 @@ OVER_BUDGET = "the request needs more computation than it may use, ask for less"
 BUSY = "the agent is busy with other requests, try again later"
 ANONYMOUS = ("", "")
 """All callers without a token, if ACLs are enabled. Together, they count as one client."""
+_ANONYMOUS_SECRET = "anonymous"
 
 
 def caller(address: str, token: str, *, acls: bool) -> Hashable:
@@ -68,7 +69,7 @@ def caller(address: str, token: str, *, acls: bool) -> Hashable:
     """
     if not acls:
         return (address,)
-    return (address, token) if token else ANONYMOUS
+    return (address, token) if token and token != _ANONYMOUS_SECRET else ANONYMOUS
 
 
 def set_if_changed(variable: ContextVar[T], value: T) -> None:

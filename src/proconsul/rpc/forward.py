@@ -13,7 +13,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 import msgspec
 from msgspec import Struct
@@ -44,6 +44,8 @@ if TYPE_CHECKING:
     from proconsul.drivers.stream import PeerInfo
     from proconsul.util.clock import Rng
     from proconsul.util.metrics import Metrics
+
+Send: TypeAlias = Callable[[bytes], Awaitable[bytes]]
 
 HOLD_STEP_FRACTION = 16
 SUPERSEDED_S = 0.5
@@ -347,7 +349,7 @@ class Forwarder:
             if not body and method.route is Route.PRIMARY:  # it may list all gateways
                 body = await self._server.turns.run(encode_joined(request))
             there = partial(self._cross_dc.send, method, datacenter, request)
-            answer = await self._forwarded(method, request, body or encode(request), there)
+            answer = await self._forwarded(method, request, body or encode(request), there, source)
             return await self._for_caller(method, answer, source)
         loop, give_up = asyncio.get_running_loop(), 0.0
         while True:
@@ -356,7 +358,9 @@ class Forwarder:
                 if self._answers(method, request):
                     return await self._here(endpoint, request, source)
                 leader = partial(self._to_leader, loop, method, deadline_of(request, began))
-                answer = await self._forwarded(method, request, body or encode(request), leader)
+                answer = await self._forwarded(
+                    method, request, body or encode(request), leader, source
+                )
             except (ProconsulError, TimeoutError) as error:
                 now, hold_s = loop.time(), self._config.hold_s
                 if not give_up or now - began >= hold_s:
@@ -388,19 +392,20 @@ class Forwarder:
             return
 
     def _forwarded(
-        self, method: Method, request: Any, body: bytes, send: Callable[[bytes], Awaitable[bytes]]
+        self, method: Method, request: Any, body: bytes, send: Send, source: tuple[str, int] | None
     ) -> Awaitable[bytes]:
         """Returns the answer to `send(body)`. Equal reads that do not block share a request."""
         if getattr(request, "min_query_index", 0):
-            return self._blocking(send, body) if client.get() else send(body)
+            return self._blocking(send, body, source) if client.get() else send(body)
         if method.is_random or not method.is_read:
             return send(body)
         return self._shared.answer((method.name, body), partial(send, body))
 
-    async def _blocking(self, send: Callable[[bytes], Awaitable[bytes]], body: bytes) -> bytes:
+    async def _blocking(self, send: Send, body: bytes, source: tuple[str, int] | None) -> bytes:
         """Forwards a blocking query of the current client. Raises `BusyError` if too many wait already."""
-        owner = client.get()
-        if not self._forwarded_queries.take(owner, 1):
+        # The address counts even without a token, because all agents watch the CA's roots without one.
+        owner = client.get(), source[0] if source else ""
+        if not self._forwarded_queries.take_one(owner):
             raise BusyError(BUSY)
         try:
             return await send(body)

@@ -15,6 +15,7 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
 from proconsul.drivers.fair_slots import FairSlots
+from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import Stream, StreamError
 from proconsul.drivers.turns import client
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
@@ -131,10 +132,7 @@ async def call(
     stream = await dialer.dial(to, Purpose.RPC_SNAPSHOT, deadline)
     try:
         await stream.write(encode(request))
-        async for chunk in body:
-            await stream.write(chunk)
-        await stream.write_eof()
-        header, rest = await _header(stream)
+        header, rest = await _exchange(stream, body)
         response = decode(header, SnapshotResponse)
     except (StreamError, WireError) as error:
         stream.abort()
@@ -151,6 +149,29 @@ async def call(
         return held.pop() if held else await stream.read(READ_BYTES)
 
     return response, Answer(read, stream.abort)
+
+
+async def _exchange(stream: Stream, body: AsyncIterator[bytes]) -> tuple[bytes, bytes]:
+    """Sends the body until the response comes, because a refusal must not wait for an endless body."""
+
+    async def send() -> Exception | None:
+        try:
+            async for chunk in body:
+                await stream.write(chunk)
+            await stream.write_eof()
+        except Exception as error:  # noqa: BLE001 - it is raised below
+            stream.abort()
+            return error
+        return None
+
+    async with TaskScope("snapshot") as scope:
+        sending = scope.spawn("body", send())
+        try:
+            return await _header(stream)
+        except StreamError:
+            if sending.done() and (error := sending.result()) is not None:
+                raise error from None
+            raise
 
 
 async def _header(stream: Stream) -> tuple[bytes, bytes]:

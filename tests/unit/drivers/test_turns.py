@@ -298,6 +298,7 @@ def test_callers_are_told_apart_by_tokens_only_where_tokens_have_a_meaning() -> 
 
 def test_all_callers_without_a_token_are_one_where_acls_are_enabled() -> None:
     assert caller("1.1.1.1", "", acls=True) == caller("1.1.1.2", "", acls=True)
+    assert caller("1.1.1.1", "", acls=True) == caller("1.1.1.2", "anonymous", acls=True)
 
 
 @pytest.mark.parametrize("loop", [asyncio.run, uvloop.run])

@@ -29,7 +29,8 @@ from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.base import decode, encode
 from proconsul.drivers.raft.errors import ApplyTimeout, Halted
-from proconsul.drivers.turns import BusyError, budget_s, client
+from proconsul.drivers.stream import PeerInfo
+from proconsul.drivers.turns import ANONYMOUS, BusyError, budget_s, client
 from proconsul.rpc import cross_dc, forward, outages
 from proconsul.rpc.dialer import Destination, Hop, HopError
 from proconsul.rpc.forward import ForwardConfig, Forwarder
@@ -96,6 +97,26 @@ def test_a_client_with_too_many_forwarded_queries_keeps_nobody_else_out(
         assert sum(await flood) == 4
         assert all(await others)
         assert await is_answered("greedy", 7)
+
+    virtual_time.run(test())
+
+
+def test_agents_without_a_token_each_have_a_share_of_forwarded_queries(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(forward, "FORWARDED_QUERIES_MAX", 64)
+    monkeypatch.setattr("proconsul.rpc.expansion.caller", lambda *_, **__: ANONYMOUS)
+    server = FakeServer(led_by=server_at("s1"), outcomes=[encode(ANSWER)])
+    server.before_send = lambda _: asyncio.sleep(1)
+    forwarder, query = new_forwarder(server), encode(kv.KeyRequest(key="a", min_query_index=7))
+
+    async def answered(host: str) -> int:
+        calls = (forwarder.dispatch("KVS.Get", query, PeerInfo((host, 1))) for _ in range(100))
+        results = await asyncio.gather(*calls, return_exceptions=True)
+        return sum(not isinstance(result, BusyError) for result in results)
+
+    async def test() -> None:
+        assert await asyncio.gather(*map(answered, "abcd")) == [32, 16, 8, 4]
 
     virtual_time.run(test())
 

@@ -133,6 +133,36 @@ def test_a_flood_of_requests_opens_few_connections_at_a_time(
     virtual_time.run(run())
 
 
+def test_a_refusal_does_not_wait_for_the_end_of_the_body() -> None:
+    async def endless() -> AsyncIterator[bytes]:
+        yield b"first"
+        await asyncio.Event().wait()
+
+    async def run() -> None:
+        caller = _Caller()
+        caller.error = NoLeaderError()
+        dialer = _Dialer(lambda stream: serve(stream, caller))
+        with pytest.raises(SnapshotFailed):
+            await asyncio.wait_for(call(dialer, TO, SnapshotRequest(), endless(), 99.0), 10)
+
+    virtual_time.run(run())
+
+
+def test_a_body_that_cannot_be_read_fails_the_call_with_its_own_error() -> None:
+    async def unreadable() -> AsyncIterator[bytes]:
+        yield b"first"
+        await asyncio.sleep(1)
+        raise OSError(5, "Input/output error")
+
+    async def run() -> None:
+        dialer = _Dialer(lambda stream: stream.read_exactly(1 << 20))
+        with pytest.raises(OSError, match="Input/output error"):
+            await call(dialer, TO, SnapshotRequest(), unreadable(), 99.0)
+        await asyncio.gather(*dialer.tasks, return_exceptions=True)
+
+    virtual_time.run(run())
+
+
 def test_a_peer_that_goes_away_or_speaks_otherwise() -> None:
     async def gone(stream: MemoryStream) -> None:
         stream.abort()

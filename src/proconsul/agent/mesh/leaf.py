@@ -13,6 +13,7 @@ import math
 from collections.abc import Callable
 from contextlib import aclosing
 from functools import partial
+from operator import attrgetter
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -157,13 +158,21 @@ class LeafManager:
         entry = self._entries.get(request)
         if entry is None:
             if len(self._entries) >= ENTRIES_MAX:
-                raise DomainError(f"this agent keeps {ENTRIES_MAX} leaf certificates already")
+                self._make_room()
             entry = self._entries[request] = _Entry(request, now)
             entry.keeping = self._scope.supervise("connect-leaf", partial(self._keep, entry))
             if self._following is None or self._following.done():
                 self._following = self._scope.supervise("connect-roots", self._follow_roots)
         entry.used_at = now
         return entry
+
+    def _make_room(self) -> None:
+        """Forgets the least recently used entry that nobody watches. Those without a leaf go first."""
+        unwatched = [entry for entry in self._entries.values() if not entry.waiting]
+        if not unwatched:
+            raise DomainError(f"this agent keeps {ENTRIES_MAX} leaf certificates already")
+        unsigned = [entry for entry in unwatched if entry.cert is None]
+        self._forget(min(unsigned or unwatched, key=attrgetter("used_at")))
 
     async def _usable(self, entry: _Entry) -> bool:
         if entry.cert is None or self._wall() >= entry.expires_at:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import resource
 import signal
 import time
 from typing import Any
@@ -19,6 +18,7 @@ from proconsul.cli.proxy_lookup import SIDECAR_KIND
 from proconsul.config.goflags import Parsed
 from proconsul.drivers.http import HttpServer, Request, Response
 from proconsul.drivers.metrics_push import MetricsPush, Style
+from proconsul.drivers.open_files import allow_open_files
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import Turns
 from proconsul.interfaces.http.profiler import Profiler
@@ -29,6 +29,8 @@ from proconsul.util.metrics import Metrics
 log = logging.getLogger("proconsul.proxy")
 
 TTL_S = 30
+OPEN_FILES = 1 << 20
+"""Each proxied connection needs two."""
 
 
 async def run(config: ProxyConfig, client: Client, flags: Parsed) -> None:
@@ -37,9 +39,7 @@ async def run(config: ProxyConfig, client: Client, flags: Parsed) -> None:
     assert task is not None
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(ValueError):  # the usual limit allows only 500 connections
-        resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    allow_open_files(OPEN_FILES)
     agent, metrics = AgentApi(client), Metrics(time.time)
     proxy = Proxy(config, flags["datacenter"], agent, metrics)
     async with contextlib.aclosing(proxy), TaskScope("proxy") as scope:

@@ -232,8 +232,11 @@ class Incoming:
 
     def _open_spool(self, request: Request) -> Response | None:
         """Keeps the body in a file. Returns a response if that is not possible."""
+        server = self._server
         try:
-            request.spool = self._server.kept.open(request.content_length, self._kept)
+            request.spool = server.kept.open(
+                request.content_length, self._kept, is_vetted=server.is_vetted(request)
+            )
         except OSError as error:
             return not_kept(error)
         if request.spool is None:

@@ -40,8 +40,8 @@ class HttpServer:
 
     Create and use it within a running loop. `handler` is called for each request, in order per connection
     (see `protocol`). `admit` may refuse a body before it is read. If `spools` returns True, a request's body
-    is kept in a temporary file (`Request.spool`). With `repeatable`, equal reads are answered
-    together.
+    is kept in a temporary file (`Request.spool`), and one such file is reserved for requests that
+    `is_vetted` accepts. With `repeatable`, equal reads are answered together.
     """
 
     def __init__(
@@ -51,12 +51,13 @@ class HttpServer:
         limits: HttpLimits | None = None,
         admit: Admit | None = None,
         spools: Callable[[Request], bool] | None = None,
+        is_vetted: Callable[[Request], bool] = lambda _: False,
         repeatable: Repeatable | None = None,
         metrics: Metrics | None = None,
     ) -> None:
         self.handler = handler
         self.admit = admit
-        self.spools = spools
+        self.spools, self.is_vetted = spools, is_vetted
         self.repeats = None if repeatable is None else Repeats(self, repeatable)
         self.limits = limits or HttpLimits()
         self.kept = Spools(self.limits.spools_max)

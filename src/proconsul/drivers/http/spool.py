@@ -24,7 +24,7 @@ FULL_BYTES = 1 << 20
 
 
 class Spools:
-    """The spools of one server: at most `limit` at once, each with a thread for its disk."""
+    """The spools of one server: about `limit` at once, each with a thread for its disk."""
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
@@ -32,13 +32,15 @@ class Spools:
         self._threads: ThreadPoolExecutor | None = None
         self._ended = False
 
-    def open(self, declared: int, progress: Callable[[OSError | None], None]) -> Spool | None:
+    def open(
+        self, declared: int, progress: Callable[[OSError | None], None], *, is_vetted: bool
+    ) -> Spool | None:
         """Opens a spool for a body of `declared` bytes (-1: unknown). Returns None if there are too many.
 
         `progress` is called after every write, with the error if it failed. Raises OSError if there is no
-        space for the body.
+        space for the body. A vetted request may exceed the limit by one, so that others cannot keep it out.
         """
-        if self._open >= self.limit:
+        if self._open >= self.limit + is_vetted:
             return None
         if declared > FULL_BYTES and declared > (free := room(tempfile.gettempdir())):
             raise no_room(declared, free)
@@ -53,7 +55,7 @@ class Spools:
             done.set_result(work())
             return done
         if self._threads is None:
-            self._threads = ThreadPoolExecutor(self.limit, "http-spool")
+            self._threads = ThreadPoolExecutor(self.limit + 1, "http-spool")
         return loop.run_in_executor(self._threads, work)
 
     def released(self) -> None:

@@ -174,14 +174,25 @@ class HttpApi:
             if path in self._routes and (refusal := self._check(self._routes[path], path, request)):
                 return refusal
             ask = Ask(request, path, "", parse_params(query))
-            if ask.first("dc") in ("", self.config.datacenter):
-                authorizer = self.agent.access.known(self.token(ask))
-                if authorizer is not None and not authorizer.snapshot():
-                    raise PermissionDeniedError
+            if ask.first("dc") in ("", self.config.datacenter) and self._may_restore(ask) is False:
+                raise PermissionDeniedError
         except ProconsulError as error:
             found = translate(error)
             return text_answer(found.status, found.text, self._route_head + found.head)
         return None
+
+    def is_known_to_restore(self, request: Request) -> bool:
+        """Returns True if the request's token may restore snapshots in this datacenter, as far as known."""
+        try:
+            path, query = self._path(request)
+            return bool(self._may_restore(Ask(request, path, "", parse_params(query))))
+        except ProconsulError:
+            return False
+
+    def _may_restore(self, ask: Ask) -> bool | None:
+        """Returns None if a server would have to be asked. Raises `ProconsulError` for an unknown token."""
+        authorizer = self.agent.access.known(self.token(ask))
+        return None if authorizer is None else authorizer.snapshot()
 
     @staticmethod
     def spools(request: Request) -> bool:

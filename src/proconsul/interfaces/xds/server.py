@@ -23,6 +23,9 @@ from proconsul.util.defaults import GRPC_PORT
 from proconsul.util.errors import ProconsulError
 
 SERVICE = "envoy.service.discovery.v3.AggregatedDiscoveryService"
+HANDSHAKE_S = 10.0
+IDLE_S = 60.0
+"""A connection without a stream is closed after this time. An Envoy always has a stream."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +115,10 @@ class XdsServer:
             ("grpc.max_metadata_size", 16 * 1024),
             # A few more than are served may connect, so that they learn why they are refused.
             ("grpc.max_concurrent_streams", config.streams_max + 100),
+            # Connections without a stream must not use up the agent's file descriptors.
+            ("grpc.max_allowed_incoming_connections", 2 * config.streams_max + 100),
+            ("grpc.server_handshake_timeout_ms", round(HANDSHAKE_S * 1000)),
+            ("grpc.max_connection_idle_ms", round(IDLE_S * 1000)),
             ("grpc.keepalive_time_ms", round(config.keepalive_interval_s * 1000)),
             ("grpc.keepalive_timeout_ms", round(config.keepalive_timeout_s * 1000)),
             ("grpc.keepalive_permit_without_calls", 1),

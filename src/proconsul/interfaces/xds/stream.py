@@ -34,7 +34,7 @@ log = logging.getLogger("proconsul.envoy")
 TOKEN_KEY = "x-consul-token"
 FIRST_REQUEST_S_MAX = 3.0
 """How long the first request may take. Envoy sends it together with the stream's headers."""
-FIRST_REQUESTS_AT_ONCE = 8
+FIRST_REQUESTS_AT_ONCE, FIRST_REQUESTS_OF_CLIENT = 8, 2
 """How many first requests are read at once. Each may have 4 MB, and decoding takes three times that."""
 NAMES_BYTES_MAX, ALL_NAMES_BYTES_MAX = 32 << 20, 256 << 20
 """The memory for the names that one stream subscribes to, and for those of all streams."""
@@ -56,7 +56,7 @@ class Streams:
 
     def __init__(self, watch: Watch, turns: Turns) -> None:
         self.watch, self.turns = watch, turns
-        self.first_requests = FairSlots(FIRST_REQUESTS_AT_ONCE)
+        self.first_requests = FairSlots(FIRST_REQUESTS_AT_ONCE, of_client=FIRST_REQUESTS_OF_CLIENT)
         self.names_bytes = 0
         """The memory of the names that all streams have subscribed to."""
         self.pushes = 0

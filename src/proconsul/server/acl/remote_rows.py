@@ -87,21 +87,25 @@ class Memory(Generic[T]):
         self.noun, self.ttl_s = noun, ttl_s
         self._most, self._monotonic = most, monotonic
         self._answers: dict[str, _Answer[T]] = {}
+        self._absent: dict[str, _Answer[T]] = {}
+        """Rows that do not exist are kept apart, so that invented tokens cannot push out real ones."""
 
     def get(self, key: str) -> _Answer[T] | None:
-        return self._answers.get(key)
+        return self._answers.get(key) or self._absent.get(key)
 
     def is_fresh(self, answer: _Answer[T]) -> bool:
         return self._monotonic() - answer.at < self.ttl_s
 
     def put(self, key: str, value: T | None) -> None:
-        self._answers.pop(key, None)
-        self._answers[key] = _Answer(value, self._monotonic())
-        if len(self._answers) > self._most:
-            del self._answers[next(iter(self._answers))]
+        self.forget(key)
+        answers = self._absent if value is None else self._answers
+        answers[key] = _Answer(value, self._monotonic())
+        if len(answers) > self._most:
+            del answers[next(iter(answers))]
 
     def forget(self, key: str) -> None:
         self._answers.pop(key, None)
+        self._absent.pop(key, None)
 
 
 class RemoteRows:

@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager
 
 from proconsul.domain.ca_config import AuthorityConfig
 from proconsul.domain.errors import DomainError
+from proconsul.drivers.fair_slots import FairSlots
 
 RATE_LIMITED = "Rate limit reached, try again later"
 WAIT_S = 0.5
@@ -29,6 +30,8 @@ class SigningLimits:
 
     def __init__(self) -> None:
         self._free_at = 0.0
+        self._next = FairSlots(1)
+        """Held by the call that signs next, so that clients take turns."""
         self._running = 0
         self._ended = asyncio.Event()
 
@@ -50,13 +53,18 @@ class SigningLimits:
             ended.set()
 
     async def _paced(self, per_second: float) -> None:
-        now = asyncio.get_running_loop().time()
-        delay = max(0.0, self._free_at - now)
-        if delay > WAIT_S:
+        clock = asyncio.get_running_loop().time
+        if self._free_at - clock() > WAIT_S:
             raise RateLimitedError
-        self._free_at = now + delay + 1 / per_second
-        if delay:
-            await asyncio.sleep(delay)
+        try:
+            async with asyncio.timeout(WAIT_S), self._next.slot():
+                now = clock()
+                begins = max(self._free_at, now)
+                if begins > now:
+                    await asyncio.sleep(begins - now)
+                self._free_at = begins + 1 / per_second
+        except TimeoutError:
+            raise RateLimitedError from None
 
     async def _seated(self, seats: int) -> None:
         try:

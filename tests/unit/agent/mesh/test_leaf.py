@@ -112,6 +112,22 @@ def test_one_leaf_for_all_who_ask() -> None:
     _run(test)
 
 
+def test_a_full_agent_forgets_the_oldest_leaf_that_nobody_watches(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def test(agent: Agent) -> None:
+        monkeypatch.setattr(module, "ENTRIES_MAX", 3)
+        first = (await agent.leaves.get(WEB)).cert
+        watching = asyncio.create_task(agent.leaves.get(WEB, first.modify_index, 10))
+        await until(lambda: agent.waiting)
+        for name in "abcd":
+            await agent.leaves.get(LeafRequest("dc1", service=name))
+        assert [cert.service for cert, _ in agent.leaves.of_services()] == ["web", "c", "d"]
+        watching.cancel()
+
+    _run(test)
+
+
 def test_it_is_renewed_after_half_of_its_life() -> None:
     async def test(agent: Agent) -> None:
         first = (await agent.leaves.get(WEB)).cert

@@ -7,8 +7,15 @@ from typing import Any
 
 import pytest
 
-from proconsul.core.gossip.memberlist import Keyring, MemberlistConfig, SendPacket, WriteStream
+from proconsul.core.gossip.memberlist import (
+    CloseStream,
+    Keyring,
+    MemberlistConfig,
+    SendPacket,
+    WriteStream,
+)
 from proconsul.core.gossip.memberlist.machine import PINGS_PER_PACKET_MAX
+from proconsul.core.gossip.memberlist.streams import ACCEPTED_MAX
 from proconsul.core.gossip.memberlist.timers import RUN_AT_ONCE, TimerHeap
 from proconsul.core.gossip.serf import MemberStatus, QueryEvent, Serf, SerfConfig, UserEvent
 from proconsul.core.gossip.serf.delegate import SerfDelegate
@@ -174,6 +181,15 @@ def test_the_snapshot_keeps_neither_huge_names_nor_pruned_members() -> None:
     tell(serf, leave(5, "pruned", prune=True))
     serf.node.roster.handle_prunes(1000.0)
     assert set(serf.node.snapshot.alive) == {"me"}
+
+
+def test_a_host_with_all_streams_loses_its_oldest_to_another_host() -> None:
+    serf = started()
+    for number in range(ACCEPTED_MAX + 1):
+        serf.stream_accepted(2 * number + 1, SOURCE, 100.0)
+    serf.stream_accepted(9999, ("10.0.0.8", 1), 100.0)
+    closed = [output.sid for output in serf.take_outputs() if isinstance(output, CloseStream)]
+    assert closed == [2 * ACCEPTED_MAX + 1, 1]
 
 
 def test_the_length_of_a_name_is_counted_in_bytes() -> None:

@@ -33,6 +33,7 @@ def serve(body: Callable[[HttpServer, Connect], Awaitable[None]], **limits: Any)
             handle,
             admit=lambda request: Response(405) if request.method == "POST" else None,
             spools=lambda request: request.target == b"/spool",
+            is_vetted=lambda request: bool(request.header(b"vetted")),
             limits=HttpLimits(**limits),
         )
         host, port = await server.listen_tcp("127.0.0.1", 0)
@@ -122,6 +123,9 @@ def test_only_a_few_are_received_at_once() -> None:
         writer.write(announce(5) + b"12345")
         status, text = await response(reader)
         assert (status, b"try again later" in text) == (429, True)
+        reader, writer = await connect()
+        writer.write(announce(5).replace(b"\r\n", b"\r\nVetted: 1\r\n", 1) + bytes(5))
+        assert await response(reader) == (200, b"spooled 5, 0")
         held[0][1].transport.abort()  # one gives up: its file and its place are free
         await until(lambda: files() == before + 1)
         reader, writer = await connect()

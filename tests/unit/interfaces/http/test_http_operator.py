@@ -214,6 +214,14 @@ def test_who_may_not_restore_takes_no_room_from_those_who_may(agent: _Agent, api
     assert admit(b"/v1/snapshot?token=t") is None
 
 
+@pytest.mark.parametrize(("token", "is_known"), [(b"t", True), (b"nobody", False)])
+def test_the_reserved_spool_is_for_tokens_that_may_restore_here(
+    api: HttpApi, token: bytes, is_known: bool
+) -> None:
+    request = Request("PUT", b"/v1/snapshot?dc=dc2&token=" + token, ("127.0.0.1", 5))
+    assert api.is_known_to_restore(request) is is_known
+
+
 def _server_row(name: str, status: str) -> c.CheckServiceNode:
     return c.CheckServiceNode(
         node=c.Node(node=name),

@@ -95,6 +95,27 @@ async def status_of(call: Any) -> tuple[grpc.StatusCode, str]:
     return await call.code(), await call.details()
 
 
+@pytest.mark.parametrize(
+    "sent",
+    [b"", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))],
+    ids=["nothing", "a handshake"],
+)
+def test_a_connection_without_a_stream_is_closed(
+    sent: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("proconsul.interfaces.xds.server.HANDSHAKE_S", 0.5)
+    monkeypatch.setattr("proconsul.interfaces.xds.server.IDLE_S", 0.5)
+
+    async def scenario(server: XdsServer, _source: Source, _dial: Dial) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", server.ports[0])
+        writer.write(sent)
+        with contextlib.closing(writer), contextlib.suppress(ConnectionResetError):
+            while (data := await reader.read(4096)) and b"max_idle" not in data:
+                pass
+
+    run(scenario)
+
+
 @pytest.mark.parametrize("loop", [asyncio.run, uvloop.run])
 def test_stream_from_start_to_end(loop: Callable[..., Any]) -> None:
     async def scenario(server: XdsServer, source: Source, dial: Dial) -> None:

@@ -18,7 +18,7 @@ from proconsul.domain.acl.requests import (
 )
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLRole, ACLServiceIdentity, ACLToken
 from proconsul.drivers.turns import Turns, budget_s
-from proconsul.server.acl.remote_rows import Environment
+from proconsul.server.acl.remote_rows import Environment, Memory
 from proconsul.server.acl.resolver import RootDeniedError, TokenResolver
 from proconsul.server.acl.settings import AclSettings
 from proconsul.server.acl.token_rows import NothingKnown
@@ -319,3 +319,14 @@ def test_that_nobody_answers_is_told_once_in_a_while(caplog: pytest.LogCaptureFi
     play(scene)
     lines = [r.getMessage() for r in caplog.records if r.levelname == "ERROR"]
     assert [line.rpartition(": ")[2] for line in lines] == ["EOF", "another"]
+
+
+def test_invented_tokens_push_no_real_one_out_of_memory() -> None:
+    memory = Memory[str]("token", 30.0, 10, lambda: 0.0)
+    memory.put("real", "its row")
+    for number in range(100):
+        memory.put(f"invented-{number}", None)
+    assert memory.get("real") == ("its row", 0.0)
+    assert memory.get("invented-0") is None
+    memory.put("real", None)  # it was deleted
+    assert memory.get("real") == (None, 0.0)

@@ -26,6 +26,7 @@ from proconsul.domain.ca_config import AuthorityConfig
 from proconsul.domain.messages import MessageType
 from proconsul.domain.spiffe import AgentId, ServiceId, SigningId
 from proconsul.drivers.mesh_keys import generate
+from proconsul.drivers.turns import client
 from proconsul.pki.certificates import facts_of, key_pem_of, load_certificate
 from proconsul.server.ca.limits import RateLimitedError, SigningLimits
 from proconsul.testing import virtual_time
@@ -327,6 +328,25 @@ def test_limits_of_signing() -> None:
                     pass
         async with limits.admitted(config):
             pass
+
+    virtual_time.run(test())
+
+
+def test_a_client_that_asks_for_many_signatures_leaves_room_for_others() -> None:
+    async def test() -> None:
+        limits, config = SigningLimits(), AuthorityConfig(csr_per_second_max=50.0)
+
+        async def is_admitted(owner: str) -> bool:
+            client.set(owner)
+            try:
+                async with limits.admitted(config):
+                    return True
+            except RateLimitedError:
+                return False
+
+        *greedy, modest = await asyncio.gather(*map(is_admitted, ["greedy"] * 100 + ["modest"]))
+        assert modest
+        assert 23 <= sum(greedy) <= 25  # the rate still holds
 
     virtual_time.run(test())
 

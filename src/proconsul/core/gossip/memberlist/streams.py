@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 
 from proconsul.core.gossip.memberlist.config import MemberlistConfig
@@ -110,7 +110,8 @@ class Streams:
         self._sessions: dict[int, _Session] = {}
         self._last_sid = 0
         self._tables = Tables(delegate, membership)
-        self._accepted = 0
+        self._accepted: dict[int, str] = {}
+        """The host of each stream that a peer opened, the oldest first."""
         self._buffered = 0
         self._unread: deque[int] = deque()
         """Streams whose messages have arrived, but are not read yet, or that have other `work`."""
@@ -150,15 +151,25 @@ class Streams:
 
     def accepted(self, sid: int, source: Address, now: float) -> None:
         """Handles a stream that a peer opened."""
-        if self._accepted >= ACCEPTED_MAX:
+        if len(self._accepted) >= ACCEPTED_MAX and not self._make_room(source[0]):
             self._log.error("too many pending streams, refusing %s", host_port(source))
             self._emit(CloseStream(sid))
             return
-        self._accepted += 1
         timer = self._timers.add(
             now + self._config.tcp_timeout_s, lambda _: self._end(sid, "i/o timeout")
         )
         self._sessions[sid] = _Session(host_port(source), self._reader(), timer)
+        self._accepted[sid] = source[0]
+
+    def _make_room(self, host: str) -> bool:
+        """Ends the oldest stream of the host that has most. Returns False if `host` has nearly as many."""
+        counts = Counter(self._accepted.values())
+        ((greediest, count),) = counts.most_common(1)
+        if count <= 2 * counts[host] + 1:
+            return False
+        oldest = next(sid for sid, owner in self._accepted.items() if owner == greediest)
+        self._end(oldest, "too many pending streams")
+        return True
 
     def connected(self, sid: int, now: float) -> None:
         """Sends the request, because the stream is now connected."""
@@ -300,7 +311,7 @@ class Streams:
         if close:
             self._emit(CloseStream(sid))
         if session.request is None:
-            self._accepted -= 1
+            del self._accepted[sid]
             self._buffered -= session.held
             if error is not None and session.reader.held:
                 self._log.error("failed push/pull or message: %s from=%s", error, session.peer)

@@ -1,0 +1,19 @@
+"""Raises the process's limit of open files, as Go programs have done since Go 1.19.
+
+The usual soft limit of 1,024 is lower than the limits of our ports. Connections to one port could then keep a
+server from accepting any other connection, and from opening its own files.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import resource
+
+
+def allow_open_files(count: int) -> None:
+    """Raises the soft limit to `count`, as far as the hard limit allows. Never lowers it."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    allowed = count if hard == resource.RLIM_INFINITY else min(count, hard)
+    if soft != resource.RLIM_INFINITY and soft < allowed:
+        with contextlib.suppress(ValueError):  # some systems allow less than their hard limit says
+            resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
