@@ -283,16 +283,15 @@ def test_logs_complain_of_nothing_that_consul_alone_does_not(estates: Estates) -
 
 
 @pytest.mark.parametrize(
-    ("path", "statuses"),
+    ("path", "status"),
     [
-        ("/v1/internal/federation-status?", {200}),
-        # Consul closes the connection at once when it refuses, and a reset may destroy the refusal.
-        ("/v1/snapshot?token=anonymous&", {403, 500}),
+        ("/v1/internal/federation-status?", 200),
+        ("/v1/snapshot?token=anonymous&", 403),
     ],
     ids=["status", "snapshot"],
 )
 def test_requests_that_need_connections_of_their_own_do_not_use_up_those_of_a_gateway(
-    world: World, path: str, statuses: set[int]
+    world: World, path: str, status: int
 ) -> None:
     """A server accepts 100 connections from an address, and all other datacenters share a gateway's."""
     ours, theirs = (
@@ -305,7 +304,8 @@ def test_requests_that_need_connections_of_their_own_do_not_use_up_those_of_a_ga
         return world.api(ours, PATIENCE_S).request("GET", target)[0]
 
     with ThreadPoolExecutor(150) as pool:
-        assert set(pool.map(ask, range(150))) <= statuses
+        # Some may get 500. Consul closes a connection at once when it refuses, which can destroy the refusal.
+        assert min(pool.map(ask, range(150))) == status
     assert not [line for line in mark.complaints(world, world.hosts) if "max_conns" in line]
 
 

@@ -37,7 +37,7 @@ from proconsul.config.model import AgentConfig
 from proconsul.config.reload import reloadable
 from proconsul.drivers import logs, memory, systemd
 from proconsul.drivers.host_metrics import HostMetrics
-from proconsul.drivers.open_files import allow_open_files
+from proconsul.drivers.open_files import AGENT_FILES, allow_open_files
 from proconsul.drivers.runtime import RuntimeMetrics
 from proconsul.drivers.scope import TaskScope
 from proconsul.util.errors import ConfigError, ProconsulError
@@ -49,8 +49,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.agent")
 
-OPEN_FILES = 65_536
-"""Not more, because scripts inherit the limit, and some programs try to close every possible file."""
 LEAVE_S_MAX = 30.0
 
 
@@ -73,7 +71,7 @@ def run(config: AgentConfig, warnings: Sequence[str] = ()) -> int:
         )
         if config.log.file or config.log.syslog_facility:
             _log_warnings(warnings)
-        allow_open_files(OPEN_FILES)
+        allow_open_files(AGENT_FILES)
         return uvloop.run(_Process(config).run())
     except (ProconsulError, OSError) as error:
         log.error("Error starting agent: %s", error)

@@ -19,6 +19,7 @@ from proconsul.config.model import AgentConfig, ListenAddress
 from proconsul.config.providers import check_providers
 from proconsul.domain.validate import check_node_meta, is_uuid
 from proconsul.drivers.log_outputs import FACILITIES
+from proconsul.drivers.open_files import AGENT_FILES, possible_open_files
 from proconsul.util.address import host_port
 
 _DATACENTER = re.compile(r"[a-z0-9_-]+")
@@ -304,7 +305,7 @@ class _Rules:
                 "Correct it, or leave it out",
             )  # fmt: skip
         conns = c.limits.http_max_conns_per_client
-        soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        soft = possible_open_files(AGENT_FILES)
         self.refuse_here(
             conns > 0 and soft != resource.RLIM_INFINITY and soft < conns + 20,
             "limits.http_max_conns_per_client",

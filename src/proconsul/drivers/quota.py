@@ -49,7 +49,7 @@ class Quota:
         return True
 
     def take_one(self, owner: Hashable) -> bool:
-        """Counts 1 if `owner` holds less than is left, so that a few owners cannot use everything."""
+        """Counts 1 and returns True, unless `owner` already holds as much as remains free."""
         return self._of_clients[owner] < self._limit - self.used and self.take(owner, 1)
 
     def give_back(self, owner: Hashable, amount: int) -> None:

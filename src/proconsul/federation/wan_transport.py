@@ -22,6 +22,7 @@ from proconsul.federation.names import NodeNameError, split_wan_name
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError
+from proconsul.wire.memberlist_packet import PACKET_BYTES_MAX
 
 if TYPE_CHECKING:
     from proconsul.drivers.gossip.transport import GossipTransport
@@ -30,8 +31,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.wanfed")
 
-PACKET_BYTES_MAX = 64 * 1024
-"""The size of memberlist's largest datagram. A longer frame is an attack, or the stream is out of step."""
 IDLE_S = 120.0
 """A packet connection is closed after this time without packets."""
 DIAL_S = 10.0

@@ -10,6 +10,7 @@ repeated.
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
@@ -52,7 +53,7 @@ SUPERSEDED_S = 0.5
 """How long to wait for answers of the old leader once another one is known."""
 FORWARDED_QUERIES_MAX = 16_384
 """How many blocking queries of clients may wait at other servers. By default, a server accepts 20,000 streams
-from another one, so that some remain for writes and other reads."""
+from another one, so that some remain for writes and other reads. Both follow `rpc_max_conns_per_client`."""
 _TIMERS = {
     "ACL.Apply": "consul.acl.apply",
     "ACL.PolicyDelete": "consul.acl.policy.delete",
@@ -127,6 +128,15 @@ class ForwardConfig(Struct, frozen=True):
     hold_s: float = defaults.RPC_HOLD_S
     acls: bool = False
     """True if ACLs are enabled."""
+    conns_per_client: int = defaults.RPC_CONNS_PER_CLIENT_MAX
+    """`limits.rpc_max_conns_per_client`, which other servers probably have, too. 0 or less is no limit."""
+
+    @property
+    def queries_max(self) -> int:
+        """How many blocking queries of clients may be forwarded at once."""
+        if self.conns_per_client <= 0:
+            return sys.maxsize
+        return FORWARDED_QUERIES_MAX * self.conns_per_client // defaults.RPC_CONNS_PER_CLIENT_MAX
 
 
 class _Encoded(Struct, frozen=True):
@@ -150,7 +160,7 @@ class Forwarder:
         self._metrics, self._rng = metrics, rng
         self._cross_dc = CrossDatacenter(server, metrics)
         self._encodings = Encodings(server.turns)
-        self._shared, self._forwarded_queries = SharedCalls(), Quota(FORWARDED_QUERIES_MAX)
+        self._shared, self._forwarded_queries = SharedCalls(), Quota(config.queries_max)
         self._admission = Admission(
             server.turns, self._rights, server.resolve_token_later, acls=config.acls
         )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing
 from typing import Protocol
 
 from proconsul.domain.base import decode, encode
@@ -17,7 +17,7 @@ from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
 from proconsul.drivers.fair_slots import FairSlots
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import Stream, StreamError
-from proconsul.drivers.turns import client
+from proconsul.drivers.turns import BusyError, client
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import TransportError
 from proconsul.util.errors import ProconsulError, WireError
@@ -30,6 +30,9 @@ IDLE_S = 60.0
 """A peer must send or accept some bytes within this time, so that it cannot keep files open for ever."""
 READ_BYTES = 64 * 1024
 DIAL_S = 10.0
+SLOT_WAIT_S = 60.0
+RESPONSE_S = 900.0
+"""The time for the response once the body is sent. A server may take several minutes for a restore."""
 UNANSWERED_MAX, UNANSWERED_OF_CLIENT_MAX = 8, 2
 """How many requests of one agent wait for the response of another server, and how many of one client."""
 
@@ -111,9 +114,14 @@ class SnapshotRelay:
     ) -> tuple[SnapshotResponse, Answer]:
         """Waits for a slot of the current `client`, and sends the request.
 
-        Raises `HopError` (nothing was sent), `TransportError` or `SnapshotFailed`.
+        Raises `HopError` (nothing was sent), `BusyError`, `TransportError` or `SnapshotFailed`.
         """
-        async with self._unanswered.slot():
+        async with AsyncExitStack() as stack:
+            try:
+                async with asyncio.timeout(SLOT_WAIT_S):
+                    await stack.enter_async_context(self._unanswered.slot())
+            except TimeoutError:
+                raise BusyError("other snapshots are being passed on: try again later") from None
             deadline = asyncio.get_running_loop().time() + DIAL_S
             return await call(self._dialer, to, request, body, deadline)
 
@@ -154,23 +162,26 @@ async def call(
 async def _exchange(stream: Stream, body: AsyncIterator[bytes]) -> tuple[bytes, bytes]:
     """Sends the body until the response comes, because a refusal must not wait for an endless body."""
 
-    async def send() -> Exception | None:
+    async def send() -> Exception:
         try:
             async for chunk in body:
                 await stream.write(chunk)
             await stream.write_eof()
+            await asyncio.sleep(RESPONSE_S)
         except Exception as error:  # noqa: BLE001 - it is raised below
-            stream.abort()
             return error
-        return None
+        finally:
+            if not scope.closed:
+                stream.abort()
+        return StreamError(f"the server gave no response in {RESPONSE_S:g}s")
 
     async with TaskScope("snapshot") as scope:
         sending = scope.spawn("body", send())
         try:
             return await _header(stream)
         except StreamError:
-            if sending.done() and (error := sending.result()) is not None:
-                raise error from None
+            if sending.done():
+                raise sending.result() from None
             raise
 
 

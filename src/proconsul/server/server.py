@@ -148,6 +148,7 @@ class Server:
                 identity.primary_datacenter,
                 config.rpc_hold_s,
                 config.acl.enabled,
+                config.rpc_max_conns_per_client,
             ),
             self.routes,
             EndpointTable(endpoint for subject in self.subjects for endpoint in subject.endpoints),

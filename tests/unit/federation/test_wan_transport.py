@@ -14,10 +14,11 @@ from gossip_in_memory import MemoryNetwork, MemoryTransport
 from proconsul.drivers.stream import MemoryStream, PeerInfo, Stream, StreamError, memory_pair
 from proconsul.federation import wan_transport
 from proconsul.federation.names import NodeNameError
-from proconsul.federation.wan_transport import PACKET_BYTES_MAX, QUEUE_PACKETS, WanTransport
+from proconsul.federation.wan_transport import QUEUE_PACKETS, WanTransport
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
 from proconsul.testing.waiting import until
 from proconsul.util.metrics import Metrics
+from proconsul.wire.memberlist_packet import PACKET_BYTES_MAX
 
 Address = tuple[str, int]
 NOWHERE = ("192.0.2.2", 8302)

@@ -121,6 +121,12 @@ def test_agents_without_a_token_each_have_a_share_of_forwarded_queries(
     virtual_time.run(test())
 
 
+def test_the_limit_of_forwarded_queries_follows_that_of_connections() -> None:
+    limits = [ForwardConfig("dc1", "dc1", conns_per_client=n).queries_max for n in (100, 200, 0)]
+    assert limits[:2] == [16_384, 32_768]
+    assert limits[2] > 10**9
+
+
 def test_malformed_calls_are_the_callers_fault() -> None:
     forwarder = new_forwarder(FakeServer(is_leader=True))
     for name, text in (

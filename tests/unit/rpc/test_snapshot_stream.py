@@ -133,6 +133,17 @@ def test_a_flood_of_requests_opens_few_connections_at_a_time(
     virtual_time.run(run())
 
 
+def test_requests_to_a_server_that_hangs_end_and_so_do_those_behind_them() -> None:
+    async def run() -> None:
+        relay = SnapshotRelay(_Dialer(lambda _: asyncio.Event().wait()))
+        calls = (relay.call(TO, SnapshotRequest(), nothing()) for _ in range(3))
+        first, _, third = map(str, await asyncio.gather(*calls, return_exceptions=True))
+        assert "no response in 900s" in first
+        assert "try again later" in third
+
+    virtual_time.run(run())
+
+
 def test_a_refusal_does_not_wait_for_the_end_of_the_body() -> None:
     async def endless() -> AsyncIterator[bytes]:
         yield b"first"

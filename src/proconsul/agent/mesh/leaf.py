@@ -167,12 +167,19 @@ class LeafManager:
         return entry
 
     def _make_room(self) -> None:
-        """Forgets the least recently used entry that nobody watches. Those without a leaf go first."""
-        unwatched = [entry for entry in self._entries.values() if not entry.waiting]
-        if not unwatched:
-            raise DomainError(f"this agent keeps {ENTRIES_MAX} leaf certificates already")
-        unsigned = [entry for entry in unwatched if entry.cert is None]
-        self._forget(min(unsigned or unwatched, key=attrgetter("used_at")))
+        """Forgets the least recently used entry that nobody waits for. Those without a leaf go first."""
+        unused = [
+            entry
+            for entry in self._entries.values()
+            if not entry.waiting and (entry.fetching is None or entry.fetching.done())
+        ]
+        if not unused:
+            raise DomainError(
+                f"all {ENTRIES_MAX} leaf certificates of this agent are being watched or signed: "
+                "try again later, or use another agent"
+            )
+        unsigned = [entry for entry in unused if entry.cert is None]
+        self._forget(min(unsigned or unused, key=attrgetter("used_at")))
 
     async def _usable(self, entry: _Entry) -> bool:
         if entry.cert is None or self._wall() >= entry.expires_at:

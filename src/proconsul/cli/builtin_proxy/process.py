@@ -30,7 +30,7 @@ log = logging.getLogger("proconsul.proxy")
 
 TTL_S = 30
 OPEN_FILES = 1 << 20
-"""Each proxied connection needs two."""
+"""Each proxied connection needs two file descriptors."""
 
 
 async def run(config: ProxyConfig, client: Client, flags: Parsed) -> None:

@@ -24,7 +24,7 @@ FULL_BYTES = 1 << 20
 
 
 class Spools:
-    """The spools of one server: about `limit` at once, each with a thread for its disk."""
+    """The spools of one server: `limit` at once and one for a vetted request, each with a thread."""
 
     def __init__(self, limit: int) -> None:
         self.limit = limit

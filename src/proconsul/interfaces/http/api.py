@@ -182,7 +182,7 @@ class HttpApi:
         return None
 
     def is_known_to_restore(self, request: Request) -> bool:
-        """Returns True if the request's token may restore snapshots in this datacenter, as far as known."""
+        """Returns True if the agent already knows that the request's token may restore snapshots here."""
         try:
             path, query = self._path(request)
             return bool(self._may_restore(Ask(request, path, "", parse_params(query))))

@@ -67,7 +67,9 @@ class Snapshots:
         dialer: Dialer,
     ) -> None:
         self._context, self._raft, self._routes = context, raft, routes
-        self._leadership, self._relay = leadership, SnapshotRelay(dialer)
+        self._leadership = leadership
+        # With common slots, two followers that pass requests to each other would wait for each other.
+        self._to_leader, self._to_others = SnapshotRelay(dialer), SnapshotRelay(dialer)
         self._saves = asyncio.Semaphore(SAVES_MAX)
 
     async def serve(self, stream: PushStream) -> None:
@@ -85,7 +87,7 @@ class Snapshots:
             leader = routes.leader()
             if leader is None:
                 raise errors.NoLeaderError
-            return await self._relay.call(leader, request, body)
+            return await self._to_leader.call(leader, request, body)
         authorizer = routes.resolve_token(request.token)
         if authorizer is None:
             authorizer = await routes.resolve_token_later(request.token)
@@ -106,7 +108,7 @@ class Snapshots:
         failure: ProconsulError = errors.NoPathToDatacenterError()
         for to in self._routes.servers(request.datacenter):
             try:
-                return await self._relay.call(to, request, body)
+                return await self._to_others.call(to, request, body)
             except HopError as error:
                 # Nothing of the body was read yet, so another server can be asked.
                 failure = error

@@ -128,6 +128,19 @@ def test_a_full_agent_forgets_the_oldest_leaf_that_nobody_watches(
     _run(test)
 
 
+def test_a_full_agent_keeps_the_leaves_that_are_being_signed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def test(agent: Agent) -> None:
+        monkeypatch.setattr(module, "ENTRIES_MAX", 2)
+        requests = (agent.leaves.get(LeafRequest("dc1", service=name)) for name in "abc")
+        *_, refusal = await asyncio.gather(*requests, return_exceptions=True)
+        assert "being watched or signed" in str(refusal)
+        assert [cert.service for cert, _ in agent.leaves.of_services()] == ["a", "b"]
+
+    _run(test)
+
+
 def test_it_is_renewed_after_half_of_its_life() -> None:
     async def test(agent: Agent) -> None:
         first = (await agent.leaves.get(WEB)).cert

@@ -15,6 +15,7 @@ from proconsul.domain import autopilot as ap
 from proconsul.domain import catalog as c
 from proconsul.domain import operator as op
 from proconsul.domain import session as s
+from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
@@ -214,11 +215,14 @@ def test_who_may_not_restore_takes_no_room_from_those_who_may(agent: _Agent, api
     assert admit(b"/v1/snapshot?token=t") is None
 
 
-@pytest.mark.parametrize(("token", "is_known"), [(b"t", True), (b"nobody", False)])
+@pytest.mark.parametrize(
+    ("authorizer", "is_known"), [(EVERYTHING, True), (NOBODY, False), (None, False)]
+)
 def test_the_reserved_spool_is_for_tokens_that_may_restore_here(
-    api: HttpApi, token: bytes, is_known: bool
+    api: HttpApi, authorizer: object, is_known: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    request = Request("PUT", b"/v1/snapshot?dc=dc2&token=" + token, ("127.0.0.1", 5))
+    monkeypatch.setattr(api.agent.access, "known", lambda _: authorizer)
+    request = Request("PUT", b"/v1/snapshot?dc=dc2&token=t", ("127.0.0.1", 5))
     assert api.is_known_to_restore(request) is is_known
 
 

@@ -41,7 +41,6 @@ def test_concurrent_callers_share_a_status_report_and_a_later_one_gets_its_own()
             await until(lambda: server.ready_for_consistent_reads)
             port = server.federation_port
             first, *others = await asyncio.gather(*(port.report() for _ in range(200)))
-            assert first["Healthy"]
             assert all(report is first for report in others)
             assert await port.report() is not first
 

@@ -255,7 +255,7 @@ class Memberlist:
         self._streams.failed(sid, reason)
 
     def handle_timer(self, now: float) -> None:
-        """Runs all timers that are due."""
+        """Runs some of the timers that are due. `get_timer` reports any that remain."""
         self._now = now
         self._timers.run(now)
 

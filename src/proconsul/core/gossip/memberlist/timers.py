@@ -33,7 +33,7 @@ class TimerHeap:
         self._heap: list[tuple[float, int, Timer]] = []
         self._serial = 0
         self._rebuild_at = _REBUILD_MIN
-        """At this length, cancelled timers are removed. It is about twice the length after the last time."""
+        """When the heap reaches this length, cancelled timers are removed."""
 
     def __len__(self) -> int:
         return len(self._heap)

@@ -215,7 +215,7 @@ class Serf:
         return min(candidates, default=None)
 
     def handle_timer(self, now: float) -> None:
-        """Does all work that is due."""
+        """Does some of the work that is due. `get_timer` reports any that remains."""
         self.node.now = now
         self.memberlist.handle_timer(now)
         own = self._own_timer()

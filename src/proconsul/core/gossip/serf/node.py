@@ -174,8 +174,8 @@ class SerfNode:
 
     def hear_leave(self, leave: wire.Leave) -> bool:
         """Handles a leave intent. Returns True if it must be passed on."""
-        if not self.clock.witness(leave.ltime):  # it could not be refuted
-            return False
+        if not self.clock.witness(leave.ltime):
+            return False  # The member could not refute a leave with such a high time.
         verdict = self.roster.leave_intent(
             leave.node,
             leave.ltime,
@@ -233,7 +233,7 @@ class SerfNode:
         return max(self.config.queue_depth_min, 2 * len(self.roster))
 
     def trim_broadcasts(self) -> None:
-        """Shortens queues that are too long, with a warning. Call it after queueing an own message."""
+        """Shortens queues that are too long. Call it after this node queues a message of its own."""
         depth = self.queue_depth
         queues = (self.intent_broadcasts, self.event_broadcasts, self.query_broadcasts)
         for queue in queues:
