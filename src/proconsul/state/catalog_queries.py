@@ -126,7 +126,7 @@ class CatalogQueries:
         """All nodes whose metadata contains `meta`; if they are not `readable`, only their index."""
         t = self._tables()
         index, watch = self._seen((NODES,), NODES)
-        rows = list(t.nodes.values()) if readable else []
+        rows = untracked(list(t.nodes.values())) if readable else []
         if meta:
             rows = yield from chosen(rows, lambda row: has_meta(row.meta, meta))
         return Answer(index, (yield from ordered(rows, key=lambda row: row.node.lower())), watch)
@@ -216,7 +216,7 @@ class CatalogQueries:
         unique: dict[str, set[str]] = {}
         rows_of = t.node_views.moment().get
         seen = 0
-        for key in list(t.services) if readable else ():
+        for key in untracked(list(t.services)) if readable else ():
             node, instances, *_ = _present(rows_of(key))
             if node_meta and not has_meta(node.meta, node_meta):
                 continue
@@ -267,7 +267,7 @@ class CatalogQueries:
         if address and not name:
             tags, node_meta = frozenset(), None
             index, watch = self._seen((NODES, SERVICES), NODES, SERVICES)
-            groups = [list(t.service_addresses.get(address, ()))]
+            groups = [untracked(list(t.service_addresses.get(address, ())))]
         else:
             groups, names = self._instances(t, name, connect, readable, tags)
             index, watch = self._seen_service(name, names, connect, checks=False)
@@ -401,7 +401,7 @@ class CatalogQueries:
             keys = untracked(list(t.service_kinds.get(kind, ()))) if readable else []
             return Answer(index, (yield from _by_node([keys], rows_of, _instances_of)), watch)
         rows: list[CheckServiceNode] = untracked([])
-        for key in list(t.node_keys) if readable else ():
+        for key in untracked(list(t.node_keys)) if readable else ():
             of_node = _present(rows_of(key))
             if len(of_node[1]) > SORTED_AT_ONCE:
                 in_order = yield from ordered(list(of_node[1]))
@@ -454,7 +454,7 @@ class CatalogQueries:
         if not readable:
             return Answer(index, [], watch)
         rows_of = t.node_views.moment().get
-        keys = yield from ordered(list(t.check_services.get(name.lower(), ())))
+        keys = yield from ordered(untracked(list(t.check_services.get(name.lower(), ()))))
         rows: list[HealthCheck] = untracked([])
         for count, (node_key, at) in enumerate(keys, start=1):
             node, _, checks, _ = _present(rows_of(node_key))
@@ -473,7 +473,7 @@ class CatalogQueries:
         rows_of = t.node_views.moment().get
         rows: list[HealthCheck] = untracked([])
         seen = 0
-        for key in list(t.node_keys) if readable else ():
+        for key in untracked(list(t.node_keys)) if readable else ():
             node, _, checks, _ = _present(rows_of(key))
             if not has_meta(node.meta, node_meta):
                 continue
@@ -494,7 +494,7 @@ class CatalogQueries:
         t = self._tables()
         tables = (NODES, SERVICES, CHECKS)
         if name is None:
-            keys = list(t.node_keys)
+            keys = untracked(list(t.node_keys))
             index, watch = self._seen(tables, *tables)
         else:
             key = name.lower()

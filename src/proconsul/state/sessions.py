@@ -19,6 +19,7 @@ from proconsul.state.tables import SESSIONS, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
 from proconsul.util.steps import Steps, ordered
+from proconsul.util.untracked import untracked
 
 
 def create(tx: Transaction, session: Session) -> str:
@@ -130,7 +131,7 @@ class SessionQueries:
         """All, by ID; if they are not `readable`, only their index."""
         t = self._tables()
         index, watch = max(t.max_index(SESSIONS), 1), Watch(self._watches, (SESSIONS,))
-        found = list(t.sessions.values()) if readable else []
+        found = untracked(list(t.sessions.values())) if readable else []
         rows = yield from ordered(found, key=lambda row: row.id)
         return Answer(index, rows, watch)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gc
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
@@ -228,3 +228,25 @@ def test_the_garbage_collector_visits_neither_long_answers_nor_large_indexes() -
     queries = (store.kv.entries("k"), store.kv.keys("k"), store.catalog.check_service_nodes("web"))
     large = [store.tables.service_names["web"], *(finished(query).value for query in queries)]
     assert [gc.is_tracked(rows) for rows in large] == [False] * 4
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        lambda catalog: catalog.nodes(),
+        lambda catalog: catalog.node_dump(),
+        lambda catalog: catalog.checks_in_state("any"),
+    ],
+    ids=["nodes", "dump", "checks"],
+)
+def test_the_garbage_collector_does_not_visit_the_copy_with_which_a_query_begins(
+    query: Callable[[Any], Iterator[None]],
+) -> None:
+    """Hundreds of queries can begin between two of its runs."""
+    fsm = Fsm()
+    for number in range(5003):
+        request = RegisterRequest(node=f"n{number}", address="10.0.0.1")
+        fsm.apply(1 + number, encode_command(MessageType.REGISTER, request))
+    steps = query(fsm.store.catalog)
+    next(steps)
+    assert not any(type(rows) is list and len(rows) == 5003 for rows in gc.get_objects())
