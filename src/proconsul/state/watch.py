@@ -36,6 +36,10 @@ def kv_prefix_key(prefix: str) -> Hashable:
     return (_KV_PREFIX, prefix)
 
 
+def _is_of_kv(key: Hashable) -> bool:
+    return isinstance(key, tuple) and key[0] in {_KV, _KV_PREFIX}
+
+
 class _Registration:
     __slots__ = ("callback", "keys")
 
@@ -48,7 +52,8 @@ class WatchRegistry:
     """The waiting callbacks of one store, by key."""
 
     __slots__ = (
-        "_by_key", "_changed", "_known_since", "_prefix_lengths", "generation", "run", "version",
+        "_by_key", "_changed", "_known_since", "_kv_known_since", "_prefix_lengths", "generation", "run",
+        "version",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -58,6 +63,8 @@ class WatchRegistry:
         """The version of the last change of each key, in the order of versions."""
         self._known_since = 0
         """What changed up to this version is not in `_changed`: it counts as a change of everything."""
+        self._kv_known_since = 0
+        """The same for the key-value store alone, whose many changes must not outdate all other answers."""
         self.run: Callable[[Steps[None]], object] = finished
         """Runs what wakes the callbacks: at once, or in slices where there is an event loop."""
         self.version = 0
@@ -93,10 +100,15 @@ class WatchRegistry:
     def fire(self, touched: AbstractSet[Hashable], trees: Sequence[SortedRows[Any]] = ()) -> None:
         """Calls everyone who waits for one of `touched`, or for a key of one of the `trees`, each once.
 
-        Trees are parts of the key-value store that were deleted. They are emptied afterwards.
+        Trees are parts of the key-value store that were deleted. They are emptied afterwards. An empty tree
+        wakes nobody, but outdates all answers.
         """
         self.version += 1
-        self._keep_changes(touched, is_all=not trees)
+        self._keep_changes(touched)
+        if trees:
+            self._kv_known_since = self.version
+            if not all(trees):
+                self._known_since = self.version
         if trees or len(touched) * (1 + len(self._prefix_lengths)) > _KEYS_PER_STEP:
             self.run(self._fired(touched, trees))
         elif self._by_key:
@@ -138,13 +150,18 @@ class WatchRegistry:
                 has_changed = (is_key and name in tree) or (is_prefix and tree.has_prefix(name))
                 yield key if has_changed else None
 
-    def _keep_changes(self, touched: AbstractSet[Hashable], *, is_all: bool) -> None:
-        """Notes that the present version changed `touched`; without `is_all`, and other keys."""
+    def _keep_changes(self, touched: AbstractSet[Hashable]) -> None:
+        """Notes that the present version changed `touched`. Forgets older changes if there are too many."""
         changed = self._changed
-        if not is_all or len(changed) + len(touched) > _CHANGES_KEPT:
-            self._changed, self._known_since = {}, self.version
+        if len(changed) + len(touched) > _CHANGES_KEPT:
+            others = {key: version for key, version in changed.items() if not _is_of_kv(key)}
+            self._changed, self._kv_known_since = others, self.version
             self.run(released(changed))
-            return
+            if len(others) + len(touched) > _CHANGES_KEPT // 2:
+                self._changed, self._known_since = {}, self.version
+                self.run(released(others))
+                return
+            changed = others
         for key in touched:
             changed.pop(key, None)  # so that it becomes the last one
             changed[key] = self.version
@@ -152,6 +169,8 @@ class WatchRegistry:
     def has_changed(self, keys: tuple[Hashable, ...], since: int) -> bool:
         """Whether a commit after the version `since` may have touched one of `keys`."""
         if since < self._known_since:
+            return True
+        if since < self._kv_known_since and any(map(_is_of_kv, keys)):
             return True
         if any(self._changed.get(key, 0) > since for key in keys):
             return True
