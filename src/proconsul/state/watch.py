@@ -64,7 +64,7 @@ class WatchRegistry:
         self._known_since = 0
         """What changed up to this version is not in `_changed`: it counts as a change of everything."""
         self._kv_known_since = 0
-        """The same for the key-value store alone, whose many changes must not outdate all other answers."""
+        """Changes of KV keys up to this version are forgotten. That does not outdate other answers."""
         self.run: Callable[[Steps[None]], object] = finished
         """Runs what wakes the callbacks: at once, or in slices where there is an event loop."""
         self.version = 0

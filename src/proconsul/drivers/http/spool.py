@@ -24,7 +24,7 @@ FULL_BYTES = 1 << 20
 
 
 class Spools:
-    """The spools of one server: `limit` at once and one for a vetted request, each with a thread."""
+    """The spools of one server. There are at most `limit`, and one more for a vetted request."""
 
     def __init__(self, limit: int) -> None:
         self.limit = limit

@@ -109,6 +109,7 @@ def test_a_connection_without_a_stream_is_closed(
     async def scenario(server: XdsServer, _source: Source, _dial: Dial) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", server.ports[0])
         writer.write(sent)
+        # If the server neither closes nor announces that it will, the time limit of `serving` fails the test.
         with contextlib.closing(writer), contextlib.suppress(ConnectionResetError):
             while (data := await reader.read(4096)) and b"max_idle" not in data:
                 pass

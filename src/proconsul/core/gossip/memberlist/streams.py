@@ -162,7 +162,10 @@ class Streams:
         self._accepted[sid] = source[0]
 
     def _make_room(self, host: str) -> bool:
-        """Ends the oldest stream of the host with the most. Returns False if `host` has half as many."""
+        """Ends the oldest stream of the host that has the most streams.
+
+        Returns False instead if `host` already has at least about half as many.
+        """
         counts = Counter(self._accepted.values())
         ((greediest, count),) = counts.most_common(1)
         if count <= 2 * counts[host] + 1:

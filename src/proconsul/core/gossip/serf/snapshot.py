@@ -51,7 +51,7 @@ class Snapshot(Struct):
         return max(COMPACT_BYTES_MIN, len(self.alive) * _BYTES_PER_NODE * _COMPACT_FACTOR)
 
     def can_record(self, name: str) -> bool:
-        """Returns False for a member that would make the file unreadable, or too long even when rewritten.
+        """Returns False if recording this member would make the file unreadable or too long.
 
         A few members are enough to rejoin. A name with a line break would begin another line.
         """
