@@ -16,11 +16,14 @@ from bench.hold.senders import Send, Target, datagrams, hold
 from bench.hold.state import NOBODY
 
 from proconsul.wire import serf
-from proconsul.wire.memberlist import NodeRow, NodeState
+from proconsul.wire.memberlist import NodeRow, NodeState, Suspect, encode_suspect
 from proconsul.wire.memberlist_packet import encode_compress, make_compound
 from proconsul.wire.memberlist_stream import encode_push_pull
 
 _SECONDS = 4.0
+_SUSPICION_S = 16.0
+"""How long a confirmed suspicion lasts among 9,000 members."""
+_FAILED = 4
 _DATAGRAM_BYTES = 1400
 _VERSIONS = bytes((1, 5, 2, 2, 5, 4))
 _USER, _COMPOUND = b"\x08", b"\x07"
@@ -61,18 +64,51 @@ def _strangers() -> bytes:
     return encode_push_pull(True, rows, b"")
 
 
-def _invented_servers(target: Target) -> str:
-    """Introduces 9,000 servers at addresses where nobody listens, and waits while they are dealt with."""
-    rows = []
+def _invent_servers(target: Target) -> list[NodeRow]:
+    """Introduces 9,000 servers at addresses where nobody listens. A later call revives the same ones."""
+    rows, incarnation = [], int(time.monotonic())
     for number in range(9000):
-        tags = {"role": "consul", "dc": "dc1", "id": str(uuid.uuid4()), "build": "1.8.7", "port": "8300",
-                "vsn": "2", "vsn_min": "2", "vsn_max": "3", "raft_vsn": "3", "acls": "1"}  # fmt: skip
+        tags = {
+            "role": "consul", "dc": "dc1", "id": str(uuid.UUID(int=number + 1)), "build": "1.8.7",
+                "port": "8300", "vsn": "2", "vsn_min": "2", "vsn_max": "3", "raft_vsn": "3", "acls": "1",
+        }  # fmt: skip
         address, meta = struct.pack(">I", 0x7F4D0001 + number), serf.encode_tags(tags, 4)
-        rows.append(NodeRow(tags["id"], address, GOSSIP_PORT, meta, 1, NodeState.ALIVE, _VERSIONS))
-    sent = hold(target.leader, [encode_push_pull(False, rows, b"")], GOSSIP_PORT)
+        rows.append(
+            NodeRow(tags["id"], address, GOSSIP_PORT, meta, incarnation, NodeState.ALIVE, _VERSIONS)
+        )
+    hold(target.leader, [encode_push_pull(False, rows, b"")], GOSSIP_PORT)
+    return rows
+
+
+def _invented_servers(target: Target) -> str:
+    """Waits while the agents deal with invented servers."""
+    _invent_servers(target)
     time.sleep(2 * _SECONDS)
+    return _members(target)
+
+
+def _forged_suspicions(target: Target) -> str:
+    """Three senders suspect all invented servers, so that the suspicions soon expire together."""
+    rows = _invent_servers(target)
+    time.sleep(_SECONDS)
+    suspects = [
+        encode_suspect(Suspect(row.incarnation, row.name, source))
+        for source in "xyz"
+        for row in rows
+    ]
+    packets = [
+        encode_compress(make_compound(suspects[first : first + 100]))
+        for first in range(0, len(suspects), 100)
+    ]
+    datagrams(target.leader, GOSSIP_PORT, packets, _SECONDS / 2)
+    time.sleep(_SUSPICION_S + _SECONDS)
+    return _members(target)
+
+
+def _members(target: Target) -> str:
+    members = target.cluster.ask("GET", "/v1/agent/members", host=target.leader)
     return (
-        f"{sent}, {len(target.cluster.ask('GET', '/v1/agent/members', host=target.leader))} members"
+        f"{len(members)} members, {sum(member['Status'] == _FAILED for member in members)} failed"
     )
 
 
@@ -118,5 +154,8 @@ GOSSIP_MESSAGES = (
     Scenario("gossip: 120,000 forged leaves of the leader", NOBODY, _forged_leaves),
     Scenario("gossip: 100,000 strangers on a stream", NOBODY, _streamed(_strangers)),
 )  # fmt: skip
-INVENTED_MEMBERS = (Scenario("gossip: 9,000 invented servers", NOBODY, _invented_servers),)
+INVENTED_MEMBERS = (
+    Scenario("gossip: 9,000 invented servers", NOBODY, _invented_servers),
+    Scenario("gossip: 9,000 forged suspicions that expire", NOBODY, _forged_suspicions),
+)
 """These come last, because the agents remember such members for days."""

@@ -38,7 +38,7 @@ from proconsul.config.reload import reloadable
 from proconsul.drivers import logs, memory, systemd
 from proconsul.drivers.host_metrics import HostMetrics
 from proconsul.drivers.open_files import AGENT_FILES, allow_open_files
-from proconsul.drivers.runtime import RuntimeMetrics
+from proconsul.drivers.runtime import RuntimeMetrics, collect_while_busy
 from proconsul.drivers.scope import TaskScope
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.util.metrics import Metrics
@@ -199,6 +199,7 @@ class _Process:
     def _start_loops(self, agent: Agent) -> None:
         config, scope = self._config, self._scope
         _ = scope.supervise("runtime-metrics", RuntimeMetrics(self._metrics).run)
+        _ = scope.supervise("garbage-collection", collect_while_busy)
         if config.telemetry.enable_host_metrics:
             _ = scope.supervise("host-metrics", HostMetrics(self._metrics, config.data_dir).run)
         if config.auto_reload_config:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
+import signal
 from pathlib import Path
 
 import pytest
+import uvloop
 
 from proconsul.drivers import runtime
-from proconsul.drivers.runtime import RuntimeMetrics, resident_bytes
+from proconsul.drivers.runtime import RuntimeMetrics, collect_while_busy, resident_bytes
 from proconsul.testing.waiting import until
 from proconsul.util.metrics import Metrics
 
@@ -84,6 +86,34 @@ def test_no_collection_looks_at_many_objects_however_many_there_are(
 
     try:
         asyncio.run(main())
+    finally:
+        gc.unfreeze()
+
+
+def test_objects_that_replace_old_ones_do_not_pile_up_unchecked(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(runtime, "SLOW_NS", 0)
+    monkeypatch.setattr(runtime, "BUSY_S", 0.001)
+    rows = [[number] for number in range(100_000)]
+
+    async def main() -> None:
+        works = RuntimeMetrics(Metrics()).run(), collect_while_busy()
+        tasks = [asyncio.create_task(work) for work in works]
+        await asyncio.sleep(0)
+        gc.collect()
+        for number in range(len(rows)):
+            rows[number] = [number]
+            await asyncio.sleep(0)
+        unchecked = len(gc.get_objects())
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+        assert unchecked < len(rows) / 2
+        assert signal.getitimer(signal.ITIMER_VIRTUAL) == (0, 0)
+
+    try:
+        uvloop.run(main())
     finally:
         gc.unfreeze()
 
