@@ -15,7 +15,7 @@ import grpc
 import grpc.aio
 from envoy.service.discovery.v3 import discovery_pb2
 
-from proconsul.drivers.turns import Turns
+from proconsul.drivers.turns import BUSY, Turns
 from proconsul.interfaces.xds.ports import Certificate, Ports
 from proconsul.interfaces.xds.stream import Stream, Streams, Watch
 from proconsul.util import defaults
@@ -50,11 +50,12 @@ class XdsServer:
     def __init__(self, config: XdsConfig, watch: Watch, turns: Turns | None = None) -> None:
         """`turns` shares the event loop's time with the rest of the agent."""
         self._config = config
-        self.shared = Streams(watch, Turns() if turns is None else turns)
+        self.shared = Streams(watch, Turns() if turns is None else turns, config.streams_max)
         handler, options = self._handler(), self._options()
         self._plain = Ports(config.binds, handler, options)
         self._secure = Ports(config.tls_binds, handler, options)
         self._streams = 0
+        """Includes the streams that have no place yet, because their token is being checked."""
 
     @property
     def pushes(self) -> int:
@@ -130,11 +131,8 @@ class XdsServer:
     async def _serve(
         self, _requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]
     ) -> None:
-        if self._streams >= self._config.streams_max:
-            await context.abort(
-                grpc.StatusCode.RESOURCE_EXHAUSTED,
-                f"this agent serves {self._config.streams_max} proxies already",
-            )
+        if self._streams >= 2 * self._config.streams_max:
+            await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, BUSY)
         self._streams += 1
         try:
             status, reason = await Stream(self.shared, context).run()

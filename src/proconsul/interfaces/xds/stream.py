@@ -11,6 +11,7 @@ import contextlib
 import logging
 import math
 from collections.abc import AsyncGenerator, Callable
+from functools import partial
 from typing import Any
 
 import grpc
@@ -23,6 +24,7 @@ from proconsul.drivers.slices import in_slices
 from proconsul.drivers.turns import Turns, budget_s, client
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.resources import Resource, ResourceSet
+from proconsul.interfaces.xds.places import Places
 from proconsul.interfaces.xds.requests import request_steps
 from proconsul.interfaces.xds.subscriptions import Refusal, Request, Response, Subscriptions
 from proconsul.rpc.table import Cost
@@ -54,8 +56,9 @@ closed when the proxy goes away. For the empty id, it only checks the token and 
 class Streams:
     """The state that all streams of one server share."""
 
-    def __init__(self, watch: Watch, turns: Turns) -> None:
+    def __init__(self, watch: Watch, turns: Turns, streams_max: int) -> None:
         self.watch, self.turns = watch, turns
+        self.places = Places(streams_max)
         self.first_requests = FairSlots(FIRST_REQUESTS_AT_ONCE, of_client=FIRST_REQUESTS_OF_CLIENT)
         self.names_bytes = 0
         """The memory of the names that all streams have subscribed to."""
@@ -84,6 +87,25 @@ class Stream:
         """Serves until one side ends the stream. Returns the status and the text that say why."""
         if (denial := await self._denial()) is not None:
             return grpc.StatusCode.PERMISSION_DENIED, denial
+        places, token = self._shared.places, self._token()
+        try:
+            async with asyncio.timeout(None) as lease:
+                displace = partial(lease.reschedule, 0.0)
+                try:
+                    if places.take(token, displace):
+                        return await self._serve()
+                finally:
+                    places.give_back(token, displace)
+        except TimeoutError:
+            log.warning(
+                "disconnecting proxy %s, because its token has too many streams", self._proxy_id
+            )
+        return (
+            grpc.StatusCode.RESOURCE_EXHAUSTED,
+            f"this agent serves {places.count} proxies already",
+        )
+
+    async def _serve(self) -> tuple[grpc.StatusCode, str]:
         client.set(("xds", self._context.peer().rpartition(":")[0], self._token()))
         budget_s.set(Cost.ROWS.computing_s)
         try:

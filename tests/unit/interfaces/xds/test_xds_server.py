@@ -200,6 +200,31 @@ def test_streams_are_limited() -> None:
     run(scenario, streams_max=1)
 
 
+@pytest.mark.parametrize("sends_request", [True, False])
+def test_one_token_cannot_keep_the_proxies_of_another_out(sends_request: bool) -> None:
+    async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
+        async def connected(token: str, *, asks: bool = True) -> Any:
+            call = dial(metadata=((xds_stream.TOKEN_KEY, token),))
+            if asks:
+                await call.write(request(proxy_id="gw"))
+                assert (await call.read()).type_url == CLUSTER
+            return call
+
+        oldest = await connected("greedy")
+        newest = await connected("greedy", asks=sends_request)
+        await until(lambda: server.shared.places.used == 2)
+        honest = await connected("honest")
+        full = (grpc.StatusCode.RESOURCE_EXHAUSTED, "this agent serves 2 proxies already")
+        assert await status_of(newest) == full
+        for token in ("greedy", "honest", "third"):
+            assert await status_of(await connected(token, asks=False)) == full
+        oldest.cancel()
+        honest.cancel()
+        await until(lambda: server.shared.places.used == 0)
+
+    run(scenario, streams_max=2)
+
+
 def test_first_requests_are_read_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(xds_stream, "FIRST_REQUESTS_AT_ONCE", 1)
     monkeypatch.setattr(xds_stream, "FIRST_REQUEST_S_MAX", 0.3)
