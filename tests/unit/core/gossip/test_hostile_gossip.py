@@ -243,6 +243,15 @@ def test_received_messages_never_make_a_queue_longer_than_its_limit() -> None:
     assert len(serf.node.event_broadcasts) == 10
 
 
+def test_dropped_broadcasts_are_reported_in_one_line(caplog: pytest.LogCaptureFixture) -> None:
+    serf = started(queue_depth_min=10)
+    tell(serf, *(event(ltime, b"") for ltime in range(1, 50)))
+    serf.handle_timer(200.0)
+    serf.handle_timer(300.0)
+    reports = [line for line in caplog.messages if "broadcast queue" in line]
+    assert reports == ["dropped 39 messages, because a broadcast queue was full"]
+
+
 def test_a_full_ring_forgets_its_oldest_times_and_delivers_nothing_twice() -> None:
     ring = RecentRing[int](512)
     assert all(ring.add(ltime, 0, ltime + 1, RING_BYTES_MAX // 10) for ltime in range(100))

@@ -77,6 +77,7 @@ class BroadcastQueue:
     __slots__ = (
         "_by_name",
         "_cluster_size",
+        "_depth_min",
         "_limit",
         "_message_bytes_max",
         "_mult",
@@ -84,6 +85,7 @@ class BroadcastQueue:
         "_shortest",
         "_size",
         "_tiers",
+        "dropped",
     )
 
     def __init__(
@@ -91,8 +93,16 @@ class BroadcastQueue:
         cluster_size: Callable[[], int],
         retransmit_mult: int,
         message_bytes_max: int = 1 << 16,
+        depth_min: int | None = None,
     ) -> None:
-        """`cluster_size` returns the number of nodes. `message_bytes_max` is the room in a packet."""
+        """`cluster_size` returns the number of nodes. `message_bytes_max` is the room in a packet.
+
+        With `depth_min`, the queue keeps that many messages, or two for each node if that is more. Without
+        it, only the names of the messages limit their number.
+        """
+        self._depth_min = depth_min
+        self.dropped = 0
+        """How many messages were dropped because the queue was full. The owner may reset it."""
         self._cluster_size, self._message_bytes_max = cluster_size, message_bytes_max
         self._mult = retransmit_mult
         # Tier t contains the broadcasts that were sent t times.
@@ -126,6 +136,10 @@ class BroadcastQueue:
         self._tier(0).add(broadcast)
         self._shortest = min(self._shortest, len(message)) if self._size else len(message)
         self._size += 1
+        if self._depth_min is not None:
+            depth = max(self._depth_min, 2 * self._cluster_size())
+            self.dropped += max(self._size - depth, 0)
+            self.prune(depth)
 
     def get(self, overhead: int, limit: int) -> list[bytes]:
         """Returns messages that fit into `limit` bytes. Each costs its length and `overhead`."""

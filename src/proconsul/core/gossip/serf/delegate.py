@@ -171,7 +171,6 @@ class SerfDelegate:
                 raise WireError(f"unexpected serf message {other.name}")
         if news:
             queue.queue(bytes(data))
-            queue.prune(serf.queue_depth)
 
     # --- members --------------------------------------------------------------------------------
 

@@ -160,7 +160,6 @@ class Serf:
         node.hear_leave(message)
         if self.roster.others_alive():
             node.intent_broadcasts.queue(wire.encode_leave(message))
-            node.trim_broadcasts()
 
     def set_tags(self, tags: Mapping[str, str], now: float) -> None:
         """Replaces this node's tags. Raises `SerfError` if they do not fit into 512 bytes."""
@@ -183,7 +182,6 @@ class Serf:
             )
         node.hear_user_event(message)
         node.event_broadcasts.queue(raw)
-        node.trim_broadcasts()
 
     def query(
         self, name: str, payload: bytes, now: float, params: QueryParams | None = None
@@ -237,7 +235,7 @@ class Serf:
                     self.rejoiner.reconnect()
                 self._timers["reconnect"] = self.node.now + config.reconnect_interval_s
             case "queues":
-                self.node.trim_broadcasts()
+                self.node.report_dropped_broadcasts()
                 self._timers["queues"] = self.node.now + config.queue_check_interval_s
             case "leave-broadcast":
                 self.node.log.warning("timeout while waiting for graceful leave")

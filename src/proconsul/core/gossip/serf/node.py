@@ -68,9 +68,10 @@ class SerfNode:
         self.positions: dict[str, Coordinate] = {}
         """The last known coordinates by node name, including this node's."""
         mult, room = config.memberlist.retransmit_mult, config.memberlist.rumour_bytes_max
-        self.intent_broadcasts = BroadcastQueue(self.roster.__len__, mult, room)
-        self.event_broadcasts = BroadcastQueue(self.roster.__len__, mult, room)
-        self.query_broadcasts = BroadcastQueue(self.roster.__len__, mult, room)
+        depth = config.queue_depth_min
+        self.intent_broadcasts = BroadcastQueue(self.roster.__len__, mult, room, depth)
+        self.event_broadcasts = BroadcastQueue(self.roster.__len__, mult, room, depth)
+        self.query_broadcasts = BroadcastQueue(self.roster.__len__, mult, room, depth)
         self.joins_ignoring_old: set[int] = set()
         self.queries = Queries(self)
         self.snapshot = previous
@@ -227,19 +228,14 @@ class SerfNode:
         else:
             self.emit(event)
 
-    @property
-    def queue_depth(self) -> int:
-        """How many messages each broadcast queue may hold."""
-        return max(self.config.queue_depth_min, 2 * len(self.roster))
-
-    def trim_broadcasts(self) -> None:
-        """Shortens queues that are too long. Call it after this node queues a message of its own."""
-        depth = self.queue_depth
-        queues = (self.intent_broadcasts, self.event_broadcasts, self.query_broadcasts)
-        for queue in queues:
-            if len(queue) > depth:
-                self.log.warning("broadcast queue holds %d messages, kept %d", len(queue), depth)
-                queue.prune(depth)
+    def report_dropped_broadcasts(self) -> None:
+        """Logs how many messages did not fit into the broadcast queues since the last call."""
+        for queue in (self.intent_broadcasts, self.event_broadcasts, self.query_broadcasts):
+            if queue.dropped:
+                self.log.warning(
+                    "dropped %d messages, because a broadcast queue was full", queue.dropped
+                )
+                queue.dropped = 0
 
     def name_conflict(self, name: str, existing: tuple[str, int], other: tuple[str, int]) -> None:
         """Handles two nodes with the same name. We know it at `existing`; another is at `other`."""

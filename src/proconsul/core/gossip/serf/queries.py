@@ -111,7 +111,6 @@ class Queries:
         )
         self.hear(query)
         node.query_broadcasts.queue(raw)
-        node.trim_broadcasts()
         return query
 
     def next_deadline(self) -> float | None:
