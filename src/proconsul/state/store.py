@@ -155,7 +155,7 @@ class Store:
                 yield
 
     def _commit(self, tx: Transaction) -> None:
-        self._watches.fire(tx.touched, tx.trees)
+        self._watches.fire(tx.touched, tx.trees, outdates_all=tx.outdates_all)
         if tx.dropped:
             self._watches.run(_in_order(tx.dropped))
 

@@ -73,8 +73,8 @@ class Transaction:
     """One command's changes. Read the rows from `t`, and change them only with these methods."""
 
     __slots__ = (
-        "_due_at", "_unchanged", "_undo", "checks_by_service", "dropped", "index", "lock_delays", "preserve",
-        "service_ids", "t", "touched", "trees",
+        "_due_at", "_unchanged", "_undo", "checks_by_service", "dropped", "index", "lock_delays",
+        "outdates_all", "preserve", "service_ids", "t", "touched", "trees",
     )  # fmt: skip
 
     def __init__(
@@ -97,6 +97,8 @@ class Transaction:
         """The steps that free many deleted rows. That takes longer than deleting them."""
         self.trees: list[SortedRows[Any]] = []
         """Many keys of the key-value store that were deleted together. They are not in `touched`."""
+        self.outdates_all = False
+        """True after `touch_silently`."""
         self.service_ids: Sequence[str] = ()
         """The services that the operations of this command name, in lower case."""
         self.checks_by_service: dict[str, dict[str, list[str]]] = {}
@@ -230,7 +232,7 @@ class Transaction:
 
     def touch_silently(self) -> None:
         """Invalidates all cached answers, for a change that wakes nobody and moves no index."""
-        self.trees.append(SortedRows())
+        self.outdates_all = True
 
     # -- the end
 

@@ -97,18 +97,24 @@ class WatchRegistry:
                 del self._by_key[key]
                 self._count_prefix(key, -1)
 
-    def fire(self, touched: AbstractSet[Hashable], trees: Sequence[SortedRows[Any]] = ()) -> None:
+    def fire(
+        self,
+        touched: AbstractSet[Hashable],
+        trees: Sequence[SortedRows[Any]] = (),
+        *,
+        outdates_all: bool = False,
+    ) -> None:
         """Calls everyone who waits for one of `touched`, or for a key of one of the `trees`, each once.
 
-        Trees are parts of the key-value store that were deleted. They are emptied afterwards. An empty tree
-        wakes nobody, but outdates all answers.
+        Trees are parts of the key-value store that were deleted. They are emptied afterwards.
+        With `outdates_all`, no earlier answer is current any more, but nobody is woken because of that.
         """
         self.version += 1
         self._keep_changes(touched)
         if trees:
             self._kv_known_since = self.version
-            if not all(trees):
-                self._known_since = self.version
+        if outdates_all:
+            self._known_since = self.version
         if trees or len(touched) * (1 + len(self._prefix_lengths)) > _KEYS_PER_STEP:
             self.run(self._fired(touched, trees))
         elif self._by_key:
@@ -143,7 +149,7 @@ class WatchRegistry:
             yield key
             if lengths and isinstance(key, tuple) and key[0] == _KV:
                 yield from ((_KV_PREFIX, key[1][:n]) for n in lengths if n <= len(key[1]))
-        for tree in filter(None, trees):
+        for tree in trees:
             for key in list(self._by_key):
                 kind, name = key[:2] if isinstance(key, tuple) else ("", "")
                 is_key, is_prefix = kind == _KV, kind == _KV_PREFIX
