@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 from msgspec import Struct, field
 
 from proconsul.drivers.freeing import Freeing
+from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
@@ -46,6 +47,10 @@ RESTING_TURNS = 4
 """After a slice, the next one waits for this many turns of the loop, but no longer than the slice took. A
 short request needs several turns, and would otherwise wait for a slice in each of them."""
 
+FIRST_FRACTION = 0.125
+"""Waiting work first runs for this part of a slice, and then for as long as it has run so far. Short work
+therefore waits only briefly, even if hundreds of clients began just before it."""
+
 LONG_S = 0.02
 """Work that has used this much time runs in the order in which the client requested it."""
 
@@ -59,7 +64,6 @@ OVER_BUDGET = "the request needs more computation than it may use, ask for less"
 BUSY = "the agent is busy with other requests, try again later"
 ANONYMOUS = ("", "")
 """All callers without a token, if ACLs are enabled. Together, they count as one client."""
-_ANONYMOUS_SECRET = "anonymous"
 
 
 def caller(address: str, token: str, *, acls: bool) -> Hashable:
@@ -69,7 +73,7 @@ def caller(address: str, token: str, *, acls: bool) -> Hashable:
     """
     if not acls:
         return (address,)
-    return (address, token) if token and token != _ANONYMOUS_SECRET else ANONYMOUS
+    return (address, token) if token and token != ANONYMOUS_SECRET else ANONYMOUS
 
 
 def set_if_changed(variable: ContextVar[T], value: T) -> None:
@@ -344,7 +348,8 @@ class Turns:
         while self._clients and left_s > 0:
             waiting_client, waiting = min(self._clients.items(), key=lambda item: item[1].used_s)
             work = min(waiting.works, key=lambda w: min(w.used_s, LONG_S))
-            waiting.used_s += self._slice(work, left_s)
+            granted_s = max(work.used_s, FIRST_FRACTION * self._slice_s)
+            waiting.used_s += self._slice(work, min(granted_s, left_s))
             left_s = until - self._clock()
             if work.result.done():
                 self._waiting -= 1

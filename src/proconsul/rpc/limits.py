@@ -13,9 +13,9 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
-from proconsul.drivers.http.limits import Unsent
 from proconsul.drivers.pace import TaskPace
 from proconsul.drivers.unfinished import Holder, Unfinished
+from proconsul.drivers.unsent import Unsent
 from proconsul.rpc import methods
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.util import defaults
@@ -85,13 +85,11 @@ class SharedLimits:
     def hold_answer(self, stream: Holder, body: object, size: int) -> None:
         """Counts an answer until `unsent.release`. Beyond the limit, the slowest streams are closed."""
         self.unsent.hold(stream, body, size)
-        while self.unsent.total > UNSENT_BYTES_MAX and len(self.unsent) > 1:
-            slowest = next(iter(self.unsent))
+        for slowest in self.unsent.evict(UNSENT_BYTES_MAX):
             log.error(
-                "closing the slowest RPC stream, because %d bytes of answers are not read: from=%s",
-                self.unsent.total, host_port(slowest.peer.address),
+                "closing the slowest RPC stream, because over %d bytes of answers are not read: from=%s",
+                UNSENT_BYTES_MAX, host_port(slowest.peer.address),
             )  # fmt: skip
-            self.unsent.release(slowest)
             slowest.abort()
 
 

@@ -11,6 +11,8 @@ TLS_MIN_VERSION = "tls12"
 METRICS_PREFIX = "consul"
 SYSLOG_FACILITY = "LOCAL0"
 
+ANONYMOUS_SECRET = "anonymous"
+"""The secret of the token that applies to requests without one."""
 ACL_DEFAULT_POLICY = "allow"
 ACL_DOWN_POLICY = "extend-cache"
 ACL_TOKEN_TTL_S = 30.0

@@ -141,6 +141,26 @@ def test_short_work_overtakes_long_work_of_the_same_client() -> None:
     asyncio.run(run())
 
 
+def test_short_work_does_not_wait_for_a_whole_slice_of_each_client_that_began_before_it() -> None:
+    def fine_work(clock: Clock, steps: int) -> Steps[str]:
+        for _ in range(steps):
+            clock.now += 0.0001
+            yield
+        return ""
+
+    async def run() -> None:
+        clock, others = Clock(), list[asyncio.Future[str]]()
+        turns = Turns(slice_s=0.002, clock=clock)
+        for number in range(100):
+            client.set(number)
+            others.append(turns.begin(fine_work(clock, 50)))
+        await run_as(turns, "ping", fine_work(clock, 1))
+        assert clock.now < 0.04, "whole slices would take 0.2 s"
+        await asyncio.wait(others)
+
+    asyncio.run(run())
+
+
 def test_short_work_need_not_wait_although_another_client_begins_work_in_every_turn() -> None:
     async def run() -> None:
         clock = Clock()

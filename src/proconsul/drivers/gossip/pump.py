@@ -23,10 +23,10 @@ from proconsul.core.gossip.serf.events import SerfOutput
 from proconsul.core.gossip.serf.machine import Output
 from proconsul.drivers.gossip.streams import GossipStream
 from proconsul.drivers.gossip.transport import GossipTransport
-from proconsul.drivers.http.limits import Unsent
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import Stream, StreamError
 from proconsul.drivers.turns import BusyError, Turns, client
+from proconsul.drivers.unsent import Unsent
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.util.metrics import Labels, Metrics
@@ -142,13 +142,11 @@ class Pump:
         unread = self._unread
         unread.release(stream)
         unread.hold(stream, answer, len(answer))
-        while unread.total > UNREAD_BYTES_MAX and len(unread) > 1:
-            slowest = next(iter(unread))
+        for slowest in unread.evict(UNREAD_BYTES_MAX):
             log.warning(
                 "closing the slowest gossip stream, because answers are not read: from=%s",
                 host_port(slowest.peer.address),
             )
-            unread.release(slowest)
             slowest.abort()
 
     def packet(self, data: bytes, source: Address) -> None:

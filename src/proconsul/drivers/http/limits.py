@@ -6,7 +6,6 @@ much, `server.HttpServer` decides which connection is closed.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Generic, TypeVar
 
 from msgspec import Struct
@@ -71,39 +70,3 @@ class Held(Generic[H]):
     def largest(self) -> H:
         """Returns the holder with the most bytes. There must be at least one."""
         return max(self._sizes, key=self._sizes.__getitem__)
-
-
-class Unsent(Generic[H]):
-    """Bodies that clients have not received completely. One body for many clients counts once."""
-
-    def __init__(self) -> None:
-        self.total = 0
-        self._held: dict[H, tuple[object, int]] = {}
-        self._clients: dict[int, int] = {}
-        """How many clients wait for the body with this id."""
-
-    def hold(self, holder: H, body: object, size: int) -> None:
-        """Counts `body`, which `holder` still has to receive. It must have no other."""
-        self._held[holder] = (body, size)
-        clients = self._clients.get(id(body), 0)
-        self._clients[id(body)] = clients + 1
-        if not clients:
-            self.total += size
-
-    def release(self, holder: H) -> None:
-        """Reports that `holder` has received its body, or is gone. Does nothing if it has none."""
-        if (held := self._held.pop(holder, None)) is None:
-            return
-        body, size = held
-        clients = self._clients[id(body)] - 1
-        if clients:
-            self._clients[id(body)] = clients
-        else:
-            del self._clients[id(body)]
-            self.total -= size
-
-    def __len__(self) -> int:
-        return len(self._held)
-
-    def __iter__(self) -> Iterator[H]:
-        return iter(self._held)

@@ -12,7 +12,7 @@ import time
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 
-from proconsul.drivers.http.limits import Held, HttpLimits, Unsent
+from proconsul.drivers.http.limits import Held, HttpLimits
 from proconsul.drivers.http.message import Request, Response
 from proconsul.drivers.http.protocol import Admit, Handler, HttpConnection
 from proconsul.drivers.http.repeats import Repeatable, Repeats
@@ -21,6 +21,7 @@ from proconsul.drivers.http.tls_listener import TlsListener
 from proconsul.drivers.pace import TaskPace
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import TurnTime
+from proconsul.drivers.unsent import Unsent
 from proconsul.util.metrics import Metrics
 
 log = logging.getLogger("proconsul.http")
@@ -275,10 +276,8 @@ class HttpServer:
         body = response.portions or response.body
         size = sum(map(len, response.portions)) or len(response.body)
         self._unsent.hold(connection, body, size)
-        while self._unsent.total > self.limits.unsent_bytes_max and len(self._unsent) > 1:
-            slowest = min(self._unsent, key=lambda unsent: unsent.deadline)
+        for slowest in self._unsent.evict(self.limits.unsent_bytes_max, lambda held: held.deadline):
             self._dropped("unsent")
-            self._unsent.release(slowest)
             slowest.abort()
 
     def sent(self, connection: HttpConnection) -> None:

@@ -22,14 +22,18 @@ from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError
 from proconsul.interfaces.http.long_json import Rows
 from proconsul.interfaces.http.query import Ask
-from proconsul.server.acl.resolver import ANONYMOUS
+from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
 
 
 async def rights(api: HttpApi, ask: Ask) -> Response:
     """GET /v1/internal/acl/rights[?accessor=][&dc=][&resource=&name=&access=]"""
     datacenter, accessor = ask.first("dc") or api.config.datacenter, ask.first("accessor")
-    options = {"datacenter": datacenter, "token": api.token(ask) or ANONYMOUS, "allow_stale": True}
+    options = {
+        "datacenter": datacenter,
+        "token": api.token(ask) or ANONYMOUS_SECRET,
+        "allow_stale": True,
+    }
     token = await (_other_token(api, accessor, options) if accessor else _own_token(api, options))
     policies = await _policies(api, token, options, is_own=not accessor)
     tried = ACLAuthorizationRequest(ask.first("resource"), ask.first("name"), ask.first("access"))

@@ -24,11 +24,11 @@ from proconsul.drivers.slices import in_slices
 from proconsul.federation.replicator import Replicator
 from proconsul.rpc.blocking import next_change
 from proconsul.server.acl.replication import BATCH_DELETES_MAX
-from proconsul.server.acl.resolver import ANONYMOUS
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.subject import Work
 from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES
+from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.gotime import encode_time
 
@@ -135,12 +135,12 @@ async def _ensure_master(system: AclSystem) -> None:
 async def _ensure_anonymous(system: AclSystem) -> None:
     """For requests without a token. The old one gets its accessor by the upgrade."""
     rows = system.rows
-    known = (t.TOKEN_ANONYMOUS_ID, ANONYMOUS)
+    known = (t.TOKEN_ANONYMOUS_ID, ANONYMOUS_SECRET)
     if any(rows.token_by_secret(secret).value is not None for secret in known):
         return
     token = t.ACLToken(
         accessor_id=t.TOKEN_ANONYMOUS_ID,
-        secret_id=ANONYMOUS,
+        secret_id=ANONYMOUS_SECRET,
         description="Anonymous Token",
         raw_create_time=_now(system),
     ).hashed()
@@ -172,7 +172,7 @@ async def _upgrade_forever(system: AclSystem) -> None:
 def upgraded(token: t.ACLToken, accessor: str) -> t.ACLToken:
     """A token of before Consul 1.4 as one of today, with this accessor; its rules stay."""
     policies = token.policies
-    if token.secret_id == ANONYMOUS:
+    if token.secret_id == ANONYMOUS_SECRET:
         accessor = t.TOKEN_ANONYMOUS_ID
     has_rights = policies or token.service_identities or token.node_identities or token.roles
     if token.type == t.TYPE_MANAGEMENT and not has_rights:

@@ -20,10 +20,11 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import new_id
-from proconsul.server.acl.resolver import ANONYMOUS, ROOTS
+from proconsul.server.acl.resolver import ROOTS
 from proconsul.server.acl.system import AclDisabledError, AclSystem
 from proconsul.server.acl.vetting import require
 from proconsul.server.reads import RequestError, meta, read
+from proconsul.util.defaults import ANONYMOUS_SECRET
 
 
 class Legacy:
@@ -54,7 +55,7 @@ class Legacy:
             await self._check(acl)
         elif request.op != "delete":
             raise RequestError("Invalid ACL Operation")
-        elif acl.id == ANONYMOUS:
+        elif acl.id == ANONYMOUS_SECRET:
             raise PermissionDeniedError("Cannot delete anonymous token")
         command = replace(request, acl=acl)
         result = await self._system.write(MessageType.ACL, command, "token", acl.id)

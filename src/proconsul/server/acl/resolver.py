@@ -27,12 +27,12 @@ from proconsul.server.acl.remote_rows import AclRemoteError, Environment, Remote
 from proconsul.server.acl.settings import AclSettings
 from proconsul.server.acl.token_rows import TokenRows, TokenSource, computed
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
+from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.steps import ROWS_PER_STEP, Steps
 from proconsul.util.throttle import News
 
 log = logging.getLogger("proconsul.acl")
 
-ANONYMOUS = "anonymous"
 """The secret of the token for requests without one."""
 ROOTS = frozenset({"allow", "deny", "manage"})
 """Names of default policies, never secrets."""
@@ -114,7 +114,7 @@ class TokenResolver:
         until, changes = Until(), self._follow()
         try:
             _, policies = await self._rows.with_token(
-                secret or ANONYMOUS, until, self._rows.policies_of
+                secret or ANONYMOUS_SECRET, until, self._rows.policies_of
             )
         except AclRemoteError as error:
             news = self._failures.is_news(str(error), self._env.monotonic())
@@ -132,7 +132,7 @@ class TokenResolver:
 
         Raises `AclNotFoundError`, `PermissionDeniedError`, `AclRemoteError`.
         """
-        return await self._rows.with_token(secret or ANONYMOUS, Until(), self._rows.roles_of)
+        return await self._rows.with_token(secret or ANONYMOUS_SECRET, Until(), self._rows.roles_of)
 
     async def rows_of(self, secret: str) -> tuple[ACLToken, list[ACLRole], list[ACLPolicy]]:
         """A token, its roles, and all policies that are valid for it here, made up ones too.
@@ -144,7 +144,9 @@ class TokenResolver:
             roles = await self._rows.roles_of(token, until)
             return roles, await self._rows.policies_of(token, until)
 
-        token, (roles, policies) = await self._rows.with_token(secret or ANONYMOUS, Until(), find)
+        token, (roles, policies) = await self._rows.with_token(
+            secret or ANONYMOUS_SECRET, Until(), find
+        )
         return token, roles, policies
 
     def forget(self, noun: str, row_id: str) -> None:
