@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Hashable, Iterator
+from itertools import chain, islice
 from typing import Any
 
 import msgspec
@@ -23,7 +24,10 @@ ENTRIES_MAX = 10_000
 ENTRIES_PER_CLIENT_MAX = 128
 BYTES_MAX = 128 << 20
 """The estimated size of all questions and answers when they are encoded."""
-_SAMPLE = 16
+_SAMPLE = 8
+"""How many rows of an answer are measured."""
+_FIELD_BYTES = 12
+"""The usual size of the name of a field, with the headers of msgpack."""
 
 
 class Entry(Struct, eq=False):
@@ -144,17 +148,22 @@ def question_bytes(request: Any) -> int:
     return 3 * len(encode(request))
 
 
-def _estimated_bytes(value: Any) -> int:
-    """Estimates the size. Of many rows it looks only at some."""
-    rows = [value]
-    if isinstance(value, msgspec.Struct):
-        rows = [getattr(value, name) for name in value.__struct_fields__]
-    total = 0
-    for part in rows:
-        items = list(part.items()) if isinstance(part, dict) else part
-        if isinstance(items, list) and len(items) > _SAMPLE:
-            sample = items[:: len(items) // _SAMPLE]
-            total += len(msgspec.msgpack.encode(sample)) * len(items) // len(sample)
-        else:
-            total += len(msgspec.msgpack.encode(items))
-    return total
+def _estimated_bytes(value: Any, sample: int = _SAMPLE) -> int:
+    """Estimates the encoded size. Lists within lists share the `sample` of rows that are looked at.
+
+    Nothing is encoded, since one row may repeat the tags of its service in a thousand checks.
+    """
+    if isinstance(value, str | bytes | msgspec.Raw):
+        return len(value)
+    if isinstance(value, Struct):
+        fields = msgspec.structs.astuple(value)
+        sizes = (_estimated_bytes(member, sample) for member in fields if member)
+        return sum(sizes, _FIELD_BYTES * len(fields))
+    if not isinstance(value, dict | list | tuple) or not value:
+        return 1
+    count = min(len(value), sample)
+    if isinstance(value, dict):
+        rows = list(chain.from_iterable(islice(value.items(), count)))
+    else:
+        rows = list(value[:: len(value) // count][:count])
+    return sum(1 + _estimated_bytes(row, sample // count) for row in rows) * len(value) // count

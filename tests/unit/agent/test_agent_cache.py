@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import tracemalloc
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
@@ -18,7 +19,13 @@ from proconsul.agent.cache_types import DATACENTERS, HEALTH_SERVICES
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.acl.authorizers import PolicyAuthorizer
 from proconsul.domain.acl.rules import NO_RULES
-from proconsul.domain.catalog import CheckServiceNode, IndexedCheckServiceNodes, Node, NodeService
+from proconsul.domain.catalog import (
+    CheckServiceNode,
+    HealthCheck,
+    IndexedCheckServiceNodes,
+    Node,
+    NodeService,
+)
 from proconsul.domain.errors import AclNotFoundError, NoServersError
 from proconsul.domain.options import DatacentersRequest, ServiceSpecificRequest
 from proconsul.drivers.scope import TaskScope
@@ -273,6 +280,21 @@ def test_large_answers_make_room_for_each_other(monkeypatch: pytest.MonkeyPatch)
         for name in "abcdef":
             await cache.get(HEALTH_SERVICES, replace_(REQUEST, service_name=name))
         assert 0 < len(cache) < 4
+
+    run(test)
+
+
+def test_an_answer_is_measured_without_encoding_it() -> None:
+    checks = [HealthCheck(service_tags=["x" * 60_000])] * 1024
+
+    async def test(cache: Cache, servers: Servers) -> None:
+        servers.nodes = [CheckServiceNode(Node(node="n"), NodeService(), checks)] * 3
+        tracemalloc.start()
+        try:
+            await cache.get(HEALTH_SERVICES, REQUEST)
+            assert tracemalloc.get_traced_memory()[1] < 1 << 20
+        finally:
+            tracemalloc.stop()
 
     run(test)
 
