@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import itertools
 import json
+import time
 from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 
 from bench.hold.http_writes import entry, in_turn
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Target, exchange, http
-from bench.hold.state import MANAGER, OPERATIONS_MAX, READER
+from bench.hold.state import MANAGER, OPERATIONS_MAX, OWN_KEYS, READER, WRITER
 
 _NODE = {"ID": "1a59e000-0000-0000-0000-000000000001", "Node": "large", "Address": "10.255.0.1"}
 _INSTANCES, _SESSIONS, _LOCKS, _INTENTIONS = 10_000, 2_000, 10_000, 2_000
@@ -72,6 +74,16 @@ def _repeated_in_snapshot(target: Target) -> str:
     return f"{made}, then {saved}, then {_deregister(target, 'large')}"
 
 
+def _repeated_in_cache(target: Target) -> str:
+    """The agent's cache measures each answer, and an answer repeats the tags in each check."""
+    for instance in map(str, range(8)):
+        service = {"ID": instance, "Service": "tagged", "Tags": ["x" * 60_000]}
+        checks = [{"CheckID": f"{instance}-{n}", "ServiceID": instance} for n in range(1024)]
+        _put(target, "/v1/catalog/register", {**_NODE, "Service": service, "Checks": checks})
+    read = _read(target, "/v1/health/service/tagged?passing&cached")
+    return f"{read}, then {_deregister(target, 'large')}"
+
+
 def _sessions(target: Target) -> str:
     _put(target, "/v1/catalog/register", _NODE)
     made = _put(target, "/v1/session/create", {"Node": "large", "NodeChecks": []}, _SESSIONS)
@@ -86,6 +98,24 @@ def _locks(target: Target) -> str:
     keys = (f"{session}/{number}" for number in range(_LOCKS))
     _write(target, ({"KV": {"Verb": "lock", "Key": key, "Session": session}} for key in keys))
     return _put(target, f"/v1/session/destroy/{session}", {})
+
+
+def _rolled_back(target: Target) -> str:
+    """Each transaction releases all locks and then fails. Another client must still be able to write."""
+    owner = {"Node": "node-0", "NodeChecks": [], "Behavior": "delete"}
+    session = target.cluster.ask("PUT", "/v1/session/create", owner, host=target.leader)["ID"]
+    keys = (f"{OWN_KEYS}{number}" for number in range(_LOCKS))
+    _write(target, ({"KV": {"Verb": "lock", "Key": key, "Session": session}} for key in keys))
+    failing = [{"KV": {"Verb": verb, "Key": OWN_KEYS}} for verb in ("delete-tree", "check-index")]
+    requests = [("PUT", "/v1/txn", json.dumps(failing).encode())] * 60
+    with ThreadPoolExecutor(1) as pool:
+        flood = pool.submit(in_turn, target, requests, len(requests))
+        time.sleep(0.5)
+        began = time.monotonic()
+        target.cluster.ask("PUT", "/v1/kv/honest/other", b"a value", host=target.leader)
+        written = f"another write took {time.monotonic() - began:.1f} s"
+    _put(target, f"/v1/session/destroy/{session}", {})
+    return f"{flood.result()}, {written}"
 
 
 def _gateway_for_all(target: Target) -> str:
@@ -120,8 +150,10 @@ LARGE_COMMANDS = (
     Scenario("a node with 10,000 instances, then deregistered", MANAGER, _large_node),
     Scenario("a node with 10,000 instances, then renamed", MANAGER, _renamed_node),
     Scenario("1,024 checks with 60 KB of tags, then a snapshot", MANAGER, _repeated_in_snapshot),
+    Scenario("8,192 checks with 60 KB of tags, then cached", MANAGER, _repeated_in_cache),
     Scenario("a node with 2,000 sessions, then deregistered", MANAGER, _sessions),
     Scenario("a session with 10,000 locks, then destroyed", MANAGER, _locks, short=True),
+    Scenario("60 transactions that release 10,000 locks and fail", WRITER, _rolled_back),
     Scenario("a gateway for every service, then read", MANAGER, _gateway_for_all),
     Scenario("2,000 intentions, then read", MANAGER, _intentions),
 )

@@ -26,6 +26,8 @@ from proconsul.server.large_values import LargeValues
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.sessions.endpoints import sessions
+from proconsul.server.under_way import WritesUnderWay
+from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
@@ -79,6 +81,7 @@ class ServerInMemory:
         self.fsm, self.index = Fsm(), 10
         self.metrics, self.rng, self.turns = Metrics(), random.Random(0), Turns()
         self.large_values = LargeValues()
+        self.writers = Writers(WritesUnderWay(self.consistent_read))
         address, identity = ("127.0.0.1", 8300), Identity("s1", "i", "dc1", "dc1")
         self.config = ServerConfig(
             identity,

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Hashable
 from contextlib import asynccontextmanager
 from weakref import WeakValueDictionary
 
-from proconsul.drivers.turns import client
+from proconsul.drivers.turns import client, is_urgent
 
 
 class FairSlots:
@@ -21,7 +21,15 @@ class FairSlots:
 
     @asynccontextmanager
     async def slot(self) -> AsyncIterator[None]:
-        """Waits for a slot for the current `client`, and holds it during the block."""
+        """Waits for a slot for the current `client`, and holds it during the block.
+
+        The work within the block does not wait for the client's other work, since others may need the slot.
+        """
         own = self._of_clients.setdefault(client.get(), asyncio.Semaphore(self._count))
         async with own, self._shared:
-            yield
+            was_urgent = is_urgent.get()
+            is_urgent.set(True)
+            try:
+                yield
+            finally:
+                is_urgent.set(was_urgent)

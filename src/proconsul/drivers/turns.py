@@ -58,6 +58,9 @@ budget_s: ContextVar[float] = ContextVar("budget_s", default=float("inf"))
 """The time limit for each computation that begins for the current request."""
 client: ContextVar[Hashable] = ContextVar("client", default="")
 """The client of the current request. It is set where requests arrive, and inherited by their tasks."""
+is_urgent: ContextVar[bool] = ContextVar("is_urgent", default=False)
+"""True while the request holds something that other clients wait for. Its work then runs before the other
+work of its client. This is priority inheritance."""
 
 
 OVER_BUDGET = "the request needs more computation than it may use, ask for less"
@@ -106,7 +109,9 @@ class _Work(Struct, eq=False):
     steps: Steps[Any]
     result: asyncio.Future[Any]
     budget_s: float
-    used_s: float = 0.0
+    used_s: float
+    rank_max: float
+    """A client's works are ordered by `min(used_s, rank_max)`."""
 
 
 class _Client(Struct, eq=False):
@@ -291,7 +296,8 @@ class Turns:
         ):
             steps.close()
             raise BusyError(BUSY)
-        self._wait(current, _Work(steps, result, budget_s.get(), used_s))
+        rank_max = -1.0 if is_urgent.get() else LONG_S
+        self._wait(current, _Work(steps, result, budget_s.get(), used_s, rank_max))
         return result
 
     def slice_by_slice(self, steps: Steps[None]) -> None:
@@ -347,7 +353,7 @@ class Turns:
         left_s = self._slice_s  # choosing among thousands of clients takes time, too
         while self._clients and left_s > 0:
             waiting_client, waiting = min(self._clients.items(), key=lambda item: item[1].used_s)
-            work = min(waiting.works, key=lambda w: min(w.used_s, LONG_S))
+            work = min(waiting.works, key=lambda w: min(w.used_s, w.rank_max))
             granted_s = max(work.used_s, FIRST_FRACTION * self._slice_s)
             waiting.used_s += self._slice(work, min(granted_s, left_s))
             left_s = until - self._clock()

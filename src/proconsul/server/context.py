@@ -18,6 +18,7 @@ from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, enc
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.server.large_values import LargeValues
 from proconsul.server.under_way import AWAITED_ONLY_WITH_ACLS, WritesUnderWay, rows_of
+from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
 
 if TYPE_CHECKING:
@@ -77,6 +78,7 @@ class ServerContext:
         self._servers_for = servers_for
         self._clock = asyncio.get_running_loop().time
         self._under_way = WritesUnderWay(self._barrier)
+        self.writers = Writers(self._under_way)
 
     @property
     def is_leader(self) -> bool:
@@ -141,7 +143,11 @@ class ServerContext:
         marks_rows = self.config.acl.enabled or type_ not in AWAITED_ONLY_WITH_ACLS
         rows = rows_of(type_, request, self.store) if marks_rows else None
         write = self._raft.apply(data, self._clock() + APPLY_S)
-        result = await (self._under_way.track(rows, write) if rows else write)
+        try:
+            result = await (self._under_way.track(rows, write) if rows else write)
+        except (asyncio.CancelledError, TimeoutError):
+            self.writers.abandoned()
+            raise
         if isinstance(result, StateError):
             raise result
         return result

@@ -7,6 +7,7 @@ concurrent writes would make their copies in the same turn of an event loop.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TypeVar
 
 from proconsul.drivers.fair_slots import FairSlots
@@ -26,6 +27,10 @@ class LargeValues:
 
     def __init__(self) -> None:
         self._slots = FairSlots(AT_ONCE_MAX)
+
+    def turn(self, size: int) -> AbstractAsyncContextManager[None]:
+        """Returns a context in which a write of `size` bytes may be under way."""
+        return self._slots.slot() if size > LARGE_BYTES else nullcontext()
 
     def in_turn(
         self, write: Callable[[R, Call], Awaitable[T]], size_of: Callable[[R], int]

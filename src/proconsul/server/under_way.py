@@ -56,6 +56,10 @@ class WritesUnderWay:
         else:
             self._of_row.update(dict.fromkeys(rows, self._undecided))
 
+    def is_in_doubt(self, row: Hashable) -> bool:
+        """Returns True if `doubt` has named `row`, and that write may still be waiting in the log."""
+        return row in self._of_row
+
     async def track(self, rows: frozenset[Hashable], write: Awaitable[T]) -> T:
         """Returns the result of `write`, and marks its rows while it is proposed and applied."""
         for row in rows:
@@ -123,6 +127,8 @@ def rows_of(
 
 def _transacted(request: TxnRequest, store: Store, *, judged: bool) -> Iterator[Hashable]:
     for op in request.ops or ():
+        if op.kv is not None:  # its other parts are neither judged nor applied
+            continue
         # A row that is only read is not marked. Otherwise its readers could keep its owner waiting.
         if not judged and not writes(op):
             continue

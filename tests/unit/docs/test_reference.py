@@ -26,6 +26,8 @@ LIMITS = [
     ("A request", "1 MiB;", "rpc.table:REQUEST_BYTES_MAX", MIB),
     ("A request", "8 MiB", "rpc.table:LARGE_REQUEST_BYTES_MAX", 8 * MIB + 64 * KIB),
     ("A request", "60 s", "rpc.server_session:MESSAGE_S", 60),
+    ("Writes of one client", "64,", "server.writers:WRITES_MAX", 64),
+    ("Writes of one client", "4 transactions", "server.writers:LONG_WRITES_MAX", 4),
     ("An answer", "64 MiB", "domain.base:_MESSAGE_BYTES_MAX", 64 * MIB),
     ("Unfinished messages of one", "96 MiB", "rpc.listener:BUDGET.unfinished", 96 * MIB),
     ("Requests of one connection that", "96 MiB", "rpc.listener:BUDGET.busy", 96 * MIB),

@@ -13,6 +13,7 @@ import pytest
 import uvloop
 
 from proconsul.drivers import turns as module
+from proconsul.drivers.fair_slots import FairSlots
 from proconsul.drivers.joint import Joint
 from proconsul.drivers.turns import (
     RESTING_TURNS,
@@ -157,6 +158,20 @@ def test_short_work_does_not_wait_for_a_whole_slice_of_each_client_that_began_be
         await run_as(turns, "ping", fine_work(clock, 1))
         assert clock.now < 0.04, "whole slices would take 0.2 s"
         await asyncio.wait(others)
+
+    asyncio.run(run())
+
+
+def test_work_within_a_shared_slot_overtakes_the_long_work_of_its_client() -> None:
+    async def run() -> None:
+        clock = Clock()
+        turns = Turns(slice_s=0.002, clock=clock)
+        earlier = [turns.begin(work(clock, 100)) for _ in range(20)]
+        async with FairSlots(1).slot():
+            await turns.run(work(clock, 30))
+        assert clock.now < 0.05
+        await turns.run(work(clock, 30))
+        assert all(other.done() for other in earlier), "without the slot, it waits again"
 
     asyncio.run(run())
 

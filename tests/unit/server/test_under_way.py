@@ -15,6 +15,7 @@ from proconsul.domain import txn
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.server.acl.settings import AclSettings
 from proconsul.server.server import Server
@@ -131,6 +132,7 @@ def _of(**fields: Any) -> c.RegisterRequest:
 SERVICE = c.NodeService(service="web")
 SET = txn.TxnOp(service=txn.TxnServiceOp("set", "old", SERVICE))
 GET = txn.TxnOp(service=txn.TxnServiceOp("get", "old", SERVICE))
+SET_KEY = txn.TxnKVOp("set", DirEntry.of("mine"))
 CHECK = c.HealthCheck(node="Old", check_id="up", service_id="WEB")
 
 
@@ -149,6 +151,7 @@ CHECK = c.HealthCheck(node="Old", check_id="up", service_id="WEB")
         (txn.TxnRequest(ops=[SET]), c.DeregisterRequest(node="old", service_id="web"), True),
         (_of(service=SERVICE), txn.TxnRequest(ops=[SET]), True),
         (txn.TxnRequest(ops=[GET]), _of(service=SERVICE), False),
+        (txn.TxnRequest(ops=[replace(SET, kv=SET_KEY)]), _of(service=SERVICE), False),
         (_of(service=SERVICE), txn.TxnRequest(ops=[GET]), True),
     ],
 )

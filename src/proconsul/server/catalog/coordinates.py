@@ -57,8 +57,10 @@ class Coordinates:
         key = (request.node.lower(), request.segment)
         if request.segment:
             self._check_segment(*key)
-        full = len(self._pending) >= COORDINATE_BATCH * COORDINATE_BATCHES_MAX
-        if key in self._pending or not full:
+        room = COORDINATE_BATCH * COORDINATE_BATCHES_MAX
+        if key[0] not in self._context.store.tables.nodes:
+            room //= 2  # invented nodes must not keep real ones out
+        if key in self._pending or len(self._pending) < room:
             self._pending[key] = co.NodeCoordinate(request.node, request.segment, request.coord)
         else:
             self._discarded += 1

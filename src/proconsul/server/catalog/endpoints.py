@@ -216,10 +216,11 @@ class Catalog:
 
     def endpoints(self) -> list[Endpoint]:
         """All of `Catalog` except for gateways."""
-        register = self._context.large_values.in_turn(self.register, _text_bytes)
+        limited = self._context.writers.limited
+        register = limited(self._context.large_values.in_turn(self.register, _text_bytes))
         return [
             Endpoint(METHODS["Catalog.Register"], Cost.WRITE, register),
-            Endpoint(METHODS["Catalog.Deregister"], Cost.WRITE, self.deregister, _of_node),
+            Endpoint(METHODS["Catalog.Deregister"], Cost.WRITE, limited(self.deregister), _of_node),
             Endpoint(
                 METHODS["Catalog.ListDatacenters"],
                 Cost.POINT,

@@ -5,7 +5,6 @@ Writes go to the primary datacenter. The other datacenters copy its entries.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
@@ -24,6 +23,7 @@ from proconsul.domain.config_entries.services import can_read, can_write, relate
 from proconsul.domain.config_entries.validation import validation_steps
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
+from proconsul.drivers.fair_slots import FairSlots
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -60,7 +60,7 @@ class ConfigEntries:
     def __init__(self, context: ServerContext) -> None:
         self._context = context
         self._reads = SharedReads(context.store, context.turns)
-        self._changing_chain = asyncio.Lock()
+        self._changing_chain = FairSlots(1)
 
     async def apply(self, request: ce.ConfigEntryRequest, call: Call) -> bool:
         context = self._context
@@ -83,7 +83,7 @@ class ConfigEntries:
 
     def _alone(self, entry: c.ConfigEntry) -> AbstractAsyncContextManager[None]:
         """Changes of chains wait for each other, because two small ones can make one chain too large."""
-        return self._changing_chain if entry.kind in OF_CHAINS else nullcontext()
+        return self._changing_chain.slot() if entry.kind in OF_CHAINS else nullcontext()
 
     def _require_spellings(self, entry: c.ConfigEntry, call: Call) -> Steps[None]:
         """Requires the rights for the services of an entry, as the catalog and other entries spell them."""

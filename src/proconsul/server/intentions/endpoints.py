@@ -5,7 +5,6 @@ A secondary that copies intentions sends writes to the primary.
 
 from __future__ import annotations
 
-import asyncio
 import uuid
 from typing import Any
 
@@ -22,6 +21,7 @@ from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.intention_entries import source_id
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import id_problem
+from proconsul.drivers.fair_slots import FairSlots
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -45,7 +45,7 @@ class Intentions:
     def __init__(self, context: ServerContext) -> None:
         self._context = context
         self._reads = SharedReads(context.store, context.turns)
-        self._changing_entry = asyncio.Lock()
+        self._changing_entry = FairSlots(1)
         """Two changes of one entry must not begin from the same version."""
 
     async def apply(self, request: ixn.IntentionRequest, call: Call) -> str:
@@ -59,7 +59,7 @@ class Intentions:
         if request.op != ixn.CREATE:
             old = (await self._context.turns.run(intentions.find(intention.id))).value
         if intention.permissions or (old and intentions.source_between(old)):
-            async with self._changing_entry:
+            async with self._changing_entry.slot():
                 return await self._apply_to_entry(request.op, intention, old, authorizer)
         if request.op != ixn.CREATE and not authorizer.is_unrestricted():
             await self._context.settled(MessageType.INTENTION, request)

@@ -58,29 +58,35 @@ class Txn:
     async def apply(self, request: TxnRequest, call: Call) -> TxnResponse:
         encoded: dict[int, Raw] = {}
         checked = await self._all_checked(_bounded(request.ops), encoded)
-        if not call.authorizer.is_unrestricted():
-            await self._context.settled(MessageType.TXN, request)
-        prepared, errors = self._prepared(checked, call.authorizer)
-        if errors:
-            return TxnResponse(None, errors)
-        self._check_trees(prepared.values())
-        ops = list(prepared.values())
-        if any(map(_changes, ops)):
-            parts = [encoded.get(at, op) for at, op in prepared.items()]
-            answer = await self._context.apply(
-                MessageType.TXN,
-                replace(request, ops=ops),
-                encoded=encode(replace(request, ops=parts)),
-            )
-        else:  # anybody may send such a transaction, so it must not reach the log
-            await self._context.consistent_read()
-            answer = self._context.store.read_transaction(ops)
-        if not isinstance(answer, Outcome):
-            raise RequestError(f"unexpected return type {type(answer).__name__}")
+        # Filtering the results may take long, so other large writes must not wait for that.
+        async with self._context.large_values.turn(_value_bytes(request)):
+            if not call.authorizer.is_unrestricted():
+                await self._context.settled(MessageType.TXN, request)
+            prepared, errors = self._prepared(checked, call.authorizer)
+            if errors:
+                return TxnResponse(None, errors)
+            answer = await self._executed(request, prepared, encoded)
         if answer.errors:
             return TxnResponse(None, _numbered(answer.errors, prepared))
         allowed = _allowed(answer.results, call.authorizer, "is done, but ")
         return TxnResponse(await self._context.turns.run(allowed))
+
+    async def _executed(
+        self, request: TxnRequest, prepared: dict[int, TxnOp], encoded: dict[int, Raw]
+    ) -> Outcome:
+        """Executes the prepared operations. It does not suspend before it proposes them."""
+        ops = list(prepared.values())
+        self._check_trees(ops)
+        if not any(map(_changes, ops)):  # anybody may send this, so it must not reach the log
+            await self._context.consistent_read()
+            return self._context.store.read_transaction(ops)
+        parts = [encoded.get(at, op) for at, op in prepared.items()]
+        answer = await self._context.apply(
+            MessageType.TXN, replace(request, ops=ops), encoded=encode(replace(request, ops=parts))
+        )
+        if not isinstance(answer, Outcome):
+            raise RequestError(f"unexpected return type {type(answer).__name__}")
+        return answer
 
     async def _all_checked(
         self, ops: list[TxnOp], encoded: dict[int, Raw] | None = None
@@ -185,14 +191,16 @@ class Txn:
 
     def endpoints(self) -> list[Endpoint]:
         """All of `Txn`."""
+        apply = self._context.writers.limited(self.apply, _may_be_long)
         return [
-            Endpoint(
-                METHODS["Txn.Apply"],
-                Cost.WRITE,
-                self._context.large_values.in_turn(self.apply, _value_bytes),
-            ),
+            Endpoint(METHODS["Txn.Apply"], Cost.WRITE, apply),
             Endpoint(METHODS["Txn.Read"], Cost.ROWS, self.read),
         ]
+
+
+def _may_be_long(request: TxnRequest) -> bool:
+    """Returns True if an operation may change any number of rows."""
+    return any(op.kv is None or op.kv.verb == kv.KV_DELETE_TREE for op in request.ops or ())
 
 
 def _value_bytes(request: TxnRequest) -> int:

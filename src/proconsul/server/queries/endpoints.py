@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import uuid
 from collections.abc import Callable
@@ -18,6 +17,7 @@ from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.query_template import compile_template
+from proconsul.drivers.fair_slots import FairSlots
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -39,7 +39,7 @@ class PreparedQueries:
     def __init__(self, context: ServerContext, execution: Execution) -> None:
         self._context, self._execution = context, execution
         self._reads = SharedReads(context.store, context.turns)
-        self._limited = asyncio.Lock()
+        self._limited = FairSlots(1)
         """Held while a query that counts towards the limits is stored, so that the next check includes it."""
 
     async def apply(self, request: q.PreparedQueryRequest, call: Call) -> str:
@@ -70,7 +70,7 @@ class PreparedQueries:
             # could fill the log with them.
             raise RequestError(f'invalid session "{query.session}"')
         is_limited = query.acl_prefix is None and not authorizer.prepared_query_write("")
-        async with self._limited if is_limited else nullcontext():
+        async with self._limited.slot() if is_limited else nullcontext():
             if is_limited:
                 await self._check_room(query)
             if query.is_template:

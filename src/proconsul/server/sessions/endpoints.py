@@ -173,7 +173,12 @@ def sessions(context: ServerContext) -> Subject:
     timers = SessionTimers(context)
     sessions = Sessions(context, timers)
     endpoints = [
-        Endpoint(METHODS["Session.Apply"], Cost.WRITE, sessions.apply, _of_somebody),
+        Endpoint(
+            METHODS["Session.Apply"],
+            Cost.WRITE,
+            context.writers.limited(sessions.apply),
+            _of_somebody,
+        ),
         Endpoint(METHODS["Session.Get"], Cost.POINT, sessions.get),
         Endpoint(METHODS["Session.List"], Cost.ROWS, sessions.every),
         Endpoint(METHODS["Session.NodeSessions"], Cost.ROWS, sessions.node_sessions),

@@ -63,14 +63,15 @@ def test_a_missing_coordinate_is_invalid() -> None:
         placed().call("Coordinate.Update", co.CoordinateUpdateRequest(node="a"))
 
 
-def test_updates_beyond_the_limit_are_refused_as_they_come(
+def test_updates_beyond_the_limit_are_refused_and_invented_nodes_get_half_of_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     server = placed()
-    for number in range(COORDINATE_BATCH * COORDINATE_BATCHES_MAX + 3):
+    for number in range(COORDINATE_BATCH * COORDINATE_BATCHES_MAX // 2 + 3):
         coord = far("", number / 1000).coord
         server.call("Coordinate.Update", co.CoordinateUpdateRequest(node=f"n{number}", coord=coord))
     server.call("Coordinate.Update", co.CoordinateUpdateRequest(node="n0", coord=far("", 9).coord))
+    server.call("Coordinate.Update", co.CoordinateUpdateRequest(node="a", coord=far("", 9).coord))
 
     async def flush() -> None:
         flushing = asyncio.ensure_future(server.subjects["catalog"].loops["coordinates"]())

@@ -1,0 +1,63 @@
+"""Limits how many writes one client has under way.
+
+The log has one order, so a write waits for all that were proposed before it. Some small commands take long to
+apply. A transaction that deletes a large tree and then fails can even be repeated for ever. Without a limit,
+one client could queue minutes of such work. Single keys need no limit: applying such a write takes less time
+than receiving it, or than writing the keys that it deletes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable
+from typing import TypeVar
+from weakref import WeakValueDictionary
+
+from proconsul.drivers.turns import client
+from proconsul.rpc.table import Call
+from proconsul.server.under_way import WritesUnderWay
+
+R = TypeVar("R")
+T = TypeVar("T")
+
+WRITES_MAX, LONG_WRITES_MAX = 64, 4
+"""How many writes of one client may be under way, and how many more that may take long to apply."""
+
+
+class Writers:
+    """Makes a client's further writes wait, before their rights are checked."""
+
+    def __init__(self, under_way: WritesUnderWay) -> None:
+        self._under_way = under_way
+        self._slots = WeakValueDictionary[Hashable, asyncio.Semaphore]()
+        """An entry lasts as long as a write of its client waits or runs."""
+
+    def limited(
+        self,
+        write: Callable[[R, Call], Awaitable[T]],
+        may_be_long: Callable[[R], bool] | None = None,
+    ) -> Callable[[R, Call], Awaitable[T]]:
+        """Returns a handler that calls `write` once the current `client` has room for it."""
+
+        async def handler(request: R, call: Call) -> T:
+            row, is_long = _row(), may_be_long is not None and may_be_long(request)
+            if (slots := self._slots.get((row, is_long))) is None:
+                slots = asyncio.Semaphore(LONG_WRITES_MAX if is_long else WRITES_MAX)
+                self._slots[row, is_long] = slots
+            async with slots:
+                if self._under_way.is_in_doubt(row):
+                    await self._under_way.settled(frozenset((row,)))
+                return await write(request, call)
+
+        return handler
+
+    def abandoned(self) -> None:
+        """Notes that the current `client` has left a write in the log. Its next ones wait for that write.
+
+        Otherwise a client could free its slots by cancelling its calls.
+        """
+        self._under_way.doubt(frozenset((_row(),)))
+
+
+def _row() -> Hashable:
+    return "client", client.get()

@@ -1,0 +1,85 @@
+"""One client cannot fill the log with work that other writers have to wait for."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+from server_support import running, server_config
+
+from proconsul.domain import catalog as c
+from proconsul.domain import kv, txn
+from proconsul.domain.acl.authorizers import EVERYTHING
+from proconsul.drivers.turns import client
+from proconsul.rpc.table import Call
+from proconsul.server.server import Server
+from proconsul.server.under_way import WritesUnderWay
+from proconsul.server.writers import LONG_WRITES_MAX, WRITES_MAX, Writers
+from proconsul.testing.waiting import until
+from proconsul.util.metrics import Metrics
+
+CALL = Call(EVERYTHING, None)
+NODE = c.Node(node="n", address="10.0.0.1")
+
+
+def of_key(verb: str) -> txn.TxnRequest:
+    return txn.TxnRequest(ops=[txn.TxnOp(kv=txn.TxnKVOp(verb, kv.DirEntry.of("k")))])
+
+
+@pytest.mark.parametrize(
+    ("method", "request_", "limit"),
+    [
+        ("Txn.Apply", of_key(kv.KV_DELETE_TREE), LONG_WRITES_MAX),
+        (
+            "Txn.Apply",
+            txn.TxnRequest(ops=[txn.TxnOp(node=txn.TxnNodeOp("set", NODE))]),
+            LONG_WRITES_MAX,
+        ),
+        ("Txn.Apply", of_key(kv.KV_SET), WRITES_MAX),
+        ("Catalog.Register", c.RegisterRequest(node="n", address="10.0.0.1"), WRITES_MAX),
+        ("Catalog.Deregister", c.DeregisterRequest(node="n"), WRITES_MAX),
+    ],
+)
+def test_a_write_waits_for_only_a_few_of_another_client(
+    method: str, request_: Any, limit: int
+) -> None:
+    async def main() -> None:
+        server, order = Server(server_config("s1", bootstrap=True), Metrics()), list[str]()
+
+        async def write(name: str) -> None:
+            client.set(name)
+            await server.call(method, request_)
+            order.append(name)
+
+        async with running(server):
+            await until(lambda: server.ready_for_consistent_reads)
+            await asyncio.gather(*(write(name) for name in ["greedy"] * 200 + ["honest"]))
+        assert order.index("honest") <= limit
+        assert len(order) == 201
+
+    asyncio.run(main())
+
+
+def test_a_client_that_abandons_a_write_waits_until_it_is_applied() -> None:
+    async def main() -> None:
+        applied = asyncio.Event()
+
+        async def barrier() -> None:
+            await applied.wait()
+
+        async def write(name: str, _call: Call) -> str:
+            return name
+
+        writers = Writers(WritesUnderWay(barrier))
+        handler = writers.limited(write)
+        client.set("greedy")
+        writers.abandoned()
+        greedy = asyncio.ensure_future(handler("greedy", CALL))
+        client.set("honest")
+        assert await asyncio.ensure_future(handler("honest", CALL)) == "honest"
+        assert not greedy.done()
+        applied.set()
+        assert await greedy == "greedy"
+
+    asyncio.run(main())
