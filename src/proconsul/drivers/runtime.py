@@ -36,7 +36,7 @@ THRESHOLDS = (2000, 0, 0)
 """For `gc.set_threshold`: a full run for each 6,000 new objects. By default, there would be 80,000. A few
 dozen requests in progress hold fewer than 2,000 objects, so they cause no run."""
 BUSY_S = 0.02
-"""The CPU time between two runs of `collect_while_busy`."""
+"""The CPU time between two checks of `collect_while_busy`."""
 _OLDEST = 2
 _STATM = "/proc/self/statm"
 
@@ -96,12 +96,12 @@ class RuntimeMetrics:
 
 
 async def collect_while_busy() -> None:
-    """Checks new objects after each `BUSY_S` of CPU time, until it is cancelled. It needs the main thread.
+    """Starts a run if many objects are new, after each `BUSY_S` of CPU time. It needs the main thread.
 
     Python starts a run only when the number of objects grows. While new objects merely replace old ones, they
     would pile up unchecked, and the next run would take long. A timer of CPU time never wakes an idle agent.
     """
-    due, young_ns = asyncio.Event(), 0
+    due = asyncio.Event()
     # The handler stays after the end, because a late signal would otherwise end the process.
     asyncio.get_running_loop().add_signal_handler(signal.SIGVTALRM, due.set)
     try:
@@ -109,15 +109,19 @@ async def collect_while_busy() -> None:
             signal.setitimer(signal.ITIMER_VIRTUAL, BUSY_S)
             await due.wait()
             due.clear()
-            began_ns = time.perf_counter_ns()
-            gc.collect(0)
-            young_ns += time.perf_counter_ns() - began_ns
-            if young_ns > SLOW_NS:  # the survivors must not pile up either
-                young_ns = 0
-                await asyncio.sleep(SLOW_NS / 1e9)  # requests are answered between the two runs
+            if _new_objects() > THRESHOLDS[0]:
                 gc.collect()
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+
+
+def _new_objects() -> int:
+    """Returns how many objects the collector has not checked yet.
+
+    `map` frees the list before another thread can run. A thread that is building a tuple would fail if the
+    list referred to that tuple.
+    """
+    return next(map(len, map(gc.get_objects, [0])))
 
 
 def resident_bytes() -> int | None:
