@@ -35,7 +35,7 @@ THAW_S = 24 * 3600.0
 THRESHOLDS = (2000, 0, 0)
 """For `gc.set_threshold`: a full run for each 6,000 new objects. By default, there would be 80,000. A few
 dozen requests in progress hold fewer than 2,000 objects, so they cause no run."""
-BUSY_S = 0.02
+BUSY_S = 0.03
 """The CPU time between two checks of `collect_while_busy`."""
 _OLDEST = 2
 _STATM = "/proc/self/statm"
