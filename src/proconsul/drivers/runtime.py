@@ -16,10 +16,12 @@ from __future__ import annotations
 import asyncio
 import gc
 import mmap
+import os
 import signal
 import sys
 import time
 from contextvars import Context
+from functools import cache
 from typing import TYPE_CHECKING
 
 from proconsul.drivers.memory import Trimmer, system_heap
@@ -35,7 +37,7 @@ THAW_S = 24 * 3600.0
 THRESHOLDS = (2000, 0, 0)
 """For `gc.set_threshold`: a full run for each 6,000 new objects. By default, there would be 80,000. A few
 dozen requests in progress hold fewer than 2,000 objects, so they cause no run."""
-BUSY_S = 0.03
+BUSY_S = 0.02
 """The CPU time between two checks of `collect_while_busy`."""
 _OLDEST = 2
 _STATM = "/proc/self/statm"
@@ -133,11 +135,16 @@ def _own_bytes() -> int:
     return _memory_bytes()[1]
 
 
+@cache
+def _opened(path: str) -> int:
+    """Keeps a file open, because each system call may have to wait for a busy thread afterwards."""
+    return os.open(path, os.O_RDONLY)
+
+
 def _memory_bytes() -> tuple[int, int]:
     """Returns the resident memory, and its part without programs, libraries and the mapped log; or zeros."""
     try:
-        with open(_STATM, "rb", buffering=0) as file:
-            _, resident, shared = map(int, file.read(256).split()[:3])
+        _, resident, shared = map(int, os.pread(_opened(_STATM), 256, 0).split()[:3])
     except (OSError, ValueError):
         return 0, 0
     return resident * mmap.PAGESIZE, (resident - shared) * mmap.PAGESIZE

@@ -20,8 +20,8 @@ Callback = Callable[[], None]
 
 _KEYS_PER_STEP = 256
 """How many keys are looked up among the watches in one step."""
-_CHANGES_KEPT = 8192
-"""How many keys are kept with the version of their last change: more than change while an answer is made."""
+_CHANGES_KEPT = 4096
+"""How many keys of each kind keep the version of their last change. Fewer change while an answer is made."""
 _KV = "kv"
 _KV_PREFIX = "kv-prefix"
 
@@ -52,17 +52,19 @@ class WatchRegistry:
     """The waiting callbacks of one store, by key."""
 
     __slots__ = (
-        "_by_key", "_changed", "_known_since", "_kv_known_since", "_prefix_lengths", "generation", "run",
-        "version",
+        "_by_key", "_changed", "_known_since", "_kv_changed", "_kv_known_since", "_prefix_lengths",
+        "generation", "run", "version",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self._by_key: dict[Hashable, dict[_Registration, None]] = {}
         self._prefix_lengths: dict[int, int] = {}
         self._changed: dict[Hashable, int] = {}
-        """The version of the last change of each key, in the order of versions."""
+        """The version of the last change of each key that is not of the key-value store."""
+        self._kv_changed: dict[Any, int] = {}
+        """The same for the results of `kv_key`, in the order of versions."""
         self._known_since = 0
-        """What changed up to this version is not in `_changed`: it counts as a change of everything."""
+        """What changed up to this version is forgotten, and counts as a change of everything."""
         self._kv_known_since = 0
         """Changes of KV keys up to this version are forgotten. That does not outdate other answers."""
         self.run: Callable[[Steps[None]], object] = finished
@@ -158,19 +160,22 @@ class WatchRegistry:
 
     def _keep_changes(self, touched: AbstractSet[Hashable]) -> None:
         """Notes that the present version changed `touched`. Forgets older changes if there are too many."""
-        changed = self._changed
-        if len(changed) + len(touched) > _CHANGES_KEPT:
-            others = {key: version for key, version in changed.items() if not _is_of_kv(key)}
-            self._changed, self._kv_known_since = others, self.version
-            self.run(released(changed))
-            if len(others) + len(touched) > _CHANGES_KEPT // 2:
-                self._changed, self._known_since = {}, self.version
-                self.run(released(others))
-                return
-            changed = others
+        version, of_kv, others = self.version, self._kv_changed, self._changed
+        if len(touched) > _CHANGES_KEPT:
+            self._known_since = version
+            return
         for key in touched:
-            changed.pop(key, None)  # so that it becomes the last one
-            changed[key] = self.version
+            if isinstance(key, tuple) and key[0] == _KV:
+                of_kv.pop(key, None)  # so that it becomes the last one
+                of_kv[key] = version
+            else:
+                others[key] = version
+        if len(of_kv) > _CHANGES_KEPT:
+            self._kv_changed, self._kv_known_since = {}, version
+            self.run(released(of_kv))
+        if len(others) > _CHANGES_KEPT:
+            self._changed, self._known_since = {}, version
+            self.run(released(others))
 
     def has_changed(self, keys: tuple[Hashable, ...], since: int) -> bool:
         """Whether a commit after the version `since` may have touched one of `keys`."""
@@ -178,14 +183,15 @@ class WatchRegistry:
             return True
         if since < self._kv_known_since and any(map(_is_of_kv, keys)):
             return True
-        if any(self._changed.get(key, 0) > since for key in keys):
+        of_kv, others = self._kv_changed, self._changed
+        if any((of_kv.get(key) or others.get(key, 0)) > since for key in keys):
             return True
         prefixes = tuple(key[1] for key in keys if isinstance(key, tuple) and key[0] == _KV_PREFIX)
         if prefixes:
-            for key, version in reversed(self._changed.items()):
+            for (_, name), version in reversed(of_kv.items()):
                 if version <= since:
                     break
-                if isinstance(key, tuple) and key[0] == _KV and key[1].startswith(prefixes):
+                if name.startswith(prefixes):
                     return True
         return False
 
@@ -194,6 +200,7 @@ class WatchRegistry:
         self.version += 1
         self.generation += 1
         self._changed.clear()
+        self._kv_changed.clear()
         self._known_since = self.version
         woken: dict[_Registration, None] = {}
         for waiting in self._by_key.values():
