@@ -64,13 +64,13 @@ def _strangers() -> bytes:
     return encode_push_pull(True, rows, b"")
 
 
-def _invent_servers(target: Target) -> list[NodeRow]:
+def _introduce_servers(target: Target) -> list[NodeRow]:
     """Introduces 9,000 servers at addresses where nobody listens. A later call revives the same ones."""
     rows, incarnation = [], int(time.monotonic())
     for number in range(9000):
         tags = {
             "role": "consul", "dc": "dc1", "id": str(uuid.UUID(int=number + 1)), "build": "1.8.7",
-                "port": "8300", "vsn": "2", "vsn_min": "2", "vsn_max": "3", "raft_vsn": "3", "acls": "1",
+            "port": "8300", "vsn": "2", "vsn_min": "2", "vsn_max": "3", "raft_vsn": "3", "acls": "1",
         }  # fmt: skip
         address, meta = struct.pack(">I", 0x7F4D0001 + number), serf.encode_tags(tags, 4)
         rows.append(
@@ -82,14 +82,14 @@ def _invent_servers(target: Target) -> list[NodeRow]:
 
 def _invented_servers(target: Target) -> str:
     """Waits while the agents deal with invented servers."""
-    _invent_servers(target)
+    _introduce_servers(target)
     time.sleep(2 * _SECONDS)
     return _members(target)
 
 
 def _forged_suspicions(target: Target) -> str:
     """Three senders suspect all invented servers, so that the suspicions soon expire together."""
-    rows = _invent_servers(target)
+    rows = _introduce_servers(target)
     time.sleep(_SECONDS)
     suspects = [
         encode_suspect(Suspect(row.incarnation, row.name, source))

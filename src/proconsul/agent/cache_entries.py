@@ -161,6 +161,8 @@ def _estimated_bytes(value: Any, sample: int = _SAMPLE) -> int:
         return sum(sizes, _FIELD_BYTES * len(fields))
     if not isinstance(value, dict | list | tuple) or not value:
         return 1
+    if isinstance(value, list) and isinstance(value[0], str):  # tags differ much in size
+        return sum(len(item) + 1 for item in value if isinstance(item, str))
     count = min(len(value), sample)
     if isinstance(value, dict):
         rows = list(chain.from_iterable(islice(value.items(), count)))

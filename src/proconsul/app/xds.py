@@ -83,6 +83,7 @@ def _settings(config: AgentConfig, secure: SecurePorts | None) -> XdsConfig:
         binds=[_bind(address) for address in plain],
         tls_binds=[_bind(address) for address in encrypted],
         certificate=secure.certificate() if secure is not None else None,
+        acls=config.acl.enabled,
         keepalive_interval_s=config.grpc_keepalive_interval_s,
         keepalive_timeout_s=config.grpc_keepalive_timeout_s,
     )

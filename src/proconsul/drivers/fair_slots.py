@@ -23,7 +23,7 @@ class FairSlots:
     async def slot(self) -> AsyncIterator[None]:
         """Waits for a slot for the current `client`, and holds it during the block.
 
-        The work within the block does not wait for the client's other work, since others may need the slot.
+        The work within the block does not wait for the client's long work, since others may need the slot.
         """
         own = self._of_clients.setdefault(client.get(), asyncio.Semaphore(self._count))
         async with own, self._shared:

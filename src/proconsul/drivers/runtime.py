@@ -98,7 +98,7 @@ class RuntimeMetrics:
 
 
 async def collect_while_busy() -> None:
-    """Starts a run if many objects are new, after each `BUSY_S` of CPU time. It needs the main thread.
+    """Collects garbage after each `BUSY_S` of CPU time if many objects are new. It needs the main thread.
 
     Python starts a run only when the number of objects grows. While new objects merely replace old ones, they
     would pile up unchecked, and the next run would take long. A timer of CPU time never wakes an idle agent.

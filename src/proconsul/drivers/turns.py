@@ -53,13 +53,15 @@ therefore waits only briefly, even if hundreds of clients began just before it."
 
 LONG_S = 0.02
 """Work that has used this much time runs in the order in which the client requested it."""
+URGENT_S = 0.001
+"""Urgent work waits only for work of its client that has used less time than this."""
 
 budget_s: ContextVar[float] = ContextVar("budget_s", default=float("inf"))
 """The time limit for each computation that begins for the current request."""
 client: ContextVar[Hashable] = ContextVar("client", default="")
 """The client of the current request. It is set where requests arrive, and inherited by their tasks."""
 is_urgent: ContextVar[bool] = ContextVar("is_urgent", default=False)
-"""True while the request holds something that other clients wait for. Its work then runs before the other
+"""True while the request holds something that other clients wait for. Its work then runs before the long
 work of its client. This is priority inheritance."""
 
 
@@ -111,7 +113,7 @@ class _Work(Struct, eq=False):
     budget_s: float
     used_s: float
     rank_max: float
-    """A client's works are ordered by `min(used_s, rank_max)`."""
+    """A client's computations run in the order of `min(used_s, rank_max)`."""
 
 
 class _Client(Struct, eq=False):
@@ -296,7 +298,7 @@ class Turns:
         ):
             steps.close()
             raise BusyError(BUSY)
-        rank_max = -1.0 if is_urgent.get() else LONG_S
+        rank_max = URGENT_S if is_urgent.get() else LONG_S
         self._wait(current, _Work(steps, result, budget_s.get(), used_s, rank_max))
         return result
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from proconsul.cluster.rate import Signal
 from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
+from proconsul.drivers.raft.errors import ApplyTimeout
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.server.large_values import LargeValues
 from proconsul.server.under_way import AWAITED_ONLY_WITH_ACLS, WritesUnderWay, rows_of
@@ -145,7 +146,7 @@ class ServerContext:
         write = self._raft.apply(data, self._clock() + APPLY_S)
         try:
             result = await (self._under_way.track(rows, write) if rows else write)
-        except (asyncio.CancelledError, TimeoutError):
+        except (asyncio.CancelledError, ApplyTimeout):
             self.writers.abandoned()
             raise
         if isinstance(result, StateError):

@@ -85,12 +85,16 @@ class WritesUnderWay:
                 if now >= deadline or not await self._ended.wait(deadline - now):
                     raise TimeoutError("another write to the same rows is not finished")
             elif self._decided < self._last_undecided(rows):
-                seen = self._undecided
-                await self._barrier()
-                self._decided = max(self._decided, seen)
-                self._of_row = {row: at for row, at in self._of_row.items() if at > self._decided}
+                await self.decide()
             else:
                 return
+
+    async def decide(self) -> None:
+        """Returns once the outcome of all writes that are in doubt now is known. Raises Raft's errors."""
+        seen = self._undecided
+        await self._barrier()
+        self._decided = max(self._decided, seen)
+        self._of_row = {row: at for row, at in self._of_row.items() if at > self._decided}
 
     def _last_undecided(self, rows: frozenset[Hashable]) -> int:
         """Returns the last write of unknown outcome that may change one of `rows`.

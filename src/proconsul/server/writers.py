@@ -2,8 +2,8 @@
 
 The log has one order, so a write waits for all that were proposed before it. Some small commands take long to
 apply. A transaction that deletes a large tree and then fails can even be repeated for ever. Without a limit,
-one client could queue minutes of such work. Single keys need no limit: applying such a write takes less time
-than receiving it, or than writing the keys that it deletes.
+one client could queue minutes of such work. Plain KV writes need no limit, because they cost the client
+more time than the server.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 WRITES_MAX, LONG_WRITES_MAX = 64, 4
-"""How many writes of one client may be under way, and how many more that may take long to apply."""
+"""The limits for one client's ordinary writes and, separately, for its slow transactions."""
 
 
 class Writers:
@@ -32,7 +32,7 @@ class Writers:
         self._slots = WeakValueDictionary[Hashable, asyncio.Semaphore]()
         """An entry lasts as long as a write of its client waits or runs."""
 
-    def limited(
+    def with_limit(
         self,
         write: Callable[[R, Call], Awaitable[T]],
         may_be_long: Callable[[R], bool] | None = None,
@@ -40,13 +40,13 @@ class Writers:
         """Returns a handler that calls `write` once the current `client` has room for it."""
 
         async def handler(request: R, call: Call) -> T:
-            row, is_long = _row(), may_be_long is not None and may_be_long(request)
-            if (slots := self._slots.get((row, is_long))) is None:
+            key, is_long = _client_key(), may_be_long is not None and may_be_long(request)
+            if (slots := self._slots.get((key, is_long))) is None:
                 slots = asyncio.Semaphore(LONG_WRITES_MAX if is_long else WRITES_MAX)
-                self._slots[row, is_long] = slots
+                self._slots[key, is_long] = slots
             async with slots:
-                if self._under_way.is_in_doubt(row):
-                    await self._under_way.settled(frozenset((row,)))
+                if self._under_way.is_in_doubt(key):
+                    await self._under_way.decide()
                 return await write(request, call)
 
         return handler
@@ -56,8 +56,8 @@ class Writers:
 
         Otherwise a client could free its slots by cancelling its calls.
         """
-        self._under_way.doubt(frozenset((_row(),)))
+        self._under_way.doubt(frozenset((_client_key(),)))
 
 
-def _row() -> Hashable:
+def _client_key() -> Hashable:
     return "client", client.get()

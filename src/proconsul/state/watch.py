@@ -21,7 +21,8 @@ Callback = Callable[[], None]
 _KEYS_PER_STEP = 256
 """How many keys are looked up among the watches in one step."""
 _CHANGES_KEPT = 4096
-"""How many keys of each kind keep the version of their last change. Fewer change while an answer is made."""
+"""How many keys of each kind keep the version of their last change. This is more than the number that change
+while one answer is computed."""
 _KV = "kv"
 _KV_PREFIX = "kv-prefix"
 
@@ -64,7 +65,7 @@ class WatchRegistry:
         self._kv_changed: dict[Any, int] = {}
         """The same for the results of `kv_key`, in the order of versions."""
         self._known_since = 0
-        """What changed up to this version is forgotten, and counts as a change of everything."""
+        """Changes up to this version are forgotten, so all older answers count as outdated."""
         self._kv_known_since = 0
         """Changes of KV keys up to this version are forgotten. That does not outdate other answers."""
         self.run: Callable[[Steps[None]], object] = finished

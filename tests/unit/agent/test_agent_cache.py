@@ -284,6 +284,20 @@ def test_large_answers_make_room_for_each_other(monkeypatch: pytest.MonkeyPatch)
     run(test)
 
 
+def test_a_long_tag_counts_wherever_it_stands(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cache_entries, "BYTES_MAX", 1 << 20)
+
+    async def test(cache: Cache, servers: Servers) -> None:
+        servers.nodes = [
+            CheckServiceNode(Node(node="n"), NodeService(tags=["a", "x" * 60_000]))
+        ] * 10
+        for name in "abcdef":
+            await cache.get(HEALTH_SERVICES, replace_(REQUEST, service_name=name))
+        assert len(cache) == 1
+
+    run(test)
+
+
 def test_an_answer_is_measured_without_encoding_it() -> None:
     checks = [HealthCheck(service_tags=["x" * 60_000])] * 1024
 

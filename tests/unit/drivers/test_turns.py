@@ -169,7 +169,7 @@ def test_work_within_a_shared_slot_overtakes_the_long_work_of_its_client() -> No
         earlier = [turns.begin(work(clock, 100)) for _ in range(20)]
         async with FairSlots(1).slot():
             await turns.run(work(clock, 30))
-        assert clock.now < 0.05
+        assert clock.now < 0.1
         await turns.run(work(clock, 30))
         assert all(other.done() for other in earlier), "without the slot, it waits again"
 

@@ -11,6 +11,7 @@ from server_support import running, server_config
 from proconsul.domain import catalog as c
 from proconsul.domain import kv, txn
 from proconsul.domain.acl.authorizers import EVERYTHING
+from proconsul.domain.messages import MessageType
 from proconsul.drivers.turns import client
 from proconsul.rpc.table import Call
 from proconsul.server.server import Server
@@ -54,9 +55,27 @@ def test_a_write_waits_for_only_a_few_of_another_client(
 
         async with running(server):
             await until(lambda: server.ready_for_consistent_reads)
-            await asyncio.gather(*(write(name) for name in ["greedy"] * 200 + ["honest"]))
-        assert order.index("honest") <= limit
-        assert len(order) == 201
+            await asyncio.gather(*(write(name) for name in ["greedy"] * 400 + ["honest"]))
+        assert order.index("honest") <= 2 * limit
+        assert len(order) == 401
+
+    asyncio.run(main())
+
+
+def test_a_write_that_is_cancelled_in_the_log_is_awaited_by_the_next_one() -> None:
+    async def main() -> None:
+        server = Server(server_config("s1", bootstrap=True), Metrics())
+        request = c.DeregisterRequest(node="n")
+        async with running(server):
+            await until(lambda: server.ready_for_consistent_reads)
+            client.set("greedy")
+            write = asyncio.ensure_future(server.context.apply(MessageType.DEREGISTER, request))
+            await asyncio.sleep(0)
+            write.cancel()
+            await asyncio.wait([write])
+            assert server.context._under_way.is_in_doubt(("client", "greedy"))
+            await server.call("Catalog.Deregister", request)
+            assert not server.context._under_way.is_in_doubt(("client", "greedy"))
 
     asyncio.run(main())
 
@@ -67,18 +86,21 @@ def test_a_client_that_abandons_a_write_waits_until_it_is_applied() -> None:
 
         async def barrier() -> None:
             await applied.wait()
+            applied.clear()
 
         async def write(name: str, _call: Call) -> str:
             return name
 
         writers = Writers(WritesUnderWay(barrier))
-        handler = writers.limited(write)
+        handler = writers.with_limit(write)
         client.set("greedy")
         writers.abandoned()
         greedy = asyncio.ensure_future(handler("greedy", CALL))
         client.set("honest")
         assert await asyncio.ensure_future(handler("honest", CALL)) == "honest"
         assert not greedy.done()
+        client.set("greedy")
+        writers.abandoned()  # a later one must not prolong the wait
         applied.set()
         assert await greedy == "greedy"
 

@@ -18,6 +18,7 @@ from envoy.service.discovery.v3 import discovery_pb2
 from proconsul.drivers.turns import BUSY, Turns
 from proconsul.interfaces.xds.ports import Certificate, Ports
 from proconsul.interfaces.xds.stream import Stream, Streams, Watch
+from proconsul.interfaces.xds.stream_slots import StreamSlots
 from proconsul.util import defaults
 from proconsul.util.defaults import GRPC_PORT
 from proconsul.util.errors import ProconsulError
@@ -37,6 +38,8 @@ class XdsConfig:
     """Addresses for TLS. They show `certificate` until `XdsServer.renew` gives another one."""
     certificate: Certificate | None = None
     streams_max: int = 1000
+    acls: bool = False
+    """True if ACLs are enabled."""
     request_bytes_max: int = 4 * 1024 * 1024
     keepalive_interval_s: float = defaults.GRPC_KEEPALIVE_INTERVAL_S
     keepalive_timeout_s: float = defaults.GRPC_KEEPALIVE_TIMEOUT_S
@@ -50,12 +53,13 @@ class XdsServer:
     def __init__(self, config: XdsConfig, watch: Watch, turns: Turns | None = None) -> None:
         """`turns` shares the event loop's time with the rest of the agent."""
         self._config = config
-        self.shared = Streams(watch, Turns() if turns is None else turns, config.streams_max)
+        slots = StreamSlots(config.streams_max, acls=config.acls)
+        self.shared = Streams(watch, Turns() if turns is None else turns, slots)
         handler, options = self._handler(), self._options()
         self._plain = Ports(config.binds, handler, options)
         self._secure = Ports(config.tls_binds, handler, options)
         self._streams = 0
-        """Includes the streams that have no place yet, because their token is being checked."""
+        """Includes the streams that have no slot yet, because their token is being checked."""
 
     @property
     def pushes(self) -> int:

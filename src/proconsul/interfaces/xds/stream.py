@@ -24,8 +24,8 @@ from proconsul.drivers.slices import in_slices
 from proconsul.drivers.turns import Turns, budget_s, client
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.resources import Resource, ResourceSet
-from proconsul.interfaces.xds.places import Places
 from proconsul.interfaces.xds.requests import request_steps
+from proconsul.interfaces.xds.stream_slots import StreamSlots
 from proconsul.interfaces.xds.subscriptions import Refusal, Request, Response, Subscriptions
 from proconsul.rpc.table import Cost
 from proconsul.util.errors import ProconsulError, WireError
@@ -56,9 +56,9 @@ closed when the proxy goes away. For the empty id, it only checks the token and 
 class Streams:
     """The state that all streams of one server share."""
 
-    def __init__(self, watch: Watch, turns: Turns, streams_max: int) -> None:
+    def __init__(self, watch: Watch, turns: Turns, slots: StreamSlots) -> None:
         self.watch, self.turns = watch, turns
-        self.places = Places(streams_max)
+        self.slots = slots
         self.first_requests = FairSlots(FIRST_REQUESTS_AT_ONCE, of_client=FIRST_REQUESTS_OF_CLIENT)
         self.names_bytes = 0
         """The memory of the names that all streams have subscribed to."""
@@ -87,22 +87,22 @@ class Stream:
         """Serves until one side ends the stream. Returns the status and the text that say why."""
         if (denial := await self._denial()) is not None:
             return grpc.StatusCode.PERMISSION_DENIED, denial
-        places, token = self._shared.places, self._token()
+        slots, token = self._shared.slots, self._token()
         try:
             async with asyncio.timeout(None) as lease:
                 displace = partial(lease.reschedule, 0.0)
                 try:
-                    if places.take(token, displace):
+                    if slots.take(token, displace):
                         return await self._serve()
                 finally:
-                    places.give_back(token, displace)
+                    slots.release(token, displace)
         except TimeoutError:
             log.warning(
                 "disconnecting proxy %s, because its token has too many streams", self._proxy_id
             )
         return (
             grpc.StatusCode.RESOURCE_EXHAUSTED,
-            f"this agent serves {places.count} proxies already",
+            f"this agent serves {slots.count} proxies already",
         )
 
     async def _serve(self) -> tuple[grpc.StatusCode, str]:

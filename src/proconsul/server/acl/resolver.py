@@ -33,7 +33,6 @@ from proconsul.util.throttle import News
 
 log = logging.getLogger("proconsul.acl")
 
-"""The secret of the token for requests without one."""
 ROOTS = frozenset({"allow", "deny", "manage"})
 """Names of default policies, never secrets."""
 ENTRIES_MAX = 10_240

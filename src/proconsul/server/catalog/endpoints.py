@@ -216,11 +216,13 @@ class Catalog:
 
     def endpoints(self) -> list[Endpoint]:
         """All of `Catalog` except for gateways."""
-        limited = self._context.writers.limited
-        register = limited(self._context.large_values.in_turn(self.register, _text_bytes))
+        with_limit = self._context.writers.with_limit
+        register = with_limit(self._context.large_values.in_turn(self.register, _text_bytes))
         return [
             Endpoint(METHODS["Catalog.Register"], Cost.WRITE, register),
-            Endpoint(METHODS["Catalog.Deregister"], Cost.WRITE, limited(self.deregister), _of_node),
+            Endpoint(
+                METHODS["Catalog.Deregister"], Cost.WRITE, with_limit(self.deregister), _of_node
+            ),
             Endpoint(
                 METHODS["Catalog.ListDatacenters"],
                 Cost.POINT,

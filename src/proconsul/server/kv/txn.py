@@ -58,20 +58,20 @@ class Txn:
     async def apply(self, request: TxnRequest, call: Call) -> TxnResponse:
         encoded: dict[int, Raw] = {}
         checked = await self._all_checked(_bounded(request.ops), encoded)
-        # Filtering the results may take long, so other large writes must not wait for that.
+        # The turn ends before the results are filtered, because filtering may take long.
         async with self._context.large_values.turn(_value_bytes(request)):
             if not call.authorizer.is_unrestricted():
                 await self._context.settled(MessageType.TXN, request)
             prepared, errors = self._prepared(checked, call.authorizer)
             if errors:
                 return TxnResponse(None, errors)
-            answer = await self._executed(request, prepared, encoded)
+            answer = await self._execute(request, prepared, encoded)
         if answer.errors:
             return TxnResponse(None, _numbered(answer.errors, prepared))
         allowed = _allowed(answer.results, call.authorizer, "is done, but ")
         return TxnResponse(await self._context.turns.run(allowed))
 
-    async def _executed(
+    async def _execute(
         self, request: TxnRequest, prepared: dict[int, TxnOp], encoded: dict[int, Raw]
     ) -> Outcome:
         """Executes the prepared operations. It does not suspend before it proposes them."""
@@ -191,7 +191,7 @@ class Txn:
 
     def endpoints(self) -> list[Endpoint]:
         """All of `Txn`."""
-        apply = self._context.writers.limited(self.apply, _may_be_long)
+        apply = self._context.writers.with_limit(self.apply, _may_be_long)
         return [
             Endpoint(METHODS["Txn.Apply"], Cost.WRITE, apply),
             Endpoint(METHODS["Txn.Read"], Cost.ROWS, self.read),

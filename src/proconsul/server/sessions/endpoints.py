@@ -176,7 +176,7 @@ def sessions(context: ServerContext) -> Subject:
         Endpoint(
             METHODS["Session.Apply"],
             Cost.WRITE,
-            context.writers.limited(sessions.apply),
+            context.writers.with_limit(sessions.apply),
             _of_somebody,
         ),
         Endpoint(METHODS["Session.Get"], Cost.POINT, sessions.get),

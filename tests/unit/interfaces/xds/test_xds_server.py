@@ -212,7 +212,7 @@ def test_one_token_cannot_keep_the_proxies_of_another_out(sends_request: bool) -
 
         oldest = await connected("greedy")
         newest = await connected("greedy", asks=sends_request)
-        await until(lambda: server.shared.places.used == 2)
+        await until(lambda: server.shared.slots.used == 2)
         honest = await connected("honest")
         full = (grpc.StatusCode.RESOURCE_EXHAUSTED, "this agent serves 2 proxies already")
         assert await status_of(newest) == full
@@ -220,7 +220,20 @@ def test_one_token_cannot_keep_the_proxies_of_another_out(sends_request: bool) -
             assert await status_of(await connected(token, asks=False)) == full
         oldest.cancel()
         honest.cancel()
-        await until(lambda: server.shared.places.used == 0)
+        await until(lambda: server.shared.slots.used == 0)
+
+    run(scenario, streams_max=2, acls=True)
+
+
+def test_without_acls_an_invented_token_displaces_no_proxy() -> None:
+    async def scenario(_server: XdsServer, _source: Source, dial: Dial) -> None:
+        proxies = [dial(), dial()]
+        for proxy in proxies:
+            await proxy.write(request(proxy_id="gw"))
+            await proxy.read()
+        stranger = dial(metadata=((xds_stream.TOKEN_KEY, "invented"),))
+        assert (await status_of(stranger))[0] is grpc.StatusCode.RESOURCE_EXHAUSTED
+        assert all(proxy.cancel() for proxy in proxies), "they were still connected"
 
     run(scenario, streams_max=2)
 

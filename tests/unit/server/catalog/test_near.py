@@ -71,12 +71,15 @@ def test_updates_beyond_the_limit_are_refused_and_invented_nodes_get_half_of_it(
         coord = far("", number / 1000).coord
         server.call("Coordinate.Update", co.CoordinateUpdateRequest(node=f"n{number}", coord=coord))
     server.call("Coordinate.Update", co.CoordinateUpdateRequest(node="n0", coord=far("", 9).coord))
-    server.call("Coordinate.Update", co.CoordinateUpdateRequest(node="a", coord=far("", 9).coord))
+    for number in range(COORDINATE_BATCH * COORDINATE_BATCHES_MAX // 2 + 1):
+        server.call("Catalog.Register", registration(node=f"real{number}"))
+        update = co.CoordinateUpdateRequest(node=f"real{number}", coord=far("", 9).coord)
+        server.call("Coordinate.Update", update)
 
     async def flush() -> None:
         flushing = asyncio.ensure_future(server.subjects["catalog"].loops["coordinates"]())
         async with asyncio.timeout(10):
-            while "number_discarded=3" not in caplog.text:  # noqa: ASYNC110 - a line of the log
+            while "number_discarded=4\n" not in caplog.text:  # noqa: ASYNC110 - a line of the log
                 await asyncio.sleep(0)
         flushing.cancel()
 
