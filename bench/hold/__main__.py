@@ -50,6 +50,10 @@ ROOT = Path(__file__).parents[2]
 OURS = (sys.executable, "-m", "proconsul.cli.main")
 CONSUL = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))
 GROWTH_MB_MAX = 2048
+_LEGEND = """\
+ms: the longest wait of the honest client. +MB: the largest growth of an agent.
+lost: the leadership, members that were declared failed, or requests of the honest client.
+answers: what the hostile client got. It may be refused, and gets 404 for keys that it may not read."""
 SCENARIOS = (
     *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *RPC_ENDPOINTS, *DNS_QUESTIONS,
     *LARGE_COMMANDS, *AGENT_REQUESTS, *TLS_HANDSHAKES, *XDS_REQUESTS, *HOSTILE_PEERS, *GOSSIP_MESSAGES,
@@ -202,6 +206,7 @@ def main() -> int:
         default=[],
         help="only requests whose name contains this; repeatable",
     )
+    parser.add_argument("--list", action="store_true", help="print the names of the requests")
     parser.add_argument("--short", action="store_true", help="a choice of them, for tests")
     parser.add_argument("--tries", type=int, default=3, help="of a request whose pause is too long")
     parser.add_argument("--alone", action="store_true", help="without Consul beside")
@@ -214,6 +219,16 @@ def main() -> int:
         if any(text in scenario.name for text in options.only or [""])
         and (scenario.short or not options.short)
     ]
+    if options.list:
+        print("\n".join(scenario.name for scenario in scenarios))
+        return 0
+    if not scenarios:
+        parser.error("no request has such a name; --list shows all names")
+    if os.geteuid():
+        print(
+            "without root, the leader gets no higher priority, so pauses are longer",
+            file=sys.stderr,
+        )
     limit = Limit(options.limit_ms / 1e3, options.tries)
     ours = run("proconsul", OURS, scenarios, options.scale, limit)
     theirs: Sequence[Outcome] = ()
@@ -221,7 +236,17 @@ def main() -> int:
         once = Limit(limit.pause_s, tries=1)
         theirs = run("Consul", (options.consul,), scenarios, options.scale, once)
     report(scenarios, ours, theirs)
-    return 0 if all(one.holds(limit.pause_s) for one in ours) else 1
+    failed = [
+        scenario.name
+        for scenario, outcome in zip(scenarios, ours, strict=True)
+        if not outcome.holds(limit.pause_s)
+    ]
+    print(
+        f"\n{_LEGEND}\n\n{len(ours) - len(failed)} of {len(ours)} held within {options.limit_ms:g} ms"
+    )
+    for name in failed:
+        print(f"did not hold: {name}")
+    return 1 if failed else 0
 
 
 if __name__ == "__main__":
