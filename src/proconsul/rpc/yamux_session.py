@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import NamedTuple
@@ -37,6 +38,9 @@ log = logging.getLogger("proconsul.rpc")
 
 CONTROL_BACKLOG_BYTES = 4 * 1024 * 1024
 """If a peer reads nothing but makes us answer (pings, resets), it is disconnected beyond this."""
+DATA_BACKLOG_BYTES, SHORT_DATA_BYTES = 1024 * 1024, 4096
+"""While this much waits for the connection, streams hold their data back. The windows of a few dozen streams
+would otherwise exceed `CONTROL_BACKLOG_BYTES`. Short data are held back only at twice that amount."""
 LARGE_READ_BYTES = 128 * 1024
 """After a read of this size, a session waits for its turn, so that few such reads happen in one turn."""
 ENDED_AT_ONCE = 16
@@ -86,6 +90,11 @@ class YamuxSession:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self._flush_scheduled = False
+        self._queued = 0
+        """The bytes that waited for the connection at the last flush, and the data that were sent since."""
+        self._held_back: dict[int, None] = {}
+        """The IDs of the streams that wait until fewer bytes are queued, the oldest first."""
+        self._relieving: asyncio.Task[None] | None = None
         self._arm()
         stream.attach(self)
 
@@ -172,6 +181,23 @@ class YamuxSession:
 
     # -- used by the streams
 
+    def send(self, stream_id: int, data: bytes | memoryview) -> int:
+        """Sends as much as the stream's window and the connection allow, and returns the number of bytes.
+
+        The stream's `window_opened` is called when it may send more. Raises `SessionClosedError`.
+        """
+        queued = self._queued
+        if queued > DATA_BACKLOG_BYTES and (
+            len(data) > SHORT_DATA_BYTES or queued > 2 * DATA_BACKLOG_BYTES
+        ):
+            self._held_back[stream_id] = None
+            if self._relieving is None or self._relieving.done():
+                self._relieving = self._loop.create_task(self._relieve())
+            return 0
+        sent = self.core.send(stream_id, data)
+        self._queued += sent
+        return sent
+
     def flush(self) -> None:
         """Writes the bytes that the core has produced."""
         if not self.core.has_output:
@@ -181,7 +207,12 @@ class YamuxSession:
         except StreamError as error:
             self._handle(self.core.connection_lost(str(error)))
             return
-        if self.lower.write_buffer_size > CONTROL_BACKLOG_BYTES:
+        self._queued = self.lower.write_buffer_size
+        if self._queued > CONTROL_BACKLOG_BYTES:
+            log.error(
+                "closing an RPC connection whose peer does not read: from=%s",
+                host_port(self.peer.address),
+            )
             self.abort()
 
     def flush_soon(self) -> None:
@@ -216,9 +247,25 @@ class YamuxSession:
     def forget(self, stream_id: int) -> None:
         """Forgets a stream that has been closed on our side."""
         self._streams.pop(stream_id, None)
+        self._held_back.pop(stream_id, None)
         self._can_open.wake()
 
     # -- inner workings
+
+    async def _relieve(self) -> None:
+        """Lets the waiting streams send, one in each turn of the loop. Ends with the connection."""
+        with suppress(StreamError):
+            while self._held_back:
+                self.flush()
+                await self.lower.drain()
+                if self.closed or not self._held_back:
+                    return
+                self._queued = self.lower.write_buffer_size
+                stream_id = next(iter(self._held_back))
+                del self._held_back[stream_id]
+                if (stream := self._streams.get(stream_id)) is not None:
+                    stream.window_opened()
+                await asyncio.sleep(0)
 
     def _catch_up(self) -> None:
         """Handles frames that were left over, since each turn of the loop handles a limited number."""

@@ -149,7 +149,7 @@ class YamuxStream:
             self._backlog.append(memoryview(data))
             return
         try:
-            sent = self._session.core.send(self.stream_id, data)
+            sent = self._session.send(self.stream_id, data)
         except SessionClosedError as error:
             raise StreamError(str(error)) from error
         if sent < len(data):
@@ -197,7 +197,7 @@ class YamuxStream:
         """Sends as much as the window now allows."""
         while self._backlog:
             data = self._backlog[0]
-            sent = self._session.core.send(self.stream_id, data)
+            sent = self._session.send(self.stream_id, data)
             if sent < len(data):
                 self._backlog[0] = data[sent:]
                 return

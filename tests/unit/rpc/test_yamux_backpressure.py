@@ -1,0 +1,52 @@
+"""Many long answers do not break the connection that they share with other calls."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack
+
+import uvloop
+
+from proconsul.drivers import tcp
+from proconsul.rpc.yamux_session import CONTROL_BACKLOG_BYTES, YamuxSession
+from proconsul.rpc.yamux_stream import YamuxStream
+from proconsul.testing.waiting import until
+
+STREAMS, ANSWER = 200, bytes(range(256)) * 1200
+
+
+def test_a_slow_reader_gets_all_answers_and_a_short_one_overtakes_them() -> None:
+    async def main(stack: AsyncExitStack) -> None:
+        accepted, sessions = list[YamuxStream](), list[YamuxSession]()
+
+        async def serve(stream: tcp.TcpStream) -> None:
+            sessions.append(YamuxSession(stream, client=False, on_stream=accepted.append))
+            await sessions[0].wait_closed()
+
+        server = tcp.Server(serve)
+        stack.push_async_callback(server.aclose)
+        await server.start("127.0.0.1", 0)
+        connection = await tcp.connect(server.address, asyncio.get_running_loop().time() + 30)
+        client = YamuxSession(connection, client=True)
+        stack.callback(client.abort)
+        *long, short = [await client.open_stream() for _ in range(STREAMS + 1)]
+        await until(lambda: len(accepted) == STREAMS + 1)
+
+        connection.pause_reading()
+        for stream in accepted[:-1]:
+            stream.write_nowait(ANSWER)
+        accepted[-1].write_nowait(b"short")
+        await asyncio.sleep(0)
+        assert sessions[0].lower.write_buffer_size < CONTROL_BACKLOG_BYTES
+        connection.resume_reading()
+
+        assert await short.read() == b"short"
+        assert connection.bytes_received < STREAMS * len(ANSWER) / 4
+        for stream in long:
+            assert await stream.read_exactly(len(ANSWER)) == ANSWER
+
+    async def run() -> None:
+        async with AsyncExitStack() as stack, asyncio.timeout(60):
+            await main(stack)
+
+    uvloop.run(run())
