@@ -358,7 +358,7 @@ def test_of_too_many_unread_answers_those_go_that_are_taken_most_slowly() -> Non
 
         await ask()
         await until(lambda: len(server._unsent) == 1)
-        (first,) = server._unsent
+        (first,) = server._unsent._held
         await until(lambda: first._outgoing.busy)
         reader, writer = await ask()
         await until(lambda: len(world.requests) == 2)
