@@ -92,20 +92,22 @@ def _sessions(target: Target) -> str:
     return f"{made}, then {_deregister(target, 'large')}"
 
 
-def _locks(target: Target) -> str:
+def _lock_keys(target: Target) -> str:
+    """Locks many of the writer's keys. Returns their session, whose end deletes them."""
     owner = {"Node": "node-0", "NodeChecks": [], "Behavior": "delete"}
     session = target.cluster.ask("PUT", "/v1/session/create", owner, host=target.leader)["ID"]
-    keys = (f"{session}/{number}" for number in range(_LOCKS))
+    keys = (f"{OWN_KEYS}{session}/{number}" for number in range(_LOCKS))
     _write(target, ({"KV": {"Verb": "lock", "Key": key, "Session": session}} for key in keys))
-    return _put(target, f"/v1/session/destroy/{session}", {})
+    return str(session)
+
+
+def _locks(target: Target) -> str:
+    return _put(target, f"/v1/session/destroy/{_lock_keys(target)}", {})
 
 
 def _rolled_back(target: Target) -> str:
     """Each transaction releases all locks and then fails. Another client must still be able to write."""
-    owner = {"Node": "node-0", "NodeChecks": [], "Behavior": "delete"}
-    session = target.cluster.ask("PUT", "/v1/session/create", owner, host=target.leader)["ID"]
-    keys = (f"{OWN_KEYS}{number}" for number in range(_LOCKS))
-    _write(target, ({"KV": {"Verb": "lock", "Key": key, "Session": session}} for key in keys))
+    session = _lock_keys(target)
     failing = [{"KV": {"Verb": verb, "Key": OWN_KEYS}} for verb in ("delete-tree", "check-index")]
     requests = [("PUT", "/v1/txn", json.dumps(failing).encode())] * 60
     with ThreadPoolExecutor(1) as pool:

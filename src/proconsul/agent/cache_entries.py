@@ -24,8 +24,8 @@ ENTRIES_MAX = 10_000
 ENTRIES_PER_CLIENT_MAX = 128
 BYTES_MAX = 128 << 20
 """The estimated size of all questions and answers when they are encoded."""
-_SAMPLE = 8
-"""How many rows of an answer are measured."""
+_SAMPLE, _TEXT_SAMPLE = 8, 256
+"""How many rows of an answer are measured, and how many items of a list of texts."""
 _FIELD_BYTES = 12
 """The usual size of the name of a field, with the headers of msgpack."""
 
@@ -149,7 +149,7 @@ def question_bytes(request: Any) -> int:
 
 
 def _estimated_bytes(value: Any, sample: int = _SAMPLE) -> int:
-    """Estimates the encoded size. Lists within lists share the `sample` of rows that are looked at.
+    """Estimates the encoded size from `sample` rows. Nested lists get a smaller sample.
 
     Nothing is encoded, since one row may repeat the tags of its service in a thousand checks.
     """
@@ -162,7 +162,8 @@ def _estimated_bytes(value: Any, sample: int = _SAMPLE) -> int:
     if not isinstance(value, dict | list | tuple) or not value:
         return 1
     if isinstance(value, list) and isinstance(value[0], str):  # tags differ much in size
-        return sum(len(item) + 1 for item in value if isinstance(item, str))
+        stride = 1 + len(value) // _TEXT_SAMPLE
+        return stride * sum(len(item) + 1 for item in value[::stride] if isinstance(item, str))
     count = min(len(value), sample)
     if isinstance(value, dict):
         rows = list(chain.from_iterable(islice(value.items(), count)))

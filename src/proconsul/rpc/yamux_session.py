@@ -40,7 +40,8 @@ CONTROL_BACKLOG_BYTES = 4 * 1024 * 1024
 """If a peer reads nothing but makes us answer (pings, resets), it is disconnected beyond this."""
 DATA_BACKLOG_BYTES, SHORT_DATA_BYTES = 1024 * 1024, 4096
 """While this much waits for the connection, streams hold their data back. The windows of a few dozen streams
-would otherwise exceed `CONTROL_BACKLOG_BYTES`. Short data are held back only at twice that amount."""
+would otherwise exceed `CONTROL_BACKLOG_BYTES`. Writes of up to `SHORT_DATA_BYTES` wait only at
+twice that backlog."""
 LARGE_READ_BYTES = 128 * 1024
 """After a read of this size, a session waits for its turn, so that few such reads happen in one turn."""
 ENDED_AT_ONCE = 16

@@ -298,6 +298,21 @@ def test_a_long_tag_counts_wherever_it_stands(monkeypatch: pytest.MonkeyPatch) -
     run(test)
 
 
+def test_of_a_million_tags_only_a_few_are_measured() -> None:
+    measured = list[str]()
+
+    class Tag(str):
+        __slots__ = ()
+
+        def __len__(self) -> int:  # type: ignore[explicit-override]  # only counts the calls
+            measured.append(self)
+            return 9
+
+    size = cache_entries._estimated_bytes({"web": [Tag()] * 1_000_000})
+    assert size == pytest.approx(10_000_000, rel=0.01)
+    assert len(measured) <= 256
+
+
 def test_an_answer_is_measured_without_encoding_it() -> None:
     checks = [HealthCheck(service_tags=["x" * 60_000])] * 1024
 

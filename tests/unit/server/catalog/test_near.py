@@ -79,8 +79,10 @@ def test_updates_beyond_the_limit_are_refused_and_invented_nodes_get_half_of_it(
     async def flush() -> None:
         flushing = asyncio.ensure_future(server.subjects["catalog"].loops["coordinates"]())
         async with asyncio.timeout(10):
-            while "number_discarded=4\n" not in caplog.text:  # noqa: ASYNC110 - a line of the log
+            while "number_discarded" not in caplog.text:  # noqa: ASYNC110 - a line of the log
                 await asyncio.sleep(0)
         flushing.cancel()
 
     asyncio.run(flush())
+    (report,) = [line for line in caplog.messages if "number_discarded" in line]
+    assert report.endswith("number_discarded=4"), "three invented nodes and one real node"
