@@ -39,6 +39,9 @@ THRESHOLDS = (2000, 0, 0)
 dozen requests in progress hold fewer than 2,000 objects, so they cause no run."""
 BUSY_S = 0.02
 """The CPU time between two checks of `collect_while_busy`."""
+UNCHECKED_MAX = 3 * THRESHOLDS[0]
+"""How many new objects `collect_while_busy` tolerates. Two hundred writes in progress hold fewer, and
+collecting for their sake would take 5% of a leader's time."""
 _OLDEST = 2
 _STATM = "/proc/self/statm"
 
@@ -111,7 +114,7 @@ async def collect_while_busy() -> None:
             signal.setitimer(signal.ITIMER_VIRTUAL, BUSY_S)
             await due.wait()
             due.clear()
-            if _new_objects() > THRESHOLDS[0]:
+            if _new_objects() > UNCHECKED_MAX:
                 gc.collect()
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)

@@ -15,7 +15,7 @@ from proconsul.drivers.time_limit import TimeLimit
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.expansion import charge_answer
 from proconsul.rpc.yamux_session import YamuxSession
-from proconsul.rpc.yamux_stream import YamuxStream
+from proconsul.rpc.yamux_stream import YamuxStream, write_message
 from proconsul.util.errors import RemoteError, WireError
 from proconsul.wire.netrpc import PART_BYTES, encode_request, response_decoder
 
@@ -48,7 +48,7 @@ class RpcClientStream(Generic[S]):
         sent = False
         try:
             if len(body) <= PART_BYTES:
-                self.stream.write_nowait(encode_request(method, self._seq, body))
+                write_message(self.stream, method, encode_request(method, self._seq, body))
             else:
                 self.stream.write_nowait(encode_request(method, self._seq, b""))
                 self.stream.write_nowait(body)

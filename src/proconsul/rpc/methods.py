@@ -202,6 +202,7 @@ _METHODS = (
 )
 
 METHODS: dict[str, Method] = {method.name: method for method in _METHODS}
+WRITES = frozenset(method.name for method in _METHODS if not method.is_read)
 
 
 def request_bytes_max(method: str) -> int:

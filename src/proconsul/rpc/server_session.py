@@ -17,7 +17,7 @@ from proconsul.drivers.stream import PeerInfo, PushStream
 from proconsul.rpc import methods
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
-from proconsul.rpc.yamux_stream import YamuxStream
+from proconsul.rpc.yamux_stream import YamuxStream, write_message
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.metrics import Metrics
@@ -129,7 +129,7 @@ class RpcServerSession:
         body = parts[0] if len(parts) == 1 else await joined(parts)
         parts.clear()
         answer = await self._answer(request.method, request.seq, body)
-        self._stream.write_nowait(answer[0])
+        write_message(self._stream, request.method, answer[0])
         if len(answer) > 1 or self._stream.write_paused:
             await self._send_rest(answer)
         return True

@@ -28,6 +28,7 @@ from proconsul.core.yamux.session import (
     YamuxConfig,
 )
 from proconsul.drivers.buffer import StreamError, WaiterSet
+from proconsul.drivers.burst import Burst
 from proconsul.drivers.stream import PeerInfo, PushStream
 from proconsul.drivers.turns import Crowd
 from proconsul.drivers.unfinished import Unfinished
@@ -44,6 +45,8 @@ would otherwise exceed `CONTROL_BACKLOG_BYTES`. Writes of up to `SHORT_DATA_BYTE
 twice that backlog."""
 LARGE_READ_BYTES = 128 * 1024
 """After a read of this size, a session waits for its turn, so that few such reads happen in one turn."""
+CORKED_S, CORKED_MAX = 0.01, 16
+"""How long corked messages may wait for others, and how many of them are sent without further waiting."""
 ENDED_AT_ONCE = 16
 """How many streams of a closed session are ended in one call."""
 
@@ -90,7 +93,9 @@ class YamuxSession:
         self._over = WaiterSet()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
-        self._flush_scheduled = False
+        self._flush_scheduled = self._is_corked = False
+        self._corked = Burst(CORKED_S, self._loop.time)
+        """The messages since the last flush, as long as all of them may wait."""
         self._queued = 0
         """The bytes that waited for the connection at the last flush, and the data that were sent since."""
         self._held_back: dict[int, None] = {}
@@ -160,10 +165,11 @@ class YamuxSession:
     # -- Receiver, called by the stream below
 
     def data_received(self, data: bytes) -> None:
+        corked_pieces = self.core.output_pieces if self._is_corked else 0
         events = self.core.receive(data, self._loop.time())
         if events:
             self._handle(events)
-        if self.core.has_output:
+        if self.core.output_pieces > corked_pieces:
             self.flush()
         is_flooded = self._crowd is not None and len(data) >= LARGE_READ_BYTES
         if (self.core.behind or is_flooded) and not self._catching_up:
@@ -201,6 +207,7 @@ class YamuxSession:
 
     def flush(self) -> None:
         """Writes the bytes that the core has produced."""
+        self._is_corked = False
         if not self.core.has_output:
             return
         try:
@@ -218,9 +225,19 @@ class YamuxSession:
 
     def flush_soon(self) -> None:
         """Flushes at the end of this turn of the loop, together with what is written until then."""
+        self._is_corked = False
         if not self._flush_scheduled:
             self._flush_scheduled = True
             self._loop.call_soon(self._flush_now)
+
+    def flush_after_burst(self) -> None:
+        """Flushes once no more messages follow each other closely. Any other flush takes them along."""
+        if self._is_corked:
+            self._corked.count += 1
+        elif not self._flush_scheduled:
+            self.flush_soon()
+            self._is_corked = True
+            self._corked.begin()
 
     def account(self, unfinished: int, busy: int) -> None:
         """Adds to the bytes that a stream keeps. Negative numbers mean that it keeps less."""
@@ -286,8 +303,11 @@ class YamuxSession:
                 self.lower.resume_reading()
 
     def _flush_now(self) -> None:
-        self._flush_scheduled = False
-        self.flush()
+        if self._is_corked and self._corked.count < CORKED_MAX and self._corked.continues():
+            self._loop.call_soon(self._flush_now)
+        else:
+            self._flush_scheduled = False
+            self.flush()
 
     def _handle(self, events: list[Event]) -> None:
         streams = self._streams

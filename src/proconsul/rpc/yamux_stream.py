@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from proconsul.core.yamux.session import SessionClosedError
 from proconsul.drivers.buffer import ReceiveBuffer, StreamError, WaiterSet, again
-from proconsul.drivers.stream import PeerInfo, Receiver
+from proconsul.drivers.stream import PeerInfo, PushStream, Receiver
+from proconsul.rpc.methods import WRITES
 
 if TYPE_CHECKING:
     from proconsul.rpc.yamux_session import YamuxSession
@@ -141,7 +142,8 @@ class YamuxStream:
     async def read_unhandled(self, handle: Callable[[bytes], bool], limit: int) -> bytes:
         return await self._buffer.read_unhandled(handle, limit)
 
-    def write_nowait(self, data: bytes) -> None:
+    def write_nowait(self, data: bytes, *, corked: bool = False) -> None:
+        """With `corked`, the data may wait a few milliseconds for those of other streams, like `TCP_CORK`."""
         self._check()
         if not data:
             return
@@ -154,6 +156,9 @@ class YamuxStream:
             raise StreamError(str(error)) from error
         if sent < len(data):
             self._backlog.append(memoryview(data)[sent:])
+        elif corked:
+            self._session.flush_after_burst()
+            return
         self._session.flush_soon()
 
     @property
@@ -216,6 +221,16 @@ class YamuxStream:
         if not self._closed:
             self._received -= count
             self._session.account(-count, 0)
-        self._session.core.consumed(self.stream_id, count)
-        if self._session.core.has_output:
+        if self._session.core.consumed(self.stream_id, count):
             self._session.flush_soon()
+
+
+def write_message(stream: PushStream, method: str, message: bytes) -> None:
+    """Writes a request for `method`, or its answer. Raises `StreamError`.
+
+    Those of writes are corked, so that they reach Raft together. A read never waits for other calls.
+    """
+    if method in WRITES and isinstance(stream, YamuxStream):
+        stream.write_nowait(message, corked=True)
+    else:
+        stream.write_nowait(message)

@@ -10,6 +10,7 @@ stops at 1,024 levels).
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import msgpack
@@ -36,10 +37,15 @@ def pack(value: object) -> bytes:
 
     Maps keep their order, so that the fields of Go's structs are in the declared order.
     """
-    packed: bytes = msgpack.Packer(
+    return packer()(value)
+
+
+def packer() -> Callable[[object], bytes]:
+    """Returns a function like `pack`, which is faster for many values. Only one thread may use it."""
+    encode: Callable[[object], bytes] = msgpack.Packer(
         use_bin_type=False, unicode_errors="surrogateescape", buf_size=_FIRST_BUFFER_BYTES
-    ).pack(value)
-    return packed
+    ).pack
+    return encode
 
 
 def unpack(data: bytes | memoryview, *, items_max: int = _ITEMS_MAX) -> Any:

@@ -10,7 +10,7 @@ and `configuration.go`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from enum import IntEnum
 from functools import cache, lru_cache, partial
 from typing import Any, Final, TypeVar
@@ -19,7 +19,7 @@ from msgspec import Struct, field
 
 from proconsul.util.errors import WireError
 from proconsul.util.naming import go_name
-from proconsul.wire.msgpack import as_bytes, as_text, as_uint, pack, unpack, unpack_small
+from proconsul.wire.msgpack import as_bytes, as_text, as_uint, pack, packer, unpack, unpack_small
 
 PROTOCOL_VERSION: Final = 3
 PROTOCOL_VERSION_MIN: Final = 0
@@ -340,6 +340,12 @@ def _members(data: bytes) -> Any:
 def encode_entry(entry: Entry) -> bytes:
     """Returns one encoded entry, for a log store."""
     return pack(_entry_fields(entry))
+
+
+def encode_entries(entries: Iterable[Entry]) -> dict[int, bytes]:
+    """Returns the result of `encode_entry` for each entry, by index."""
+    encode = packer()
+    return {entry.index: encode(_entry_fields(entry)) for entry in entries}
 
 
 def decode_entry(data: bytes | memoryview) -> Entry:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Protocol
 from proconsul.core.raft.types import RaftError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from proconsul.wire.raft import Entry
 
@@ -101,15 +101,15 @@ class Log:
 
     def slice(self, first: int, last: int, count_max: int, bytes_max: int) -> tuple[Entry, ...]:
         """Returns entries from `first` to `last`: at least one, and no more than both limits allow."""
+        last, tail = min(last, first + count_max - 1), self._tail
+        source: Iterator[Entry]
+        if tail and (offset := tail[0].index) <= first and last <= self.last_index:
+            source = map(tail.__getitem__, range(first - offset, last - offset + 1))
+        else:
+            source = map(self.get, range(first, last + 1))
         entries: list[Entry] = []
-        size, tail = 0, self._tail
-        tail_first = tail[0].index if tail else last + 1
-        for index in range(first, min(last, first + count_max - 1) + 1):
-            entry = (
-                tail[index - tail_first]
-                if tail_first <= index <= self.last_index
-                else self.get(index)
-            )
+        size = 0
+        for entry in source:
             size += len(entry.data)
             if entries and size > bytes_max:
                 break

@@ -191,16 +191,21 @@ class Session:
             self._out.append(bytes(data) if count == len(data) else bytes(data[:count]))
         return count
 
-    def consumed(self, stream_id: int, count: int) -> None:
-        """Reports that the application has read `count` bytes. Extends the window once half of it is used."""
+    def consumed(self, stream_id: int, count: int) -> bool:
+        """Reports that the application has read `count` bytes.
+
+        Extends the window once half of it is used, and returns True if it did.
+        """
         stream = self._streams.get(stream_id)
         if stream is None or self.failure is not None:
-            return
+            return False
         stream.unreported += count
-        if stream.unreported >= self.config.window // 2 and not stream.fin_received:
-            stream.receive_window += stream.unreported
-            self._frame(wire.WINDOW_UPDATE, 0, stream_id, stream.unreported)
-            stream.unreported = 0
+        if stream.unreported < self.config.window // 2 or stream.fin_received:
+            return False
+        stream.receive_window += stream.unreported
+        self._frame(wire.WINDOW_UPDATE, 0, stream_id, stream.unreported)
+        stream.unreported = 0
+        return True
 
     def end(self, stream_id: int) -> None:
         """Closes our side of the stream."""
@@ -284,6 +289,11 @@ class Session:
     @property
     def has_output(self) -> bool:
         return bool(self._out)
+
+    @property
+    def output_pieces(self) -> int:
+        """The number of headers and bodies that `take_output` would return."""
+        return len(self._out)
 
     def take_output(self) -> bytes:
         """Returns the bytes to write to the connection."""

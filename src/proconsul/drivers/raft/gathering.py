@@ -11,10 +11,11 @@ import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+from proconsul.drivers.burst import Burst
 from proconsul.drivers.raft.requests import Proposal
 
 GATHER_S = 0.02
-"""How long a proposal may wait for others, as long as each turn of the event loop brings more."""
+"""How long a proposal may wait for others, as long as more of them keep coming."""
 SIBLINGS_MIN, SIBLINGS_S = 5, 0.005
 """A batch waits up to `SIBLINGS_S` while at least `SIBLINGS_MIN` earlier entries are uncommitted and they
 outnumber it. The disks are busy with those entries, so waiting costs little."""
@@ -31,16 +32,15 @@ class Gathering:
         self._submit, self._uncommitted = submit, uncommitted
         self._loop = asyncio.get_running_loop()
         self.proposals: list[Proposal] = []
-        self._began = 0.0
-        """When the oldest waiting proposal was added."""
-        self._seen = 0
-        """The number of proposals when `_flush` last ran."""
+        self._burst = Burst(GATHER_S, self._loop.time)
         self._holders = 0
 
     def add(self, proposal: Proposal) -> None:
         """Queues `proposal`. It is submitted later, after all earlier ones."""
-        if not self.proposals:
-            self._seen, self._began = 1, self._loop.time()
+        if self.proposals:
+            self._burst.count += 1
+        else:
+            self._burst.begin()
             self._loop.call_soon(self._flush)
         self.proposals.append(proposal)
 
@@ -55,11 +55,10 @@ class Gathering:
             self._flush()
 
     def _flush(self) -> None:
-        count, waited_s = len(self.proposals), self._loop.time() - self._began
+        count, waited_s = len(self.proposals), self._loop.time() - self._burst.began
         if self._holders or not count:
             return
-        has_grown, self._seen = count > self._seen, count
-        if has_grown and waited_s < GATHER_S:
+        if self._burst.continues():
             self._loop.call_soon(self._flush)
         elif waited_s < SIBLINGS_S and self._uncommitted() >= max(SIBLINGS_MIN, count + 1):
             self._loop.call_later(_POLL_S, self._flush)

@@ -21,7 +21,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from proconsul.drivers.raft.records import DamagedError
-from proconsul.wire.raft import Entry, encode_entry
+from proconsul.wire.raft import Entry, encode_entries
 
 FILE_BYTES = 4 << 20
 BATCH_BYTES_MAX = 48 << 10
@@ -102,7 +102,7 @@ class Journal:
         """
         if sum(len(entry.data) for entry in entries) > BATCH_BYTES_MAX:
             return False  # checked first, because encoding copies the entries twice
-        encoded = {entry.index: encode_entry(entry) for entry in entries}
+        encoded = encode_entries(entries)
         payload = _join(encoded)
         if (
             len(payload) > BATCH_BYTES_MAX
@@ -147,9 +147,7 @@ def _checksum(generation: int, number: int, payload: bytes) -> int:
 
 
 def _join(encoded: dict[int, bytes]) -> bytes:
-    return b"".join(
-        part for index, data in encoded.items() for part in (_ENTRY.pack(index, len(data)), data)
-    )
+    return b"".join([_ENTRY.pack(index, len(data)) + data for index, data in encoded.items()])
 
 
 def _split(payload: bytes) -> dict[int, bytes]:

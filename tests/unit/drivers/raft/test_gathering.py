@@ -78,3 +78,16 @@ def test_nothing_is_submitted_during_a_restore() -> None:
         assert leader.batches == [(3, pytest.approx(1))]
 
     virtual_time.run(scenario())
+
+
+def test_a_turn_without_proposals_does_not_split_a_batch() -> None:
+    async def scenario() -> None:
+        leader = Leader()
+        for _ in range(4):
+            leader.propose(2)
+            await asyncio.sleep(0)
+            await asyncio.sleep(0)
+        await asyncio.sleep(1)
+        assert [size for size, _ in leader.batches] == [8]
+
+    virtual_time.run(scenario())
