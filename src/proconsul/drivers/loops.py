@@ -85,7 +85,13 @@ class EventLoop:
                     break  # noqa: ASYNC104 - cancelled before `work` began; otherwise it would have ended
                 self.post(cancel)
         if not cancelled:
-            return ended.result().result()
+            try:
+                return ended.result().result()
+            finally:
+                # The task keeps its error, whose traceback refers to this frame. That cycle would keep
+                # all data of the failed work until the daily garbage collection.
+                tasks.clear()
+                del ended
         if not tasks:
             work.close()
         elif ended.done() and not ended.result().cancelled():

@@ -22,6 +22,7 @@ from proconsul.federation.names import NodeNameError, split_wan_name
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError
+from proconsul.util.throttle import Throttle
 from proconsul.wire.memberlist_packet import PACKET_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -38,6 +39,9 @@ WRITE_S = 10.0
 QUEUE_PACKETS = 128
 """For each member. Beyond this, the oldest are dropped, as in a full socket buffer."""
 PEERS_MAX = 4096
+DIALS_MAX = 128
+"""How many members may wait for a packet connection. A ping can name any member as its source, and each
+answer then starts a TLS handshake."""
 
 _LENGTH = struct.Struct(">I")
 
@@ -61,6 +65,9 @@ class WanTransport:
         self._unreached: set[str] = set()
         self._scope = TaskScope("wan-transport")
         self._peers: dict[str, _PacketPeer] = {}
+        self._dialling: set[str] = set()
+        """The names in `_peers` that have had no connection yet."""
+        self._throttle = Throttle()
         self._on_packet: Callable[[bytes, Address], None] | None = None
         self._on_stream: Callable[[Stream], Awaitable[None]] | None = None
 
@@ -96,14 +103,22 @@ class WanTransport:
             return
         peer = self._peers.get(node)
         if peer is None:
-            if len(self._peers) >= PEERS_MAX:
-                log.error("packet for %s dropped: already %d WAN peers", node, PEERS_MAX)
+            if len(self._peers) >= PEERS_MAX or len(self._dialling) >= DIALS_MAX:
+                self._log_dropped(node)
                 return
             to = Destination(datacenter, short, address)
             peer = _PacketPeer(to, self._dialer, self._metrics, lambda ok: self._reached(node, ok))
             self._peers[node] = peer
+            self._dialling.add(node)
             _ = self._scope.spawn(f"packets/{node}", self._run_peer(node, peer))
         peer.queue.put_nowait(data)
+
+    def _log_dropped(self, node: str) -> None:
+        if self._throttle.take(asyncio.get_running_loop().time()) is not None:
+            log.error(
+                "packet for %s dropped: already %d WAN peers, of which %d are being dialled",
+                node, len(self._peers), len(self._dialling),
+            )  # fmt: skip
 
     def _is_direct(self, datacenter: str) -> bool:
         if datacenter == self._datacenter:
@@ -115,8 +130,10 @@ class WanTransport:
             await peer.run()
         finally:
             del self._peers[node]
+            self._dialling.discard(node)
 
     def _reached(self, node: str, ok: bool) -> None:
+        self._dialling.discard(node)
         if not ok:
             if len(self._unreached) < PEERS_MAX:
                 self._unreached.add(node)

@@ -7,16 +7,17 @@ meantime. A million keys must take no more than a second or two, so keys have a 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
+from typing import Any
 
 import msgpack
 import msgspec
 
 from proconsul.domain.acl.legacy import ACL, ACLBootstrap, token_of
-from proconsul.domain.base import decode
 from proconsul.domain.catalog import RegisterRequest
 from proconsul.domain.config_entries.messages import open_request
 from proconsul.domain.connect import CAConfiguration, CAConsulProviderState, CARoot
 from proconsul.domain.coordinate import NodeCoordinate
+from proconsul.domain.decode_steps import AT_ONCE_BYTES_MAX, decode_answer
 from proconsul.domain.federation import FederationStateRequest
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
@@ -52,26 +53,33 @@ def load(pieces: Iterable[bytes]) -> Generator[None, None, tuple[Tables, Chunker
     Raises `FsmError` if it is damaged, truncated or has a record of unknown type.
     """
     tables, chunker = Tables(), Chunker()
-    tx = Transaction(tables, 0, preserve=True)
-    groups = _records(pieces)
     try:
-        tx.index = decode(next(groups)[0], Header).last_index
-        for records in groups:
-            _keys(tx, [record for record in records if record[0] == MessageType.KVS])
-            others = [record for record in records if record[0] != MessageType.KVS]
-            for done, record in enumerate(others, 1):
-                if record[0] == MessageType.CHUNKING_STATE:
-                    chunker.load(record[1:])
-                else:
-                    yield from _restore(tx, record[0], record[1:])
-                if done % ROWS_PER_STEP == 0:
-                    yield
-            yield from tx.forget()
-            tx.touched.clear()
-            yield
-    except (WireError, StateError) as error:
+        yield from _load(Transaction(tables, 0, preserve=True), chunker, _records(pieces))
+    except (WireError, StateError, FsmError) as error:
+        yield from tables.release()  # the traceback would keep the rows, and then free them at once
+        if isinstance(error, FsmError):
+            raise
         raise FsmError(f"snapshot cannot be restored: {error}") from error
     return tables, chunker
+
+
+def _load(tx: Transaction, chunker: Chunker, groups: Iterator[list[bytes]]) -> Steps[None]:
+    while not (first := next(groups)):
+        yield
+    tx.index = (yield from decode_answer(first[0], Header)).last_index
+    for records in groups:
+        yield from _keys(tx, [record for record in records if record[0] == MessageType.KVS])
+        others = [record for record in records if record[0] != MessageType.KVS]
+        for done, record in enumerate(others, 1):
+            if record[0] == MessageType.CHUNKING_STATE:
+                chunker.load(record[1:])
+            else:
+                yield from _restore(tx, record[0], record[1:])
+            if done % ROWS_PER_STEP == 0:
+                yield
+        yield from tx.forget()
+        tx.touched.clear()
+        yield
 
 
 def entry_kinds(pieces: Iterable[bytes]) -> set[str]:
@@ -85,54 +93,44 @@ def entry_kinds(pieces: Iterable[bytes]) -> set[str]:
 
 
 def _records(pieces: Iterable[bytes]) -> Iterator[list[bytes]]:
-    """First the header, alone; then the records, each a type byte and a value, in groups.
+    """Yields the header alone, and then groups of records, each a type byte and a value.
 
-    A type byte is a number in msgpack too, so the whole is a row of values whose ends one pass finds.
+    A type byte is a number in msgpack too, so the whole is a row of values whose ends one pass finds. While
+    a record spans several pieces, it yields an empty group for each, so that the caller can pause.
     """
-    rest, header, more = b"", True, iter(pieces)
-    while True:
-        # Reading twice as much each time keeps it cheap to look through a long record again.
-        wanted = 2 * len(rest)
-        gathered = [rest]
-        size = len(rest)
-        while (piece := next(more, None)) is not None:
-            gathered.append(piece)
-            size += len(piece)
-            if size > wanted:
-                break
-        data = b"".join(gathered)
-        unpacker = msgpack.Unpacker(max_buffer_size=max(len(data), 1))
-        unpacker.feed(data)
-        skip, tell = unpacker.skip, unpacker.tell
-        start = 0
-        records: list[bytes] = []
+    unpacker = msgpack.Unpacker(max_buffer_size=0)
+    skip, tell = unpacker.skip, unpacker.tell
+    begun: list[bytes] = []  # the parts of the next record that were in earlier pieces
+    offset = record_offset = 0  # of the piece, and of that record
+    for piece in pieces:
+        unpacker.feed(piece)
+        start, records = 0, list[bytes]()
         try:
-            while start < len(data):
-                if not header:
-                    if data[start] > _TYPE_MAX:
-                        raise FsmError(f"Unrecognized msg type {data[start]}")
+            while start < len(piece):
+                is_header = not record_offset
+                if not is_header and not begun:
+                    if piece[start] > _TYPE_MAX:
+                        raise FsmError(f"Unrecognized msg type {piece[start]}")
                     skip()
                 skip()
-                end = tell()
-                records.append(data[start:end])
-                start = end
-                if header or len(records) == STEP_RECORDS:
-                    header = False
+                record_offset = tell()
+                record, start = piece[start : record_offset - offset], record_offset - offset
+                if begun:
+                    record, begun = b"".join((*begun, record)), []
+                records.append(record)
+                if is_header or len(records) == STEP_RECORDS:
                     yield records
                     records = []
         except msgpack.OutOfData:
-            pass
+            begun.append(piece[start:])
         except (ValueError, TypeError, OverflowError, RecursionError) as error:
             raise WireError(f"malformed msgpack: {str(error)[:160]}") from error
-        if records:
-            yield records
-        rest = data[start:]
-        if piece is None:
-            if rest or header:
-                raise FsmError("snapshot is truncated")
-            return
-        if len(rest) > _VALUE_BYTES_MAX:
+        yield records
+        offset += len(piece)
+        if offset - record_offset > _VALUE_BYTES_MAX:
             raise FsmError(f"snapshot has a record of more than {_VALUE_BYTES_MAX} bytes")
+    if begun or not record_offset:
+        raise FsmError("snapshot is truncated")
 
 
 _TYPE_MAX = 0x7F
@@ -140,15 +138,17 @@ _TYPE_MAX = 0x7F
 _decode_entry = msgspec.msgpack.Decoder(DirEntry).decode
 
 
-def _keys(tx: Transaction, records: list[bytes]) -> None:
+def _keys(tx: Transaction, records: list[bytes]) -> Steps[None]:
     """Inserts rows of the key-value store together, which is much faster than one by one."""
     rows: dict[str, DirEntry] = {}
     for record in records:
         body = record[1:]
         try:
-            row = _decode_entry(body)
+            row = _decode_entry(body) if len(body) <= AT_ONCE_BYTES_MAX else None
         except (msgspec.MsgspecError, UnicodeDecodeError):
-            row = decode(body, DirEntry)
+            row = None
+        if row is None:
+            row = yield from decode_answer(body, DirEntry)
         rows[row.key] = row
     if rows:
         tx.raise_to(KVS, max(row.modify_index for row in rows.values()))
@@ -163,91 +163,79 @@ def _restore(tx: Transaction, number: int, body: bytes) -> Steps[None]:
         type_ = MessageType(number)
     except ValueError:
         raise FsmError(f"Unrecognized msg type {number}") from None
-    if type_ in _IN_STEPS:
-        yield from _IN_STEPS[type_](tx, body)
-    elif type_ in _RESTORERS:
-        _RESTORERS[type_](tx, body)
+    if type_ in _ROWS:
+        row_type, insert = _ROWS[type_]
+        insert(tx, (yield from decode_answer(body, row_type)))
+    elif type_ is MessageType.REGISTER:
+        request = yield from decode_answer(body, RegisterRequest)
+        yield from catalog.ensure_registration(tx, request)
+    elif type_ is MessageType.COORDINATE_BATCH_UPDATE:
+        rows = yield from decode_answer(body, list[NodeCoordinate])
+        for row in rows:
+            coordinates.insert(tx, row)
+            if tx.is_due(1):
+                yield
+        tx.raise_to(COORDINATES, tx.index)
+    elif type_ is MessageType.CONFIG_ENTRY:
+        yield from config_entries.restore(tx, body)
+    elif type_ in TABLES:
+        TABLES[type_].restore(tx, body)
     else:
         raise FsmError(f"snapshot has a record of type {type_.name}, which cannot be restored")
 
 
-def _register(tx: Transaction, body: bytes) -> Steps[None]:
-    return catalog.ensure_registration(tx, decode(body, RegisterRequest))
-
-
-def _tombstone(tx: Transaction, body: bytes) -> None:
-    row = decode(body, DirEntry)
+def _tombstone(tx: Transaction, row: DirEntry) -> None:
     kv.add_tombstone(tx, row.key, row.modify_index)
 
 
-def _session(tx: Transaction, body: bytes) -> None:
-    row = decode(body, Session)
+def _session(tx: Transaction, row: Session) -> None:
     sessions.insert(tx, row)
     tx.raise_to(SESSIONS, row.modify_index)
 
 
-def _coordinates(tx: Transaction, body: bytes) -> None:
-    for row in decode(body, list[NodeCoordinate]):
-        coordinates.insert(tx, row)
-    tx.raise_to(COORDINATES, tx.index)
+def _legacy_token(tx: Transaction, row: ACL) -> None:
+    TOKENS.insert(tx, token_of(row))
 
 
-def _legacy_token(tx: Transaction, body: bytes) -> None:
-    TOKENS.insert(tx, token_of(decode(body, ACL)))
+def _legacy_bootstrap(tx: Transaction, row: ACLBootstrap) -> None:
+    tx.bump(BOOTSTRAP, row.modify_index)
 
 
-def _legacy_bootstrap(tx: Transaction, body: bytes) -> None:
-    tx.bump(BOOTSTRAP, decode(body, ACLBootstrap).modify_index)
+def _autopilot(tx: Transaction, row: AutopilotConfig) -> None:
+    tx.put(tx.t.autopilot, "", row)
 
 
-def _autopilot(tx: Transaction, body: bytes) -> None:
-    tx.put(tx.t.autopilot, "", decode(body, AutopilotConfig))
-
-
-def _ca_root(tx: Transaction, body: bytes) -> None:
-    row = decode(body, CARoot)
+def _ca_root(tx: Transaction, row: CARoot) -> None:
     connect.insert_root(tx, row)
     tx.raise_to(CA_ROOTS, row.modify_index)
 
 
-def _ca_provider(tx: Transaction, body: bytes) -> None:
-    row = decode(body, CAConsulProviderState)
+def _ca_provider(tx: Transaction, row: CAConsulProviderState) -> None:
     tx.put(tx.t.ca_provider_states, row.id, row)
     tx.raise_to(CA_PROVIDER, row.modify_index)
 
 
-def _ca_config(tx: Transaction, body: bytes) -> None:
-    connect.restore_config(tx, decode(body, CAConfiguration))
-
-
-def _federation(tx: Transaction, body: bytes) -> None:
-    row = decode(body, FederationStateRequest).state
-    if row is None:
+def _federation(tx: Transaction, request: FederationStateRequest) -> None:
+    if (row := request.state) is None:
         raise FsmError("snapshot has an empty federation state")
     federation.insert(tx, row)
     tx.raise_to(FEDERATION_STATES, row.modify_index)
 
 
-def _index(tx: Transaction, body: bytes) -> None:
-    entry = decode(body, IndexEntry)
+def _index(tx: Transaction, entry: IndexEntry) -> None:
     tx.bump(entry.key, entry.value)
 
 
-_IN_STEPS: dict[MessageType, Callable[[Transaction, bytes], Steps[None]]] = {
-    MessageType.REGISTER: _register,
-    MessageType.CONFIG_ENTRY: config_entries.restore,
+_ROWS: dict[MessageType, tuple[type, Callable[[Transaction, Any], None]]] = {
+    MessageType.TOMBSTONE: (DirEntry, _tombstone),
+    MessageType.SESSION: (Session, _session),
+    MessageType.AUTOPILOT: (AutopilotConfig, _autopilot),
+    MessageType.CONNECT_CA: (CARoot, _ca_root),
+    MessageType.CONNECT_CA_PROVIDER_STATE: (CAConsulProviderState, _ca_provider),
+    MessageType.CONNECT_CA_CONFIG: (CAConfiguration, connect.restore_config),
+    MessageType.FEDERATION_STATE: (FederationStateRequest, _federation),
+    MessageType.INDEX: (IndexEntry, _index),
+    MessageType.ACL: (ACL, _legacy_token),
+    MessageType.ACL_BOOTSTRAP: (ACLBootstrap, _legacy_bootstrap),
 }
-_RESTORERS: dict[MessageType, Callable[[Transaction, bytes], None]] = {
-    MessageType.TOMBSTONE: _tombstone,
-    MessageType.SESSION: _session,
-    MessageType.COORDINATE_BATCH_UPDATE: _coordinates,
-    MessageType.AUTOPILOT: _autopilot,
-    MessageType.CONNECT_CA: _ca_root,
-    MessageType.CONNECT_CA_PROVIDER_STATE: _ca_provider,
-    MessageType.CONNECT_CA_CONFIG: _ca_config,
-    MessageType.FEDERATION_STATE: _federation,
-    MessageType.INDEX: _index,
-    MessageType.ACL: _legacy_token,
-    MessageType.ACL_BOOTSTRAP: _legacy_bootstrap,
-    **{record: table.restore for record, table in TABLES.items()},
-}
+"""The records that have one row: its type, and the function that inserts it."""

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import threading
+import weakref
+from contextlib import suppress
 
 from proconsul.drivers.loops import EventLoop, LoopThread
 
@@ -47,3 +50,25 @@ def test_a_caller_who_is_cancelled_does_not_wait_for_a_loop_that_has_ended() -> 
         assert caller.cancelled()
 
     asyncio.run(run())
+
+
+def test_work_that_failed_is_freed_without_the_garbage_collector() -> None:
+    held = weakref.WeakSet[asyncio.Event]()
+
+    async def fail(value: asyncio.Event) -> None:
+        held.add(value)
+        await asyncio.sleep(0)
+        raise ValueError("refused")
+
+    async def main() -> None:
+        thread = LoopThread("test")
+        with suppress(ValueError):
+            await thread.run(fail(asyncio.Event()))
+        await thread.stop()
+
+    gc.disable()
+    try:
+        asyncio.run(main())
+        assert not held
+    finally:
+        gc.enable()

@@ -229,6 +229,20 @@ def test_members_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     with_transport(test)
 
 
+def test_only_so_many_members_are_dialled_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(wan_transport, "DIALS_MAX", 2)
+
+    async def test(it: Fixture) -> None:
+        for number in range(4):
+            it.transport.send_packet(f"s{number}.dc2", NOWHERE, b"x")
+        await until(lambda: it.transport.connections() >= 2)
+        it.transport.send_packet("later.dc2", NOWHERE, b"x")
+        await until(lambda: it.transport.connections() >= 3)
+        assert [to.node for to, _ in it.dialer.dialled] == ["s0", "s1", "later"]
+
+    with_transport(test)
+
+
 def test_streams_go_by_gateway() -> None:
     async def test(it: Fixture) -> None:
         stream = await it.transport.open_stream("*.dc2", NOWHERE, soon())

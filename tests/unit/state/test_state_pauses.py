@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import sys
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -20,10 +21,13 @@ from proconsul.domain.config_entries.kinds import (
 )
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.config_entries.normal import normalize
+from proconsul.domain.decode_steps import AT_ONCE_BYTES_MAX
 from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.kv import DirEntry, KVSRequest
 from proconsul.domain.messages import MessageType, encode_command
+from proconsul.server.fsm import RESTORE_CHUNK
 from proconsul.state import config_graph
+from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
 from proconsul.testing.durations import assert_brief
 from proconsul.util.steps import Steps, finished
@@ -250,3 +254,31 @@ def test_the_garbage_collector_does_not_visit_the_copy_with_which_a_query_begins
     steps = query(fsm.store.catalog)
     next(steps)
     assert not any(type(rows) is list and len(rows) == 5003 for rows in gc.get_objects())
+
+
+def test_the_error_of_a_damaged_snapshot_keeps_none_of_its_rows() -> None:
+    blocks = sys.getallocatedblocks()
+    with pytest.raises(FsmError, match="Unrecognized") as raised:
+        Fsm().restore([*_pieces(), b"\x7f\x80"])
+    assert raised.tb is not None
+    assert sys.getallocatedblocks() - blocks < KEYS // 2
+
+
+def _array(count: int, item: bytes) -> bytes:
+    return b"\xdd" + count.to_bytes(4, "big") + item * count
+
+
+@pytest.mark.parametrize(
+    "record",
+    [
+        bytes((MessageType.COORDINATE_BATCH_UPDATE,)) + _array(100_000, b"\x80"),
+        bytes((MessageType.REGISTER,)) + b"\x82\xa4Node\xa1n\xa1X" + _array(2_000_000, b"\x80"),
+        bytes((MessageType.KVS,)) + b"\x82\xa3Key\xa1\xff\xa1X" + _array(1_000_000, b"\x80"),
+    ],
+    ids=["coordinates", "an unknown field", "a key that is no UTF-8"],
+)
+def test_a_long_record_of_a_snapshot_is_read_in_steps(record: bytes) -> None:
+    data = b"\x80" + record
+    pieces = [data[at : at + RESTORE_CHUNK] for at in range(0, len(data), RESTORE_CHUNK)]
+    steps = sum(1 for _ in Fsm().restore_steps(pieces))
+    assert steps > len(data) // AT_ONCE_BYTES_MAX

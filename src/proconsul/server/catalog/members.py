@@ -21,7 +21,7 @@ from proconsul.server.catalog import reconcile
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.raft_members import RaftMembers
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import ROWS_PER_STEP, chosen
+from proconsul.util.steps import ROWS_PER_STEP, chosen, mapped
 
 log = logging.getLogger("proconsul.server")
 
@@ -35,9 +35,14 @@ class MemberReconciler:
         self._context, self._lan = context, lan
         self._raft_members = RaftMembers(context.config, raft, lan)
         self._changed: Channel[tuple[Member, bool]] = Channel(QUEUE_MEMBERS, Overflow.DROP_OLDEST)
+        self._spellings = reconcile.Spellings()
 
     def changed(self, member: Member, *, reaped: bool) -> None:
         """Queues a member that joined, failed, left, or was reaped."""
+        if reaped:
+            self._spellings.discard(member.name)
+        else:
+            self._spellings.add(member.name)
         self._changed.put_nowait((member, reaped))
 
     async def run(self) -> None:
@@ -56,6 +61,7 @@ class MemberReconciler:
     async def _compare_all(self, *, reap: bool) -> None:
         context = self._context
         members = self._lan.members()
+        await in_slices(mapped(members, lambda member: self._spellings.add(member.name)))
         succeeded = await in_slices(reconcile.succeeded_names(members, context.store))
         for number, member in enumerate(members, 1):
             if number % ROWS_PER_STEP == 0 or member.tags.get("role") == "consul":
@@ -77,7 +83,8 @@ class MemberReconciler:
         return self._lan.member(name) is not None
 
     async def _is_renamed(self, name: str) -> bool:
-        return await in_slices(reconcile.is_renamed(name, self._lan.members()))
+        namesakes = filter(None, map(self._lan.member, self._spellings.of(name)))
+        return await in_slices(reconcile.is_renamed(name, namesakes))
 
     async def _work_off(self, period_s: float) -> None:
         deadline = asyncio.get_running_loop().time() + period_s

@@ -68,6 +68,30 @@ def live_owner(node_id: str, members: Iterable[Member]) -> Steps[Member | None]:
     return owners[0] if owners else None
 
 
+class Spellings:
+    """Finds names that differ only in case. It is an index, because thousands may fail together."""
+
+    def __init__(self) -> None:
+        self._names: dict[str, set[str]] = {}
+        """The names that are not in lower case, by their lower case."""
+
+    def add(self, name: str) -> None:
+        """Notes the name of a member."""
+        if (lower := name.lower()) != name:
+            self._names.setdefault(lower, set()).add(name)
+
+    def discard(self, name: str) -> None:
+        """Forgets the name of a member that was reaped."""
+        names = self._names.get(name.lower(), set())
+        names.discard(name)
+        if not names:
+            self._names.pop(name.lower(), None)
+
+    def of(self, name: str) -> list[str]:
+        """Returns the name in lower case, and all its other spellings that were added."""
+        return [name.lower(), *self._names.get(name.lower(), ())]
+
+
 def is_renamed(name: str, members: Iterable[Member]) -> Steps[bool]:
     """Returns True if the catalog's row for a member that is gone belongs to one that is alive.
 

@@ -570,6 +570,18 @@ def test_without_encryption_nobody_can_make_up_any_number_of_members(
     assert len(machine.nodes) > 300
 
 
+def test_answers_are_limited_once_many_members_are_known(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(membership, "STRANGERS_MAX", 5)
+    monkeypatch.setattr(membership, "STRANGERS_PER_S", 0)
+    machine, _ = _alone()
+    for count in (10, 100):
+        sid = machine.join("x1", ("10.0.0.9", 7946), 101.0)
+        machine.stream_connected(sid, 101.0)
+        machine.stream_data(sid, _strangers(count), 101.0)
+        _run(machine)
+    assert len(machine.nodes) == 1 + 10 + 5
+
+
 def test_whom_we_ask_may_tell_us_of_everybody(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(membership, "STRANGERS_MAX", 5)
     machine, _ = _alone()

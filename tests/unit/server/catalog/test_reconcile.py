@@ -171,3 +171,12 @@ def test_what_became_of_a_name_in_other_letters_is_no_matter_of_the_live_node() 
     alive, gone = _server("web-1"), _member("WEB-1", {}, MemberStatus.LEFT)
     assert finished(reconcile.is_renamed(gone.name, [gone, alive]))
     assert not finished(reconcile.is_renamed(gone.name, [gone, _server("web-2")]))
+
+
+def test_names_that_differ_only_in_case_are_found_until_they_are_reaped() -> None:
+    spellings = reconcile.Spellings()
+    for name in ("Web-1", "WEB-1", "web-1", "Web-2"):
+        spellings.add(name)
+    assert sorted(spellings.of("Web-1")) == ["WEB-1", "Web-1", "web-1"]
+    spellings.discard("WEB-1")
+    assert spellings.of("web-1") == ["web-1", "Web-1"]

@@ -253,7 +253,7 @@ class Membership:
     def merge(self, rows: Iterable[NodeRow], now: float, *, asked: bool = True) -> int:
         """Merges a peer's table. Returns the number of rows that may have changed our table.
 
-        `asked` is True if we requested the table. Nodes that are dead there become suspect here.
+        With `asked`, it may introduce any number of nodes. Nodes that are dead there become suspect here.
         """
         me, nodes, news = self._config.name, self.nodes, 0
         self._asked = asked
@@ -282,6 +282,14 @@ class Membership:
                 self.suspect(Suspect(row.incarnation, row.name, me), now)
         self._asked = False
         return news
+
+    @property
+    def is_crowded(self) -> bool:
+        """True if the limit of new nodes also applies to tables that we request from now on.
+
+        An invented member is asked like any other, and could answer with new names each time.
+        """
+        return len(self.nodes) >= STRANGERS_MAX
 
     def _has_room(self, now: float) -> bool:
         """Returns True if an unsolicited message may introduce another unknown node.

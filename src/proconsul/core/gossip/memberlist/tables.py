@@ -48,7 +48,7 @@ class Tables:
             error = yield from self._refusal(message.rows)
         if error is not None:
             return error
-        cost = 0
+        cost, asked = 0, asked and not self._membership.is_crowded
         for portion in _portions(message.rows, _MERGED_PER_CALL):
             cost += len(portion) + _NEWS_FACTOR * self._membership.merge(
                 portion, self.now, asked=asked
