@@ -14,7 +14,7 @@ QUIET_TURNS = 3
 
 
 class Burst:
-    """The events since the last `begin`. Add 1 to `count` for each further one."""
+    """Tracks one burst. Call `begin` for the first event, and add 1 to `count` for each later one."""
 
     __slots__ = ("_clock", "_quiet_turns", "_seconds_max", "_seen", "began", "count")
 
@@ -32,7 +32,7 @@ class Burst:
     def continues(self) -> bool:
         """Returns True if more events are likely to come. Call it once in each turn of the loop.
 
-        A single event is no burst, and no burst lasts longer than `seconds_max`.
+        A single event is not a burst, and no burst lasts longer than `seconds_max`.
         """
         self._quiet_turns = 0 if self.count > self._seen else self._quiet_turns + 1
         self._seen = self.count

@@ -40,8 +40,8 @@ dozen requests in progress hold fewer than 2,000 objects, so they cause no run."
 BUSY_S = 0.02
 """The CPU time between two checks of `collect_while_busy`."""
 UNCHECKED_MAX = 3 * THRESHOLDS[0]
-"""How many new objects `collect_while_busy` tolerates. Two hundred writes in progress hold fewer, and
-collecting for their sake would take 5% of a leader's time."""
+"""`collect_while_busy` collects only above this number of new objects. Writes on 128 connections stay below
+it. A lower limit cost a leader 5% of its time."""
 _OLDEST = 2
 _STATM = "/proc/self/statm"
 

@@ -13,6 +13,7 @@ import asyncio
 import logging
 import struct
 from collections.abc import Awaitable, Callable
+from operator import countOf
 from typing import TYPE_CHECKING
 
 from proconsul.drivers.channel import Channel, Overflow
@@ -39,9 +40,9 @@ WRITE_S = 10.0
 QUEUE_PACKETS = 128
 """For each member. Beyond this, the oldest are dropped, as in a full socket buffer."""
 PEERS_MAX = 4096
-DIALS_MAX = 128
-"""How many members may wait for a packet connection. A ping can name any member as its source, and each
-answer then starts a TLS handshake."""
+DIALS_MAX, DIALS_OF_DATACENTER_MAX = 256, 32
+"""How many members may wait for their first packet connection, in total and in one datacenter. A ping can
+name any member as its source, and each answer then starts a TLS handshake."""
 
 _LENGTH = struct.Struct(">I")
 
@@ -65,8 +66,8 @@ class WanTransport:
         self._unreached: set[str] = set()
         self._scope = TaskScope("wan-transport")
         self._peers: dict[str, _PacketPeer] = {}
-        self._dialling: set[str] = set()
-        """The names in `_peers` that have had no connection yet."""
+        self._dialling: dict[str, str] = {}
+        """The names in `_peers` that have had no connection yet, with their datacenters."""
         self._throttle = Throttle()
         self._on_packet: Callable[[bytes, Address], None] | None = None
         self._on_stream: Callable[[Stream], Awaitable[None]] | None = None
@@ -103,20 +104,28 @@ class WanTransport:
             return
         peer = self._peers.get(node)
         if peer is None:
-            if len(self._peers) >= PEERS_MAX or len(self._dialling) >= DIALS_MAX:
+            if not self._has_room(datacenter):
                 self._log_dropped(node)
                 return
             to = Destination(datacenter, short, address)
             peer = _PacketPeer(to, self._dialer, self._metrics, lambda ok: self._reached(node, ok))
             self._peers[node] = peer
-            self._dialling.add(node)
+            self._dialling[node] = datacenter
             _ = self._scope.spawn(f"packets/{node}", self._run_peer(node, peer))
         peer.queue.put_nowait(data)
+
+    def _has_room(self, datacenter: str) -> bool:
+        return (
+            len(self._peers) < PEERS_MAX
+            and len(self._dialling) < DIALS_MAX
+            and countOf(self._dialling.values(), datacenter) < DIALS_OF_DATACENTER_MAX
+        )
 
     def _log_dropped(self, node: str) -> None:
         if self._throttle.take(asyncio.get_running_loop().time()) is not None:
             log.error(
-                "packet for %s dropped: already %d WAN peers, of which %d are being dialled",
+                "packet for %s dropped: already %d WAN peers, of which %d are being dialled; "
+                "check the mesh gateways with `proconsul federation status`",
                 node, len(self._peers), len(self._dialling),
             )  # fmt: skip
 
@@ -130,10 +139,10 @@ class WanTransport:
             await peer.run()
         finally:
             del self._peers[node]
-            self._dialling.discard(node)
+            self._dialling.pop(node, None)
 
     def _reached(self, node: str, ok: bool) -> None:
-        self._dialling.discard(node)
+        self._dialling.pop(node, None)
         if not ok:
             if len(self._unreached) < PEERS_MAX:
                 self._unreached.add(node)

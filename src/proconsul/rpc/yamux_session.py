@@ -46,7 +46,7 @@ twice that backlog."""
 LARGE_READ_BYTES = 128 * 1024
 """After a read of this size, a session waits for its turn, so that few such reads happen in one turn."""
 CORKED_S, CORKED_MAX = 0.01, 16
-"""How long corked messages may wait for others, and how many of them are sent without further waiting."""
+"""Corked messages wait at most `CORKED_S`, and are sent as soon as there are `CORKED_MAX` of them."""
 ENDED_AT_ONCE = 16
 """How many streams of a closed session are ended in one call."""
 
@@ -95,7 +95,7 @@ class YamuxSession:
         self._timer_at = 0.0
         self._flush_scheduled = self._is_corked = False
         self._corked = Burst(CORKED_S, self._loop.time)
-        """The messages since the last flush, as long as all of them may wait."""
+        """Counts the corked messages since the last flush. It is valid only while `_is_corked` is True."""
         self._queued = 0
         """The bytes that waited for the connection at the last flush, and the data that were sent since."""
         self._held_back: dict[int, None] = {}
@@ -231,7 +231,7 @@ class YamuxSession:
             self._loop.call_soon(self._flush_now)
 
     def flush_after_burst(self) -> None:
-        """Flushes once no more messages follow each other closely. Any other flush takes them along."""
+        """Flushes when the current burst of messages ends. Any earlier flush sends them, too."""
         if self._is_corked:
             self._corked.count += 1
         elif not self._flush_scheduled:

@@ -143,7 +143,7 @@ class YamuxStream:
         return await self._buffer.read_unhandled(handle, limit)
 
     def write_nowait(self, data: bytes, *, corked: bool = False) -> None:
-        """With `corked`, the data may wait a few milliseconds for those of other streams, like `TCP_CORK`."""
+        """Queues `data`. If `corked` is True, it may wait for data of other streams, as with `TCP_CORK`."""
         self._check()
         if not data:
             return
@@ -228,7 +228,7 @@ class YamuxStream:
 def write_message(stream: PushStream, method: str, message: bytes) -> None:
     """Writes a request for `method`, or its answer. Raises `StreamError`.
 
-    Those of writes are corked, so that they reach Raft together. A read never waits for other calls.
+    Requests and answers of `WRITES` are corked, so that they travel in groups. Other calls never wait.
     """
     if method in WRITES and isinstance(stream, YamuxStream):
         stream.write_nowait(message, corked=True)

@@ -95,13 +95,13 @@ def entry_kinds(pieces: Iterable[bytes]) -> set[str]:
 def _records(pieces: Iterable[bytes]) -> Iterator[list[bytes]]:
     """Yields the header alone, and then groups of records, each a type byte and a value.
 
-    A type byte is a number in msgpack too, so the whole is a row of values whose ends one pass finds. While
+    A type byte is also a msgpack number, so a snapshot is a sequence of values that one pass can split. While
     a record spans several pieces, it yields an empty group for each, so that the caller can pause.
     """
     unpacker = msgpack.Unpacker(max_buffer_size=0)
     skip, tell = unpacker.skip, unpacker.tell
     begun: list[bytes] = []  # the parts of the next record that were in earlier pieces
-    offset = record_offset = 0  # of the piece, and of that record
+    offset = record_offset = 0  # where the piece and the next record begin in the snapshot
     for piece in pieces:
         unpacker.feed(piece)
         start, records = 0, list[bytes]()
@@ -238,4 +238,4 @@ _ROWS: dict[MessageType, tuple[type, Callable[[Transaction, Any], None]]] = {
     MessageType.ACL: (ACL, _legacy_token),
     MessageType.ACL_BOOTSTRAP: (ACLBootstrap, _legacy_bootstrap),
 }
-"""The records that have one row: its type, and the function that inserts it."""
+"""Maps each record type that holds one row to the row's class and its insert function."""

@@ -99,6 +99,8 @@ LIMITS = [
     ("Open files", "65,536", "drivers.open_files:AGENT_FILES", 65_536),
     ("Answers on streams", "64 MiB", "drivers.gossip.pump:UNREAD_BYTES_MAX", 64 * MIB),
     ("A gossip packet", "128", "federation.wan_transport:QUEUE_PACKETS", 128),
+    ("First dials for gossip", "32", "federation.wan_transport:DIALS_OF_DATACENTER_MAX", 32),
+    ("First dials for gossip", "256", "federation.wan_transport:DIALS_MAX", 256),
     ("An idle connection for gossip", "2 minutes", "federation.wan_transport:IDLE_S", 120),
 ]
 

@@ -229,16 +229,19 @@ def test_members_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     with_transport(test)
 
 
-def test_only_so_many_members_are_dialled_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(wan_transport, "DIALS_MAX", 2)
+def test_dials_are_limited_for_each_datacenter_and_in_total(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(wan_transport, "DIALS_MAX", 3)
+    monkeypatch.setattr(wan_transport, "DIALS_OF_DATACENTER_MAX", 2)
 
-    async def test(it: Fixture) -> None:
-        for number in range(4):
-            it.transport.send_packet(f"s{number}.dc2", NOWHERE, b"x")
-        await until(lambda: it.transport.connections() >= 2)
-        it.transport.send_packet("later.dc2", NOWHERE, b"x")
-        await until(lambda: it.transport.connections() >= 3)
-        assert [to.node for to, _ in it.dialer.dialled] == ["s0", "s1", "later"]
+    async def test(fixture: Fixture) -> None:
+        for name in ("a.dc2", "b.dc2", "c.dc2", "d.dc3", "e.dc4"):
+            fixture.transport.send_packet(name, NOWHERE, b"x")
+        await until(lambda: fixture.transport.connections() >= 3)
+        fixture.transport.send_packet("later.dc2", NOWHERE, b"x")
+        await until(lambda: fixture.transport.connections() >= 4)
+        assert [to.node for to, _ in fixture.dialer.dialled] == ["a", "b", "d", "later"]
 
     with_transport(test)
 

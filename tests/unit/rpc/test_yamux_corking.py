@@ -70,11 +70,21 @@ def run(scenario: Callable[[Link], Awaitable[None]]) -> None:
         ("KVS.Get", 2, True),
     ],
 )
-def test_only_a_few_writes_wait_for_more(method: str, count: int, is_sent_at_once: bool) -> None:
+def test_writes_wait_unless_alone_or_enough(method: str, count: int, is_sent_at_once: bool) -> None:
     async def scenario(link: Link) -> None:
         await link.write(method, count)
         assert link.has_sent is is_sent_at_once
         assert await link.theirs.read_exactly(count) == b"x" * count
+
+    run(scenario)
+
+
+def test_writes_wait_no_longer_than_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(yamux_session, "CORKED_S", 0.0)
+
+    async def scenario(link: Link) -> None:
+        await link.write("KVS.Apply", 2)
+        assert link.has_sent
 
     run(scenario)
 

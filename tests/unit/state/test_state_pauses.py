@@ -21,7 +21,6 @@ from proconsul.domain.config_entries.kinds import (
 )
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.config_entries.normal import normalize
-from proconsul.domain.decode_steps import AT_ONCE_BYTES_MAX
 from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.kv import DirEntry, KVSRequest
 from proconsul.domain.messages import MessageType, encode_command
@@ -269,16 +268,28 @@ def _array(count: int, item: bytes) -> bytes:
 
 
 @pytest.mark.parametrize(
-    "record",
+    ("record", "steps_min"),
     [
-        bytes((MessageType.COORDINATE_BATCH_UPDATE,)) + _array(100_000, b"\x80"),
-        bytes((MessageType.REGISTER,)) + b"\x82\xa4Node\xa1n\xa1X" + _array(2_000_000, b"\x80"),
-        bytes((MessageType.KVS,)) + b"\x82\xa3Key\xa1\xff\xa1X" + _array(1_000_000, b"\x80"),
+        (bytes((MessageType.COORDINATE_BATCH_UPDATE,)) + _array(100_000, b"\x80"), 100),
+        (
+            bytes((MessageType.REGISTER,)) + b"\x82\xa4Node\xa1n\xa1X" + _array(2_000_000, b"\x80"),
+            60,
+        ),
+        (bytes((MessageType.KVS,)) + b"\x82\xa3Key\xa1\xff\xa1X" + _array(1_000_000, b"\x80"), 30),
     ],
     ids=["coordinates", "an unknown field", "a key that is no UTF-8"],
 )
-def test_a_long_record_of_a_snapshot_is_read_in_steps(record: bytes) -> None:
+def test_a_long_record_of_a_snapshot_is_read_in_steps(record: bytes, steps_min: int) -> None:
     data = b"\x80" + record
     pieces = [data[at : at + RESTORE_CHUNK] for at in range(0, len(data), RESTORE_CHUNK)]
-    steps = sum(1 for _ in Fsm().restore_steps(pieces))
-    assert steps > len(data) // AT_ONCE_BYTES_MAX
+    assert sum(1 for _ in Fsm().restore_steps(pieces)) >= steps_min
+
+
+def test_a_snapshot_may_be_split_at_any_byte() -> None:
+    original, restored = Fsm(), Fsm()
+    for index, key in enumerate(("a", "b" * 300), 1):
+        request = KVSRequest(op="set", dir_ent=DirEntry.of(key, b"value"))
+        original.apply(index, encode_command(MessageType.KVS, request))
+    data = b"".join(original.snapshot())
+    restored.restore(data[at : at + 1] for at in range(len(data)))
+    assert b"".join(restored.snapshot()) == data

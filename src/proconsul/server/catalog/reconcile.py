@@ -69,11 +69,11 @@ def live_owner(node_id: str, members: Iterable[Member]) -> Steps[Member | None]:
 
 
 class Spellings:
-    """Finds names that differ only in case. It is an index, because thousands may fail together."""
+    """An index of names that differ only in case. It avoids a scan of all members for each failed one."""
 
     def __init__(self) -> None:
         self._names: dict[str, set[str]] = {}
-        """The names that are not in lower case, by their lower case."""
+        """Maps a lower-case name to its other spellings."""
 
     def add(self, name: str) -> None:
         """Notes the name of a member."""

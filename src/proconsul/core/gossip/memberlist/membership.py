@@ -34,7 +34,8 @@ from proconsul.wire.memberlist import (
 NODES_MAX = 200_000
 """Members and recent dead nodes together. Beyond this, new names are ignored."""
 STRANGERS_MAX, STRANGERS_PER_S = 10_000, 100
-"""How many unknown nodes unsolicited messages may introduce: at once, and per second."""
+"""How many unknown nodes unsolicited messages may introduce: at once, and per second. Once this many nodes
+are known, the limit also applies to tables that we request."""
 META_BYTES_MAX = 512
 INCARNATION_MAX = 1 << 31
 """The highest incarnation that is always accepted. It has 32 bits, and each refutation needs a higher one."""
@@ -75,7 +76,7 @@ class Membership:
         self._room, self._room_at = float(STRANGERS_MAX), 0.0
         """How many unknown nodes may be introduced now, and the time of that count."""
         self._asked = False
-        """True while merging the answer to our own push/pull."""
+        """True while merging a requested table that is exempt from the limit."""
         self.leaving = False
         self.on_left: Callable[[Node, bytes], None] = lambda node, rumour: None
         """Called with another node that is said to have left, and with that rumour."""
@@ -253,7 +254,8 @@ class Membership:
     def merge(self, rows: Iterable[NodeRow], now: float, *, asked: bool = True) -> int:
         """Merges a peer's table. Returns the number of rows that may have changed our table.
 
-        With `asked`, it may introduce any number of nodes. Nodes that are dead there become suspect here.
+        If `asked` is True, the table may introduce any number of nodes. Nodes that are dead in it become
+        suspect here.
         """
         me, nodes, news = self._config.name, self.nodes, 0
         self._asked = asked
@@ -285,14 +287,14 @@ class Membership:
 
     @property
     def is_crowded(self) -> bool:
-        """True if the limit of new nodes also applies to tables that we request from now on.
+        """True if so many nodes are known that requested tables are limited, too.
 
-        An invented member is asked like any other, and could answer with new names each time.
+        We also request tables from invented members, which could answer with new names each time.
         """
         return len(self.nodes) >= STRANGERS_MAX
 
     def _has_room(self, now: float) -> bool:
-        """Returns True if an unsolicited message may introduce another unknown node.
+        """Returns True if another unknown node may be added.
 
         The limit applies only without encryption, where anybody can invent members that all nodes would
         then probe, gossip about and register.
