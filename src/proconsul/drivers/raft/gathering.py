@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from proconsul.drivers.burst import Burst
 from proconsul.drivers.raft.requests import Proposal
 
-GATHER_S = 0.02
+GATHER_S = 0.03
 """How long a proposal may wait for others, as long as more of them keep coming."""
 SIBLINGS_MIN, SIBLINGS_S = 5, 0.005
 """A batch waits up to `SIBLINGS_S` while at least `SIBLINGS_MIN` earlier entries are uncommitted and they
