@@ -26,6 +26,7 @@ from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.kv import entries_view
+from proconsul.interfaces.http.long_json import each
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
 from proconsul.util.steps import finished
@@ -110,7 +111,10 @@ def _answer(store: Store, path: str) -> tuple[int, object]:
     name = path.rsplit("/", 1)[1]
     many: dict[str, Any] = {
         "catalog/nodes": lambda: (finished(catalog.nodes()), views.nodes),
-        "catalog/service": lambda: (finished(catalog.service_nodes(name)), views.service_nodes),
+        "catalog/service": lambda: (
+            finished(catalog.service_nodes(name)),
+            each(views.service_node),
+        ),
         "health/node": lambda: (finished(catalog.node_checks(name)), views.checks),
         "health/checks": lambda: (finished(catalog.service_checks(name)), views.checks),
         "health/state": lambda: (finished(catalog.checks_in_state(name)), views.checks),

@@ -75,13 +75,15 @@ def too_long(what: str, chars: int, chars_max: int = REPEATED_CHARS_MAX) -> str 
 def excess_in_node(node: c.Node, meta_field: str = "Meta") -> str | None:
     """Returns what is too large in a node, or None."""
     meta, addresses = node.meta or {}, node.tagged_addresses or {}
+    if len(meta) + len(addresses) > ITEMS_MAX and (
+        too_many := excess(**{meta_field: meta}, TaggedAddresses=addresses)
+    ):
+        return too_many  # before the texts are measured, since there may be 100,000
     texts = (*meta, *meta.values(), *addresses, *addresses.values())
     if len(texts) + len(node.node) + len(node.address) + sum(map(len, texts)) <= _WITHIN_ALL_LIMITS:
         return None
-    return (
-        long_name(Node=node.node, Address=node.address)
-        or excess(**{meta_field: meta}, TaggedAddresses=addresses)
-        or too_long(f"{meta_field} and TaggedAddresses", sum(map(len, texts)))
+    return long_name(Node=node.node, Address=node.address) or too_long(
+        f"{meta_field} and TaggedAddresses", sum(map(len, texts))
     )
 
 
@@ -90,8 +92,10 @@ def excess_in_service(service: c.NodeService) -> str | None:
     proxy, addresses = service.proxy, service.tagged_addresses
     if service.kind not in _KINDS:
         return f"Kind: {go_quote(service.kind)} is unknown, leave it out for an ordinary service"
-    chars = len(service.service) + len(service.id) + sum(map(len, service.tags or ()))
     items = len(service.tags or ()) + len(service.meta or ())
+    if items > ITEMS_MAX and (too_many := excess(Tags=service.tags, Meta=service.meta)):
+        return too_many
+    chars = len(service.service) + len(service.id) + sum(map(len, service.tags or ()))
     if (
         chars + len(service.address) + items <= _WITHIN_ALL_LIMITS
         and not addresses
@@ -99,13 +103,7 @@ def excess_in_service(service: c.NodeService) -> str | None:
     ):
         return _excess_in_proxy(proxy, service.connect.sidecar_service)
     return (
-        excess(
-            Tags=service.tags,
-            TaggedAddresses=addresses,
-            Meta=service.meta,
-            Upstreams=proxy.upstreams,
-            Paths=proxy.expose.paths,
-        )
+        excess(TaggedAddresses=addresses, Upstreams=proxy.upstreams, Paths=proxy.expose.paths)
         or long_name(Name=service.service, ID=service.id, Address=service.address)
         or too_long("Name, ID and Tags", chars)
         or (too_long("TaggedAddresses", size_of(addresses).chars) if addresses else None)

@@ -15,6 +15,7 @@ from proconsul.domain import options as o
 from proconsul.domain import prepared_query as q
 from proconsul.domain import session as s
 from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.bounds import excess_in_node, excess_in_service
 from proconsul.domain.definitions import ServiceDefinition
 from proconsul.domain.registration import service_problem
 from proconsul.domain.validate import free_form_problem
@@ -193,3 +194,11 @@ def test_the_leader_looks_for_reaped_nodes_in_steps() -> None:
         check = c.HealthCheck(check_id=c.SERF_CHECK_ID)
         server.call("Catalog.Register", registration(node=f"n{number}", check=check))
     assert steps_of(reconcile.reaped_nodes(server.store, lambda _name: True)) > 15
+
+
+def test_too_many_texts_are_refused_before_they_are_measured() -> None:
+    unmeasurable: Any = None
+    meta = dict.fromkeys(map(str, range(1025)), unmeasurable)
+    assert excess_in_node(c.Node(meta=meta)) == "Meta: 1025 are too many, at most 1024 are allowed"
+    problem = excess_in_service(replace(WEB, tags=[unmeasurable] * 1025))
+    assert problem == "Tags: 1025 are too many, at most 1024 are allowed"

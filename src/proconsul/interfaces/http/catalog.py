@@ -146,7 +146,7 @@ def _instances(api: HttpApi, ask: Ask, request: ServiceSpecificRequest) -> Answe
     count(api, "Catalog.ServiceNodes")
 
     def render(out: IndexedServiceNodes) -> Answer:
-        rows = Rows(out.service_nodes or [], views.service_nodes)
+        rows = catalog_rows.service_nodes(out.service_nodes or [])
         return api.shared_rows(ask, out, rows, api.meta(out, request))
 
     return api.query("Catalog.ServiceNodes", request, render, cache=CATALOG_SERVICES)
@@ -202,7 +202,7 @@ def node(api: HttpApi, ask: Ask) -> Answer:
         if (found := out.node_services) is None:
             return api.json(ask, None, head)
         services = found.services or {}
-        tree = {"Node": views.node(found.node), "Services": Rows(services, views.services_by_id)}
+        tree = {"Node": views.node(found.node), "Services": catalog_rows.services(services)}
         return api.shared_tree(ask, out, (found.node, services), tree, head)
 
     return api.query("Catalog.NodeServices", request, render)
@@ -215,7 +215,7 @@ def node_services(api: HttpApi, ask: Ask) -> Answer:
 
     def render(out: IndexedNodeServiceList) -> Answer:
         found = out.node_services
-        services = None if found.services is None else Rows(found.services, views.services)
+        services = None if found.services is None else catalog_rows.services(found.services)
         tree = {"Node": views.node(found.node), "Services": services}
         value = (found.node, found.services)
         return api.shared_tree(ask, out, value, tree, api.meta(out, request))

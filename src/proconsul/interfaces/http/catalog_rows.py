@@ -10,15 +10,25 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from proconsul.domain.catalog import CheckServiceNode, HealthCheck
+from msgspec.structs import replace
+
+from proconsul.domain.catalog import (
+    CheckServiceNode,
+    ConnectProxyConfig,
+    HealthCheck,
+    NodeService,
+    ServiceNode,
+)
 from proconsul.domain.row_bytes import check_bytes, repeated_bytes, tags_bytes
 from proconsul.interfaces.http import views
-from proconsul.interfaces.http.long_json import HEAVY, Rows, each, packed_bytes
+from proconsul.interfaces.http.long_json import HEAVY, Rows, each, each_by_name, packed_bytes
 
 _WEIGHED_MAX = 4096
 """Lists of more checks or tags count as `HEAVY`, because even weighing them would take long."""
 _ORDINARY_ADDRESSES_MAX = 8
 """An instance with more tagged addresses is measured instead of estimated."""
+_UPSTREAMS_MAX = 64
+"""A proxy with more upstreams counts as `HEAVY`, and its upstreams are shown in steps."""
 
 
 def checks(rows: Sequence[HealthCheck], *, nulls: bool = False) -> Rows[HealthCheck]:
@@ -33,7 +43,7 @@ def instances(rows: Sequence[CheckServiceNode], *, nulls: bool = False) -> Rows[
     def split(row: CheckServiceNode) -> dict[str, Any]:
         return {
             "Node": views.node(row.node),
-            "Service": views.service(row.service, nulls=nulls),
+            "Service": _service_tree(row.service, nulls=nulls),
             "Checks": None
             if nulls and row.checks is None
             else checks(row.checks or (), nulls=nulls),
@@ -41,6 +51,51 @@ def instances(rows: Sequence[CheckServiceNode], *, nulls: bool = False) -> Rows[
 
     view = partial(views.check_service_nodes, nulls=nulls)
     return Rows(rows, view, weigh=instance_bytes, split=split)
+
+
+def services(
+    rows: Sequence[NodeService] | Mapping[str, NodeService], *, nulls: bool = False
+) -> Rows[NodeService]:
+    """Returns a list of instances, or a map by their IDs. With `nulls`, missing tags are null."""
+    show = partial(views.service, nulls=nulls)
+    return Rows(
+        rows,
+        each_by_name(show) if isinstance(rows, Mapping) else each(show),
+        weigh=lambda row: _measured_bytes(row, row.proxy),
+        split=partial(_service_tree, nulls=nulls),
+    )
+
+
+def service_nodes(rows: Sequence[ServiceNode]) -> Rows[ServiceNode]:
+    """Returns the rows of `/v1/catalog/service/`."""
+
+    def split(row: ServiceNode) -> dict[str, Any]:
+        tree = views.service_node(replace(row, service_proxy=ConnectProxyConfig()))
+        return tree | {"ServiceProxy": _proxy_tree(row.service_proxy)}
+
+    return Rows(
+        rows,
+        each(views.service_node),
+        weigh=lambda row: _measured_bytes(row, row.service_proxy),
+        split=split,
+    )
+
+
+def _service_tree(row: NodeService, *, nulls: bool) -> dict[str, Any]:
+    tree = views.service(replace(row, proxy=ConnectProxyConfig()), nulls=nulls)
+    return tree | {"Proxy": _proxy_tree(row.proxy)}
+
+
+def _proxy_tree(proxy: ConnectProxyConfig) -> dict[str, Any]:
+    if not proxy.upstreams:
+        return views.proxy(proxy)
+    # One upstream remains, so that the field gets its place among the others.
+    tree = views.proxy(replace(proxy, upstreams=proxy.upstreams[:1]))
+    return tree | {"Upstreams": Rows(proxy.upstreams, each(views.upstream))}
+
+
+def _measured_bytes(row: NodeService | ServiceNode, proxy: ConnectProxyConfig) -> int:
+    return HEAVY if len(proxy.upstreams or ()) > _UPSTREAMS_MAX else packed_bytes(row)
 
 
 def tags_by_service(found: Mapping[str, list[str] | None]) -> Rows[list[str] | None]:
@@ -68,5 +123,5 @@ def instance_bytes(row: CheckServiceNode) -> int:
         or service.connect.sidecar_service
         or len(service.tagged_addresses or ()) > _ORDINARY_ADDRESSES_MAX
     ):
-        total += packed_bytes(service)
+        total += _measured_bytes(service, proxy)
     return total

@@ -8,7 +8,6 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Sequence
-from functools import partial
 from typing import Any
 
 from msgspec import Struct, field
@@ -34,7 +33,7 @@ from proconsul.drivers.loading import load
 from proconsul.interfaces.http import catalog_rows, views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.long_json import Rows, each, trees
+from proconsul.interfaces.http.long_json import Rows, trees
 from proconsul.interfaces.http.options import query_options, wait_options
 from proconsul.interfaces.http.query import Ask
 from proconsul.rpc.blocking import BlockingLimits, wait_s
@@ -67,7 +66,7 @@ async def node(api: HttpApi, ask: Ask) -> Response:
 def _node(row: NodeInfo) -> dict[str, Any]:
     """Returns a node with its services and checks, as they are stored."""
     return views.node_info(row) | {
-        "Services": Rows(row.services or (), each(partial(views.service, nulls=True))),
+        "Services": catalog_rows.services(row.services or (), nulls=True),
         "Checks": catalog_rows.checks(row.checks or (), nulls=True),
     }
 

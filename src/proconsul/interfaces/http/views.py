@@ -102,7 +102,7 @@ def proxy(row: ConnectProxyConfig) -> dict[str, Any]:
             ("LocalServiceAddress", row.local_service_address),
             ("LocalServicePort", row.local_service_port),
             ("Config", free_form(row.config)),
-            ("Upstreams", [_upstream(up) for up in row.upstreams or ()]),
+            ("Upstreams", [upstream(up) for up in row.upstreams or ()]),
         )
     )
     view["MeshGateway"] = _filled((("Mode", row.mesh_gateway.mode),))
@@ -110,7 +110,8 @@ def proxy(row: ConnectProxyConfig) -> dict[str, Any]:
     return view
 
 
-def _upstream(up: Any) -> dict[str, Any]:
+def upstream(up: Any) -> dict[str, Any]:
+    """Returns one upstream of a proxy."""
     view = {"DestinationType": up.destination_type}
     if up.destination_namespace:
         view["DestinationNamespace"] = up.destination_namespace
@@ -163,14 +164,6 @@ def service(row: NodeService, *, nulls: bool = False) -> dict[str, Any]:
     view["CreateIndex"] = row.create_index
     view["ModifyIndex"] = row.modify_index
     return view
-
-
-def services(rows: Iterable[NodeService]) -> list[Any]:
-    return [service(row) for row in rows]
-
-
-def services_by_id(rows: Mapping[str, NodeService]) -> dict[str, Any]:
-    return {key: service(row) for key, row in rows.items()}
 
 
 def service_node(row: ServiceNode) -> dict[str, Any]:
@@ -227,10 +220,6 @@ def gateway_services(rows: Iterable[GatewayService] | None) -> list[Any] | None:
         | {"CreateIndex": row.create_index, "ModifyIndex": row.modify_index}
         for row in rows
     ]
-
-
-def service_nodes(rows: Iterable[ServiceNode]) -> list[Any]:
-    return [service_node(row) for row in rows]
 
 
 def check_definition(row: HealthCheckDefinition) -> dict[str, Any]:

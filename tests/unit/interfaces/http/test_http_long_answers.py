@@ -405,3 +405,43 @@ def test_the_rows_of_an_abandoned_answer_are_not_kept() -> None:
         assert not encodings._entries
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(
+    "path",
+    ["health/connect/web", "catalog/connect/web", "catalog/node/n1", "catalog/node-services/n1",
+     "internal/ui/node/n1"],
+)  # fmt: skip
+def test_the_upstreams_of_one_proxy_are_encoded_in_small_pieces(
+    path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    upstreams = [c.Upstream(destination_name=f"service-{n}") for n in range(1000)]
+    proxy = c.ConnectProxyConfig(config={"b": 1.0, "a": {}}, upstreams=upstreams)
+    service, node = c.NodeService(id="web", service="web", proxy=proxy), c.Node(node="n1")
+    found, pieces = FakeAgent(), list[int]()
+    found.answers = {
+        "Health.ServiceNodes": c.IndexedCheckServiceNodes(
+            nodes=[c.CheckServiceNode(node=node, service=service)], **META
+        ),
+        "Catalog.ServiceNodes": c.IndexedServiceNodes(
+            service_nodes=[c.ServiceNode(service_proxy=proxy)], **META
+        ),
+        "Catalog.NodeServices": c.IndexedNodeServices(
+            node_services=c.NodeServices(node=node, services={"web": service}), **META
+        ),
+        "Catalog.NodeServiceList": c.IndexedNodeServiceList(
+            node_services=c.NodeServiceList(node=node, services=[service]), **META
+        ),
+        "Internal.NodeInfo": c.IndexedNodeDump(dump=[c.NodeInfo(services=[service])], **META),
+    }
+
+    def encoded(value: object) -> bytes:
+        pieces.append(len(data := golang_json.encoded(value)))
+        return data
+
+    with monkeypatch.context() as patch:
+        patch.setattr(long_json, "LIGHT_BYTES", 1 << 40)
+        at_once = asyncio.run(ask(make(found)[0], "GET", f"/v1/{path}")).body
+    monkeypatch.setattr(long_json, "encoded", encoded)
+    assert whole(asyncio.run(ask(make(found)[0], "GET", f"/v1/{path}"))) == at_once
+    assert max(pieces) < 10_000
