@@ -20,12 +20,13 @@ class FairSlots:
         """An entry lasts as long as a request of its client waits or runs."""
 
     @asynccontextmanager
-    async def slot(self) -> AsyncIterator[None]:
-        """Waits for a slot for the current `client`, and holds it during the block.
+    async def slot(self, owner: Hashable | None = None) -> AsyncIterator[None]:
+        """Waits for a slot for `owner`, by default the current `client`, and holds it during the block.
 
         The work within the block does not wait for the client's long work, since others may need the slot.
         """
-        own = self._of_clients.setdefault(client.get(), asyncio.Semaphore(self._count))
+        owner = client.get() if owner is None else owner
+        own = self._of_clients.setdefault(owner, asyncio.Semaphore(self._count))
         async with own, self._shared:
             was_urgent = is_urgent.get()
             is_urgent.set(True)

@@ -1,7 +1,8 @@
 """Opens the connections of probes, without holding up anything else.
 
 Clients choose the targets of checks. Names whose lookups hang must therefore not occupy the threads that the
-rest of the agent uses.
+rest of the agent uses. A target can also make a TLS handshake cost 300 ms (`drivers.tls_handshake`), so
+probes with TLS have an event loop of their own.
 """
 
 from __future__ import annotations
@@ -11,9 +12,14 @@ import functools
 import socket
 import ssl
 import threading
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from typing import TypeVar
 
+from proconsul.drivers.loops import LoopThread
 from proconsul.util.address import is_ip
+
+T = TypeVar("T")
 
 LOOKUPS_MAX = 32
 """How many names are looked up at once. Threads are started only when they are needed."""
@@ -25,6 +31,11 @@ def _lookups() -> ThreadPoolExecutor:
     return ThreadPoolExecutor(LOOKUPS_MAX, "check-lookups")
 
 
+@functools.cache
+def _tls_loop() -> LoopThread:
+    return LoopThread("tls-checks")
+
+
 async def addresses_of(host: str) -> list[str]:
     """Returns the IP addresses of a host, at least one. Raises OSError."""
     if is_ip(host):
@@ -34,13 +45,32 @@ async def addresses_of(host: str) -> list[str]:
     return [str(address[0]) for *_, address in found]
 
 
-async def connection(
-    host: str, port: int, tls: ssl.SSLContext | None = None, server_name: str = ""
-) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Connects to the first address of `host` that accepts. Raises OSError.
+async def converse(
+    host: str,
+    port: int,
+    tls: ssl.SSLContext | None,
+    server_name: str,
+    exchange: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[T]],
+) -> T:
+    """Connects to the first address of `host` that accepts, runs `exchange`, and disconnects. Raises OSError.
 
-    With `tls`, the certificate must be for `server_name`, or else for `host`.
+    With `tls`, the certificate must be for `server_name`, or else for `host`, and `exchange` runs on
+    another thread.
     """
+
+    async def connected() -> T:
+        reader, writer = await _connection(host, port, tls, server_name)
+        try:
+            return await exchange(reader, writer)
+        finally:
+            writer.transport.abort()
+
+    return await (connected() if tls is None else _tls_loop().run(connected()))
+
+
+async def _connection(
+    host: str, port: int, tls: ssl.SSLContext | None, server_name: str
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     name = (server_name or host) if tls else None
     *others, last = await addresses_of(host)
     for address in others:

@@ -15,7 +15,7 @@ from urllib.parse import SplitResult, urljoin, urlsplit
 import httptools
 from msgspec import Struct, field
 
-from proconsul.drivers.probe_connections import addresses_of, connection, tls_context
+from proconsul.drivers.probe_connections import addresses_of, converse, tls_context
 from proconsul.util import defaults
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
@@ -47,14 +47,13 @@ async def tcp_probe(
     target = host_port((host, port))
     try:
         async with asyncio.timeout(timeout_s):
-            _, writer = await connection(host, port, context, server_name)
+            await converse(host, port, context, server_name, lambda *_: asyncio.sleep(0))
     except TimeoutError:
         raise ProbeError(f"dial tcp {target}: i/o timeout") from None
     except ssl.SSLError as error:
         raise ProbeError(f"dial tcp {target}: {error}") from error
     except OSError as error:
         raise ProbeError(_dial_failure(target, error)) from error
-    writer.transport.abort()
 
 
 async def udp_probe(host: str, port: int, timeout_s: float) -> None:
@@ -192,12 +191,12 @@ async def _ask(
     if parts.scheme not in ("http", "https") or not parts.hostname:
         raise ProbeError(f"{url}: the URL must begin with http:// or https:// and contain a host")
     port = parts.port or (443 if tls else 80)
-    reader, writer = await connection(parts.hostname, port, tls, server_name)
-    try:
+
+    async def exchange(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> HttpAnswer:
         writer.write(_request(parts, method, headers, body))
         return await read_answer(reader, output_max)
-    finally:
-        writer.transport.abort()
+
+    return await converse(parts.hostname, port, tls, server_name, exchange)
 
 
 def _request(
@@ -262,12 +261,7 @@ async def http2_ping(
     """
     try:
         async with asyncio.timeout(timeout_s):
-            reader, writer = await connection(host, port, tls, server_name)
-            try:
-                writer.write(_PREFACE + _frame(_SETTINGS) + _frame(_PING, payload=bytes(8)))
-                await _answered(reader, writer)
-            finally:
-                writer.transport.abort()
+            await converse(host, port, tls, server_name, _ping)
     except TimeoutError:
         raise ProbeError("HTTP2 ping failed: no answer in time") from None
     except asyncio.IncompleteReadError:
@@ -276,7 +270,8 @@ async def http2_ping(
         raise ProbeError(f"HTTP2 ping failed: {error}") from error
 
 
-async def _answered(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _ping(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    writer.write(_PREFACE + _frame(_SETTINGS) + _frame(_PING, payload=bytes(8)))
     while True:
         head = await reader.readexactly(9)
         size, kind, flags = int.from_bytes(head[:3], "big"), head[3], head[4]

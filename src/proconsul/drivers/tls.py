@@ -25,6 +25,7 @@ from proconsul.drivers.tls_errors import (
     TlsTimeoutError,
     translate,
 )
+from proconsul.drivers.tls_handshake import HandshakeInput, handshake_step
 
 RECORD_BYTES = 16384
 """The largest TLS record. One read never returns more."""
@@ -129,21 +130,18 @@ class TlsStream:
         self._peer = lower.peer
         self._buffer = ReceiveBuffer(self._consumed)
         self._receiver: Receiver | None = None
-        self._established: asyncio.Future[None] | None = None
-        self._handshaking, self._heard = True, False
+        self._shaking: HandshakeInput | None = HandshakeInput(lower)
+        """None once the handshake has succeeded. Until then, only `handshake` uses OpenSSL."""
         self._eof_seen = self._eof_sent = self._closing = False
         self.failure: StreamError | None = None
         """The reason why the connection failed; None while it works."""
 
     async def handshake(self, deadline: float) -> None:
         """Completes the handshake before `deadline`. Raises `TlsError`."""
-        self._established = asyncio.get_running_loop().create_future()
         try:
             self._lower.attach(self)
-            if not self._server_side and self._handshaking:
-                self._shake()
             async with asyncio.timeout_at(deadline):
-                await self._established
+                await self._shake()
         except TimeoutError:
             self.failure = TlsTimeoutError("TLS handshake timed out")
         # In TLS 1.3, the server may also refuse our certificate after the handshake has ended for us.
@@ -170,27 +168,27 @@ class TlsStream:
     def data_received(self, data: bytes) -> None:
         if self._eof_seen or self.failure is not None:
             return  # nothing would ever read these bytes
-        self._incoming.write(data)
-        if not self._handshaking:
-            self._pump()
+        if self._shaking is not None:
+            self._shaking.add(data)
             return
-        self._heard = True
-        self._continue()
+        self._incoming.write(data)
+        self._pump()
 
     def eof_received(self) -> None:
+        if self._shaking is not None:
+            self._shaking.end()
+            return
         self._incoming.write_eof()
-        if self._handshaking:
-            self._fail(self._eof_in_handshake())
-        elif not self._eof_seen:
+        if not self._eof_seen:
             self._pump()
             if not self._eof_seen and self.failure is None:
                 self._fail(TlsEofError("connection ended without close_notify"))
 
     def connection_lost(self, error: StreamError) -> None:
-        if self._handshaking and self.failure is None:
-            self._fail(self._eof_in_handshake(f": {error}"))
-            return
-        self._fail(error)
+        if self._shaking is not None:
+            self._shaking.end(error)
+        else:
+            self._fail(error)
 
     # -- Stream
 
@@ -226,7 +224,7 @@ class TlsStream:
     async def aclose(self) -> None:
         if not self._closing:
             self._closing = True
-            if self.failure is None and not self._handshaking:
+            if self.failure is None and self._shaking is None:
                 try:
                     self._send_close_notify()
                 except StreamError:
@@ -287,32 +285,35 @@ class TlsStream:
 
     # -- inner workings
 
-    def _continue(self) -> None:
-        """Continues the handshake, and then handles the data after it."""
-        if self._closing or self.failure is not None:
-            return
-        self._shake()
-        if not self._handshaking:
-            self._pump()
+    async def _shake(self) -> None:
+        """Continues the handshake until it has succeeded or `failure` is set."""
+        received = self._shaking
+        assert received is not None
+        speaks_first = not self._server_side
+        while speaks_first or await received.arrived():
+            speaks_first = False
+            self._incoming.write(received.take())
+            error = await handshake_step(self._ssl, self._peer.address[0])
+            self._flush()
+            if error is None:
+                self._establish(received)
+                return
+            if not isinstance(error, ssl.SSLWantReadError):
+                self.failure = translate(error)
+                self.failure.__cause__ = error
+                return
+        self.failure = self._eof_in_handshake(received)
 
-    def _shake(self) -> None:
-        assert self._established is not None
-        try:
-            self._ssl.do_handshake()
-        except ssl.SSLWantReadError:
-            self._flush()
-            return
-        except ssl.SSLError as error:
-            self._flush()
-            failure = translate(error)
-            failure.__cause__ = error.with_traceback(None)  # this frame would form a cycle
-            self._fail(failure)
-            return
-        self._handshaking = False
-        self._peer = self._describe()
-        self._flush()
-        if not self._established.done():
-            self._established.set_result(None)
+    def _establish(self, received: HandshakeInput) -> None:
+        """Ends the handshake, and handles what has arrived behind it."""
+        self._shaking, self._peer = None, self._describe()
+        self.data_received(received.take())
+        if received.error is not None:
+            self._fail(received.error)
+        elif received.has_ended:
+            self.eof_received()
+        if self._buffer.size <= READ_HIGH_WATER:
+            self._lower.resume_reading()
 
     def _pump(self) -> None:
         """Decrypts received records and passes them on."""
@@ -373,23 +374,16 @@ class TlsStream:
         if self.failure is not None:
             return
         self.failure = error
-        if self._handshaking:
-            if self._established is not None and not self._established.done():
-                self._established.set_result(None)
-            return
         if (receiver := self._receiver) is not None:
             self._receiver = None  # it refers to this stream, and cycles are freed late
             receiver.connection_lost(error)
         self._buffer.fail(error, discard=False)
 
-    def _eof_in_handshake(self, detail: str = "") -> TlsError:
-        when = "within the handshake" if self._heard else "before any answer to the ClientHello"
-        if self._server_side:
-            when = "within the handshake"
-        return TlsEofError(
-            f"connection ended {when}{detail}",
-            before_server_hello=not self._heard and not self._server_side,
-        )
+    def _eof_in_handshake(self, received: HandshakeInput) -> TlsError:
+        is_unanswered = not received.has_heard and not self._server_side
+        when = "before any answer to the ClientHello" if is_unanswered else "within the handshake"
+        detail = "" if received.error is None else f": {received.error}"
+        return TlsEofError(f"connection ended {when}{detail}", before_server_hello=is_unanswered)
 
     def _consumed(self, _count: int) -> None:
         if self._buffer.size < READ_LOW_WATER and self._receiver is None:

@@ -10,7 +10,7 @@ import ssl
 
 import grpc
 
-from proconsul.drivers.probe_connections import connection, tls_context
+from proconsul.drivers.probe_connections import converse, tls_context
 from proconsul.drivers.probes import ProbeError
 
 _METHOD = "/grpc.health.v1.Health/Check"
@@ -69,12 +69,13 @@ async def _channel(
 async def _shown_certificate(address: str) -> bytes:
     """Returns the server's certificate in PEM. Raises OSError."""
     host, _, port = address.rpartition(":")
-    _, writer = await connection(host.strip("[]"), int(port), await tls_context(skip_verify=True))
-    try:
-        shown = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
-    finally:
-        writer.transport.abort()
-    return ssl.DER_cert_to_PEM_cert(shown).encode()
+
+    async def shown(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bytes:
+        certificate = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+        return ssl.DER_cert_to_PEM_cert(certificate).encode()
+
+    tls = await tls_context(skip_verify=True)
+    return await converse(host.strip("[]"), int(port), tls, "", shown)
 
 
 def _name_of(certificate: bytes) -> str:

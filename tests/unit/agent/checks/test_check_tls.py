@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+import threading
 from pathlib import Path
 
 import pytest
@@ -68,3 +69,19 @@ def test_the_systems_authorities_unless_verification_is_skipped(tmp_path: Path) 
 def test_the_agents_own_certificates(tmp_path: Path, name: str, skip: bool, status: str) -> None:
     site = TestAuthority(tmp_path).issue("site", ["node1"])
     assert probe(site, agent_tls(site, name), skip=skip)[0] == status
+
+
+def test_the_handshake_of_a_check_is_not_computed_on_the_agents_loop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    threads, shake = set[threading.Thread](), ssl.SSLObject.do_handshake
+
+    def noted(connection: ssl.SSLObject) -> None:
+        if not connection.server_side:
+            threads.add(threading.current_thread())
+        shake(connection)
+
+    monkeypatch.setattr(ssl.SSLObject, "do_handshake", noted)
+    assert probe(TestAuthority(tmp_path).issue("site", ["site"]), None, skip=True)[0] == PASSING
+    assert threads
+    assert threading.current_thread() not in threads
