@@ -16,6 +16,7 @@ from bench.hold.scenario import Scenario
 from bench.hold.senders import RPC_ANSWER, Send, Target, exchange
 from bench.hold.state import MANAGER, NOBODY, OWN_KEYS, READER, WRITER
 
+from proconsul.testing.certs import diffie_hellman_pem
 from proconsul.wire.netrpc import encode_request
 
 _NO_OUTPUTS = ("PUT", "/v1/catalog/deregister", b'{"Node": "outputs"}')
@@ -192,5 +193,8 @@ RPC_ENDPOINTS = (
     Scenario("RPC: a federation state of 8,000 empty gateways", NOBODY,
              _call("FederationState.Apply", _empty_gateways)),
     Scenario("RPC: 1,024 checks in one registration", WRITER, _many_checks),
+    Scenario("RPC: a signing request with a Diffie-Hellman key", WRITER,
+             _call("ConnectCA.Sign", lambda: {"CSR": diffie_hellman_pem("CERTIFICATE REQUEST")}, WRITER),
+             short=True),
     Scenario("1,024 routes to 4,000 failover datacenters", WRITER, _multiplying_chain),
 )  # fmt: skip

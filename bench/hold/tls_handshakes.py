@@ -1,4 +1,4 @@
-"""Beginnings of TLS connections: the server signs for each, before it knows who asks."""
+"""Begins TLS handshakes, which cost a server CPU time before it knows who the client is."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from bench.hold.xds_requests import open_grpc_port
 _SECONDS = 3.0
 _TLS = b"\x03"
 """The first byte of a connection to the RPC port that goes on with TLS."""
-_CLIENT_HELLO, _CERTIFICATE = b"\x01", b"\x0b"
+_CLIENT_HELLO, _CERTIFICATE, _ALERT = b"\x01", b"\x0b", b"\x15"
 
 
 def client_hello(version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3) -> bytes:
@@ -32,35 +32,44 @@ def client_hello(version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3) -> bytes:
     return outgoing.read()
 
 
-def _counted(data: bytes, length_bytes: int) -> bytes:
+def _length_prefixed(data: bytes, length_bytes: int) -> bytes:
     return len(data).to_bytes(length_bytes, "big") + data
 
 
 def _in_records(kind: bytes, body: bytes) -> bytes:
     """Returns a message of the handshake, in records of at most 16 KiB."""
-    message = kind + _counted(body, 3)
+    message = kind + _length_prefixed(body, 3)
     parts = (message[at : at + 16384] for at in range(0, len(message), 16384))
-    return b"".join(b"\x16\x03\x03" + _counted(part, 2) for part in parts)
+    return b"".join(b"\x16\x03\x03" + _length_prefixed(part, 2) for part in parts)
 
 
 def _largest_group(_: Target) -> bytes:
-    """Returns a ClientHello of TLS 1.3 for ffdhe8192, which OpenSSL 3 accepts by default."""
+    """Returns a ClientHello of TLS 1.3 for ffdhe8192, which OpenSSL 3 accepts by default.
+
+    If the machine's configuration of OpenSSL excludes that group, all answers are refusals and cost nothing.
+    """
     ffdhe8192, ecdsa_sha256, aes_128_gcm = b"\x01\x04", b"\x04\x03", b"\x13\x01"
     extensions = {
-        10: _counted(ffdhe8192, 2),  # supported_groups
-        13: _counted(ecdsa_sha256, 2),  # signature_algorithms
-        43: _counted(b"\x03\x04", 1),  # supported_versions
-        51: _counted(ffdhe8192 + _counted((4**4000).to_bytes(1024, "big"), 2), 2),  # key_share
+        10: _length_prefixed(ffdhe8192, 2),  # supported_groups
+        13: _length_prefixed(ecdsa_sha256, 2),  # signature_algorithms
+        43: _length_prefixed(b"\x03\x04", 1),  # supported_versions
+        51: _length_prefixed(
+            ffdhe8192 + _length_prefixed((4**4000).to_bytes(1024, "big"), 2), 2
+        ),  # key_share
     }
-    listed = b"".join(kind.to_bytes(2, "big") + _counted(x, 2) for kind, x in extensions.items())
-    start = b"\x03\x03" + bytes(32) + b"\x00" + _counted(aes_128_gcm, 2) + b"\x01\x00"
-    return _in_records(_CLIENT_HELLO, start + _counted(listed, 2))
+    listed = b"".join(
+        kind.to_bytes(2, "big") + _length_prefixed(x, 2) for kind, x in extensions.items()
+    )
+    start = b"\x03\x03" + bytes(32) + b"\x00" + _length_prefixed(aes_128_gcm, 2) + b"\x01\x00"
+    return _in_records(_CLIENT_HELLO, start + _length_prefixed(listed, 2))
 
 
 def _many_certificates(target: Target) -> bytes:
     """Returns a ClientHello of TLS 1.2, followed by as many certificates as OpenSSL reads."""
-    one = _counted(ssl.PEM_cert_to_DER_cert(target.cluster.ca_file.read_text()), 3)
-    certificates = _in_records(_CERTIFICATE, _counted(one * (100_000 // len(one)), 3))
+    certificate = _length_prefixed(ssl.PEM_cert_to_DER_cert(target.cluster.ca_file.read_text()), 3)
+    certificates = _in_records(
+        _CERTIFICATE, _length_prefixed(certificate * (100_000 // len(certificate)), 3)
+    )
     return client_hello(ssl.TLSVersion.TLSv1_2) + certificates
 
 
@@ -72,12 +81,15 @@ def _begun(
     *,
     until_closed: bool = False,
 ) -> Send:
-    """`at_once` clients that send `opening`, take the server's part or wait for the end, and begin anew."""
+    """Returns a sender whose `at_once` clients each send `opening`, and reconnect after the first answer.
+
+    With `until_closed`, they reconnect only after the server has closed the connection.
+    """
 
     def send(target: Target) -> str:
         if port == GRPC_PORT:
             open_grpc_port(target)
-        hello, answered = first + opening(target), 0
+        hello, answered, refused = first + opening(target), 0, 0
         deadline = time.monotonic() + _SECONDS
         with selectors.DefaultSelector() as selector:
 
@@ -94,8 +106,9 @@ def _begun(
                     sock = key.fileobj
                     assert isinstance(sock, socket.socket)
                     with suppress(OSError):
-                        if sock.recv(1 << 16):
+                        if answer := sock.recv(1 << 16):
                             answered += 1
+                            refused += answer.startswith(_ALERT)
                             if until_closed:
                                 continue
                     selector.unregister(sock)
@@ -104,7 +117,7 @@ def _begun(
             for key in list(selector.get_map().values()):
                 assert isinstance(key.fileobj, socket.socket)
                 key.fileobj.close()
-        return f"{answered} answers"
+        return f"{answered} answers, {refused} of them refusals"
 
     return send
 

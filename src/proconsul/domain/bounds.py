@@ -75,10 +75,11 @@ def too_long(what: str, chars: int, chars_max: int = REPEATED_CHARS_MAX) -> str 
 def excess_in_node(node: c.Node, meta_field: str = "Meta") -> str | None:
     """Returns what is too large in a node, or None."""
     meta, addresses = node.meta or {}, node.tagged_addresses or {}
+    # Items are counted first, because measuring 100,000 texts takes long. The sum saves most rows a call.
     if len(meta) + len(addresses) > ITEMS_MAX and (
         too_many := excess(**{meta_field: meta}, TaggedAddresses=addresses)
     ):
-        return too_many  # before the texts are measured, since there may be 100,000
+        return too_many
     texts = (*meta, *meta.values(), *addresses, *addresses.values())
     if len(texts) + len(node.node) + len(node.address) + sum(map(len, texts)) <= _WITHIN_ALL_LIMITS:
         return None

@@ -20,14 +20,14 @@ class FairSlots:
         """An entry lasts as long as a request of its client waits or runs."""
 
     @asynccontextmanager
-    async def slot(self, owner: Hashable | None = None) -> AsyncIterator[None]:
-        """Waits for a slot for `owner`, by default the current `client`, and holds it during the block.
+    async def slot(self, client_key: Hashable | None = None) -> AsyncIterator[None]:
+        """Waits for a slot and holds it during the block. `client_key` defaults to the current `client`.
 
         The work within the block does not wait for the client's long work, since others may need the slot.
         """
-        owner = client.get() if owner is None else owner
-        own = self._of_clients.setdefault(owner, asyncio.Semaphore(self._count))
-        async with own, self._shared:
+        client_key = client.get() if client_key is None else client_key
+        client_slots = self._of_clients.setdefault(client_key, asyncio.Semaphore(self._count))
+        async with client_slots, self._shared:
             was_urgent = is_urgent.get()
             is_urgent.set(True)
             try:

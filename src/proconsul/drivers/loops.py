@@ -1,8 +1,9 @@
-"""Runs work on the event loop of another thread, so that no request delays Raft and gossip.
+"""Runs work on the event loop of another thread, so that it and the main loop do not delay each other.
 
-The agent answers requests on its main loop. `LoopThread` runs a second one for work that must never wait for
-a request. Only calls (`EventLoop.post`), coroutines (`EventLoop.run`) and results of futures (`settle`) pass
-between them. Objects that belong to one loop are never changed from the other.
+The agent answers requests on its main loop. `LoopThread` runs another one: for Raft and gossip, which must
+never wait for a request, or for checks with TLS, whose handshakes must not delay requests. Only calls
+(`EventLoop.post`), coroutines (`EventLoop.run`) and results of futures (`settle`) pass between loops. Objects
+that belong to one loop are never changed from another.
 """
 
 from __future__ import annotations

@@ -130,7 +130,7 @@ class TlsStream:
         self._peer = lower.peer
         self._buffer = ReceiveBuffer(self._consumed)
         self._receiver: Receiver | None = None
-        self._shaking: HandshakeInput | None = HandshakeInput(lower)
+        self._handshake_input: HandshakeInput | None = HandshakeInput(lower)
         """None once the handshake has succeeded. Until then, only `handshake` uses OpenSSL."""
         self._eof_seen = self._eof_sent = self._closing = False
         self.failure: StreamError | None = None
@@ -168,15 +168,15 @@ class TlsStream:
     def data_received(self, data: bytes) -> None:
         if self._eof_seen or self.failure is not None:
             return  # nothing would ever read these bytes
-        if self._shaking is not None:
-            self._shaking.add(data)
+        if self._handshake_input is not None:
+            self._handshake_input.add(data)
             return
         self._incoming.write(data)
         self._pump()
 
     def eof_received(self) -> None:
-        if self._shaking is not None:
-            self._shaking.end()
+        if self._handshake_input is not None:
+            self._handshake_input.end()
             return
         self._incoming.write_eof()
         if not self._eof_seen:
@@ -185,8 +185,8 @@ class TlsStream:
                 self._fail(TlsEofError("connection ended without close_notify"))
 
     def connection_lost(self, error: StreamError) -> None:
-        if self._shaking is not None:
-            self._shaking.end(error)
+        if self._handshake_input is not None:
+            self._handshake_input.end(error)
         else:
             self._fail(error)
 
@@ -224,7 +224,7 @@ class TlsStream:
     async def aclose(self) -> None:
         if not self._closing:
             self._closing = True
-            if self.failure is None and self._shaking is None:
+            if self.failure is None and self._handshake_input is None:
                 try:
                     self._send_close_notify()
                 except StreamError:
@@ -287,10 +287,10 @@ class TlsStream:
 
     async def _shake(self) -> None:
         """Continues the handshake until it has succeeded or `failure` is set."""
-        received = self._shaking
+        received = self._handshake_input
         assert received is not None
         speaks_first = not self._server_side
-        while speaks_first or await received.arrived():
+        while speaks_first or await received.wait_for_bytes():
             speaks_first = False
             self._incoming.write(received.take())
             error = await handshake_step(self._ssl, self._peer.address[0])
@@ -306,7 +306,7 @@ class TlsStream:
 
     def _establish(self, received: HandshakeInput) -> None:
         """Ends the handshake, and handles what has arrived behind it."""
-        self._shaking, self._peer = None, self._describe()
+        self._handshake_input, self._peer = None, self._describe()
         self.data_received(received.take())
         if received.error is not None:
             self._fail(received.error)
@@ -380,7 +380,7 @@ class TlsStream:
         self._buffer.fail(error, discard=False)
 
     def _eof_in_handshake(self, received: HandshakeInput) -> TlsError:
-        is_unanswered = not received.has_heard and not self._server_side
+        is_unanswered = not received.has_received and not self._server_side
         when = "before any answer to the ClientHello" if is_unanswered else "within the handshake"
         detail = "" if received.error is None else f": {received.error}"
         return TlsEofError(f"connection ended {when}{detail}", before_server_hello=is_unanswered)

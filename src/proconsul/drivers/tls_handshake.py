@@ -2,8 +2,8 @@
 
 A ClientHello that asks for the group ffdhe8192 costs 300 ms (CVE-2002-20001), and a list of hundreds of
 certificates costs about as much. OpenSSL spends that time in one call, before the peer has proved anything.
-It releases the interpreter meanwhile, so the event loop continues. Each loop has one thread for this, at
-which hosts take turns. `drivers.tls` handles the records after the handshake.
+It releases the GIL meanwhile, so the event loop continues. Each loop has one handshake thread, and hosts take
+turns using it. This module serves only `drivers.tls`, not health checks or the gRPC port.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class HandshakeInput:
         self._held = bytearray()
         self._records = 0
         self._changed = WaiterSet()
-        self.has_heard = self.has_ended = False
+        self.has_received = self.has_ended = False
         self.error: StreamError | None = None
         """Why the connection was lost; None if it is open, or if the peer has only closed its side."""
 
@@ -39,7 +39,7 @@ class HandshakeInput:
         """Holds a record or a part of one."""
         self._held += data
         self._records += 1
-        self.has_heard = True
+        self.has_received = True
         if self._records >= HELD_RECORDS_MAX or len(self._held) >= HELD_BYTES_MAX:
             self._lower.pause_reading()
         self._changed.wake()
@@ -49,7 +49,7 @@ class HandshakeInput:
         self.has_ended, self.error = True, error
         self._changed.wake()
 
-    async def arrived(self) -> bool:
+    async def wait_for_bytes(self) -> bool:
         """Waits for bytes. Returns False if there are none and the connection has ended."""
         if not self._held:
             self._lower.resume_reading()
@@ -64,7 +64,10 @@ class HandshakeInput:
         return data
 
 
-_OF_LOOPS = WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[ThreadPoolExecutor, FairSlots]]()
+_THREADS_BY_LOOP = WeakKeyDictionary[
+    asyncio.AbstractEventLoop, tuple[ThreadPoolExecutor, FairSlots]
+]()
+"""Each event loop's handshake thread and the slots of its queue. They are created on first use."""
 
 
 async def handshake_step(connection: ssl.SSLObject, host: str) -> ssl.SSLError | None:
@@ -73,10 +76,10 @@ async def handshake_step(connection: ssl.SSLObject, host: str) -> ssl.SSLError |
     Do not use `connection` or its BIOs meanwhile, nor after a cancellation.
     """
     loop = asyncio.get_running_loop()
-    if loop not in _OF_LOOPS:
+    if loop not in _THREADS_BY_LOOP:
         slots = FairSlots(STEPS_MAX, of_client=STEPS_OF_HOST_MAX)
-        _OF_LOOPS[loop] = ThreadPoolExecutor(1, "handshakes"), slots
-    thread, slots = _OF_LOOPS[loop]
+        _THREADS_BY_LOOP[loop] = ThreadPoolExecutor(1, "handshakes"), slots
+    thread, slots = _THREADS_BY_LOOP[loop]
     async with slots.slot(host):
         return await loop.run_in_executor(thread, _step, connection)
 

@@ -25,6 +25,7 @@ from proconsul.pki.certificates import (
     load_key,
     load_request,
     pem_of,
+    public_key_of,
     subject_key_id,
     uris_of,
 )
@@ -154,7 +155,7 @@ def cross_sign(
     With it, peers that trust only the old root can verify leaves of the new one.
     """
     root, issuer = load_certificate(root_pem), load_certificate(authority.certificate_pem)
-    public = root.public_key()
+    public = public_key_of(root)
     builder = (
         x509.CertificateBuilder()
         .subject_name(root.subject)
@@ -238,8 +239,7 @@ def _uri_names(uris: list[str]) -> x509.SubjectAlternativeName:
 def _authority_of(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
     found = subject_key_id(issuer)
     if found is None:
-        public = issuer.public_key()
-        return x509.AuthorityKeyIdentifier.from_issuer_public_key(public)  # type: ignore[arg-type]
+        return x509.AuthorityKeyIdentifier.from_issuer_public_key(public_key_of(issuer))
     return x509.AuthorityKeyIdentifier(found, None, None)
 
 

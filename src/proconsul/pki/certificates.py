@@ -6,7 +6,9 @@ Both are shown as hex with colons.
 
 from __future__ import annotations
 
+import base64
 import hashlib
+import re
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from ipaddress import IPv4Address, IPv6Address
@@ -15,10 +17,11 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
-from cryptography.x509.oid import ExtensionOID, NameOID
+from cryptography.x509.oid import ExtensionOID, NameOID, PublicKeyAlgorithmOID
 from msgspec import Struct
 
 from proconsul.domain.spiffe import SigningId
+from proconsul.pki import der
 from proconsul.util.errors import ProconsulError
 
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
@@ -31,7 +34,20 @@ _UNREADABLE = (
 """Errors of `cryptography` for malformed input. Includes warnings, in case they are turned into errors."""
 _REQUEST_PARTS_MAX = 2048
 """The limit for the values in a signing request. `cryptography` converts all names in one call."""
-_DER_CONSTRUCTED, _DER_OCTETS = 0x20, 0x04
+_PEM_CHARS_MAX = 64 * 1024
+"""The limit for a request, a key or a chain of certificates. Real ones have a few KiB."""
+_KEY_ALGORITHMS = {
+    PublicKeyAlgorithmOID.EC_PUBLIC_KEY: bytes.fromhex("2a8648ce3d0201"),
+    PublicKeyAlgorithmOID.RSAES_PKCS1_v1_5: bytes.fromhex("2a864886f70d010101"),
+    PublicKeyAlgorithmOID.RSASSA_PSS: bytes.fromhex("2a864886f70d01010a"),
+}
+"""The accepted algorithms, with their DER form. Other keys must not even be loaded: `cryptography` tests the
+prime of a Diffie-Hellman key, which stops all threads for seconds."""
+_PRIVATE_KEY = re.compile(
+    r"-----BEGIN (EC |RSA |)PRIVATE KEY-----([^-]+)-----END \1PRIVATE KEY-----"
+)
+_ALGORITHM_IN_PKCS8, _ALGORITHM_IN_REQUEST = (1, 0), (0, 2, 0, 0)
+"""The paths to the key's algorithm (RFC 5208, section 5; RFC 2986, section 4)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +70,7 @@ def load_certificate(pem: str) -> x509.Certificate:
     if "-----BEGIN" not in pem:
         raise CertificateError("no PEM-encoded data found")
     try:
-        found = x509.load_pem_x509_certificate(pem.encode("utf-8", "surrogateescape"))
+        found = x509.load_pem_x509_certificate(_bounded(pem))
         uris_of(found)
         _ = found.subject, found.issuer, found.not_valid_after_utc
     except _UNREADABLE as error:
@@ -69,9 +85,7 @@ def load_key(pem: str) -> PrivateKey:
     its primes at every load. This can take seconds, in which no thread can run Python.
     """
     try:
-        key = serialization.load_pem_private_key(
-            pem.encode("utf-8", "surrogateescape"), None, unsafe_skip_rsa_key_validation=True
-        )
+        key = _ec_or_rsa_key(pem)
     except _UNREADABLE:
         raise CertificateError(
             "private key cannot be read: give it unencrypted, in PEM (EC, RSA or PKCS#8)"
@@ -79,6 +93,26 @@ def load_key(pem: str) -> PrivateKey:
     if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
         raise CertificateError("private key is neither EC nor RSA")
     return key
+
+
+def _ec_or_rsa_key(pem: str) -> object:
+    """Returns the first private key; None if it is of another kind. Raises one of `_UNREADABLE`."""
+    if (block := _PRIVATE_KEY.search(pem)) is None:
+        raise ValueError("no private key found")
+    checked, is_pkcs8 = _bounded(block[0]), not block[1]
+    if is_pkcs8 and not _is_ec_or_rsa(base64.b64decode(block[2]), _ALGORITHM_IN_PKCS8):
+        return None
+    return serialization.load_pem_private_key(checked, None, unsafe_skip_rsa_key_validation=True)
+
+
+def _is_ec_or_rsa(encoded: bytes, path: tuple[int, ...]) -> bool:
+    return der.field(encoded, *path) in _KEY_ALGORITHMS.values()
+
+
+def _bounded(pem: str) -> bytes:
+    if len(pem) > _PEM_CHARS_MAX:
+        raise ValueError(f"it has {len(pem)} characters, at most {_PEM_CHARS_MAX} are allowed")
+    return pem.encode("utf-8", "surrogateescape")
 
 
 def check_key(key: PrivateKey) -> None:
@@ -99,7 +133,7 @@ def check_key(key: PrivateKey) -> None:
 
 def facts(certificate: x509.Certificate) -> CertificateFacts:
     """Returns a certificate's facts. Raises `CertificateError` if its key is neither EC nor RSA."""
-    key_type, key_bits = _key_info(certificate)
+    public = public_key_of(certificate)
     return CertificateFacts(
         fingerprint=certificate.fingerprint(hashes.SHA1()).hex(":"),
         serial=certificate.serial_number,
@@ -107,8 +141,8 @@ def facts(certificate: x509.Certificate) -> CertificateFacts:
         authority_key_id=_authority_key_id(certificate).hex(":"),
         not_before=certificate.not_valid_before_utc,
         not_after=certificate.not_valid_after_utc,
-        key_type=key_type,
-        key_bits=key_bits,
+        key_type="rsa" if isinstance(public, rsa.RSAPublicKey) else "ec",
+        key_bits=public.key_size,
         uris=tuple(uris_of(certificate)),
     )
 
@@ -132,10 +166,10 @@ def authorities_of(chain_pem: str) -> list[str]:
 
 def key_id(public: PublicKey) -> bytes:
     """Returns the ID that certificates with this key contain."""
-    der = public.public_bytes(
+    encoded = public.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
-    return hashlib.sha256(der).digest()
+    return hashlib.sha256(encoded).digest()
 
 
 def subject_key_id(certificate: x509.Certificate) -> bytes | None:
@@ -155,18 +189,16 @@ def _authority_key_id(certificate: x509.Certificate) -> bytes:
     return found.value.key_identifier or b""
 
 
-def _key_info(certificate: x509.Certificate) -> tuple[str, int]:
+def public_key_of(certificate: x509.Certificate) -> PublicKey:
+    """Returns a certificate's key. Raises `CertificateError` if it is neither EC nor RSA."""
     try:
-        public = certificate.public_key()
+        is_known = certificate.public_key_algorithm_oid in _KEY_ALGORITHMS
+        public = certificate.public_key() if is_known else None
     except _UNREADABLE as error:
         raise CertificateError(f"unsupported key type: {error}") from error
-    match public:
-        case ec.EllipticCurvePublicKey() as key:
-            return "ec", key.curve.key_size
-        case rsa.RSAPublicKey() as key:
-            return "rsa", key.key_size
-        case _:
-            raise CertificateError("unsupported key type")
+    if not isinstance(public, ec.EllipticCurvePublicKey | rsa.RSAPublicKey):
+        raise CertificateError("unsupported key type")
+    return public
 
 
 def uris_of(source: x509.Certificate | x509.CertificateSigningRequest) -> list[str]:
@@ -206,12 +238,14 @@ def asked_names(request: x509.CertificateSigningRequest) -> AskedNames:
 def load_request(pem: str) -> tuple[x509.CertificateSigningRequest, PublicKey]:
     """Returns a signing request and its key, which must have signed it. Raises `SigningRequestError`."""
     try:
-        request = x509.load_pem_x509_csr(pem.encode("utf-8", "surrogateescape"))
-        if _has_more_parts(request.public_bytes(serialization.Encoding.DER), _REQUEST_PARTS_MAX):
+        request = x509.load_pem_x509_csr(_bounded(pem))
+        encoded = request.public_bytes(serialization.Encoding.DER)
+        if der.has_more_parts(encoded, _REQUEST_PARTS_MAX):
             raise SigningRequestError(
                 f"incoming CSR has more than {_REQUEST_PARTS_MAX} names or fields"
             )
-        public, proved = request.public_key(), False
+        public = request.public_key() if _is_ec_or_rsa(encoded, _ALGORITHM_IN_REQUEST) else None
+        proved = False
         if isinstance(public, ec.EllipticCurvePublicKey | rsa.RSAPublicKey):
             proved = request.is_signature_valid
             uris_of(request)
@@ -225,28 +259,13 @@ def load_request(pem: str) -> tuple[x509.CertificateSigningRequest, PublicKey]:
     return request, public
 
 
-def _has_more_parts(der: bytes, parts_max: int) -> bool:
-    """Returns True if DER (X.690) has more values than this. Octet strings are searched for extensions."""
-    left = [memoryview(der)]
-    for _ in range(parts_max):
-        if not left:
-            return False
-        data = left.pop()
-        width = data[1] & 0x7F if data[1] & 0x80 else 0
-        end = 2 + width + (int.from_bytes(data[2 : 2 + width], "big") if width else data[1])
-        has_parts = data[0] & _DER_CONSTRUCTED or data[0] == _DER_OCTETS
-        inner = data[2 + width : end] if has_parts else data[:0]
-        left += [part for part in (data[end:], inner) if len(part) >= 2]
-    return bool(left)
-
-
 def check_root(root_pem: str, key_pem: str) -> None:
     """Checks that a user's root and key belong together. Raises `CertificateError`, which says what to do.
 
     Consul would accept them, and then sign leaves that nobody can verify.
     """
     root, key = load_certificate(root_pem), load_key(key_pem)
-    if root.public_key() != key.public_key():
+    if public_key_of(root) != key.public_key():
         raise CertificateError("RootCert and PrivateKey do not belong together")
     if not _is_authority(root):
         raise CertificateError("RootCert is not a CA certificate (basic constraints CA:TRUE)")
@@ -262,7 +281,7 @@ def check_intermediate(
 ) -> CertificateFacts:
     """Checks the certificate that the primary has signed. Raises `CertificateError` with Consul's texts."""
     certificate, key = load_certificate(intermediate_pem), load_key(key_pem)
-    if certificate.public_key() != key.public_key():
+    if public_key_of(certificate) != key.public_key():
         raise CertificateError("intermediate cert is for a different private key")
     if not _is_authority(certificate):
         raise CertificateError("intermediate is not a CA certificate")
@@ -275,8 +294,10 @@ def check_intermediate(
         raise CertificateError(
             f'incoming cert URI "{found.uris[0]}" does not match current URI: "{trust.uri}"'
         )
+    root = load_certificate(root_pem)
+    public_key_of(root)  # refuses other kinds of keys before the verification loads them
     try:
-        certificate.verify_directly_issued_by(load_certificate(root_pem))
+        certificate.verify_directly_issued_by(root)
     except (ValueError, TypeError, InvalidSignature) as error:
         raise CertificateError(
             f"could not verify intermediate cert against root: {error or 'wrong signature'}"

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import base64
 import ssl
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
+from typing import Literal
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -104,6 +107,35 @@ class TestAuthority:
 
 def _pem(certificate: x509.Certificate) -> str:
     return certificate.public_bytes(serialization.Encoding.PEM).decode()
+
+
+def _der(tag: int, *parts: bytes) -> bytes:
+    content = b"".join(parts)
+    if len(content) < 128:
+        return bytes((tag, len(content))) + content
+    width = (len(content).bit_length() + 7) // 8
+    return bytes((tag, 0x80 | width)) + len(content).to_bytes(width, "big") + content
+
+
+def _der_integer(number: int) -> bytes:
+    return _der(0x02, number.to_bytes(number.bit_length() // 8 + 1, "big"))
+
+
+def diffie_hellman_pem(label: Literal["CERTIFICATE", "CERTIFICATE REQUEST", "PRIVATE KEY"]) -> str:
+    """Returns an object whose key takes seconds to load, because its prime is tested. It is not signed."""
+    sequence, zero, four = partial(_der, 0x30), _der_integer(0), _der_integer(4)
+    group = sequence(_der_integer(2**4423 - 1), _der_integer(5))
+    algorithm = sequence(_der(0x06, bytes.fromhex("2a864886f70d010301")), group)
+    public = sequence(algorithm, _der(0x03, b"\x00", four))
+    ecdsa, signature = sequence(_der(0x06, bytes.fromhex("2a8648ce3d040302"))), _der(0x03, b"\x00")
+    validity, name = sequence(*[_der(0x17, b"400101000000Z")] * 2), sequence()
+    fields = {
+        "CERTIFICATE": (sequence(four, ecdsa, name, validity, name, public), ecdsa, signature),
+        "CERTIFICATE REQUEST": (sequence(zero, name, public, _der(0xA0)), ecdsa, signature),
+        "PRIVATE KEY": (zero, algorithm, _der(0x04, four)),
+    }
+    text = base64.encodebytes(sequence(*fields[label])).decode()
+    return f"-----BEGIN {label}-----\n{text}-----END {label}-----\n"
 
 
 def costly_hello() -> bytes:

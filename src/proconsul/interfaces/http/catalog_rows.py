@@ -1,7 +1,7 @@
 """The lists of the catalog whose rows may be large, as `Rows`.
 
-These rows are read most often. Their weight is estimated, because `packed_bytes` would make their encoding a
-third slower.
+Checks and the instances of health answers are read most often. Their weight is estimated, because
+`packed_bytes` would make their encoding a third slower. Other rows are measured.
 """
 
 from __future__ import annotations

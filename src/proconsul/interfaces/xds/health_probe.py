@@ -62,7 +62,8 @@ async def _channel(
     if skip_verify:
         # grpc always verifies, so it is given the certificate that the server shows.
         roots = await _shown_certificate(address)
-        options = [("grpc.ssl_target_name_override", _name_of(roots))]
+        # The target chooses how many names there are to parse.
+        options = [("grpc.ssl_target_name_override", await asyncio.to_thread(_name_of, roots))]
     return grpc.aio.secure_channel(address, grpc.ssl_channel_credentials(roots), options)
 
 
@@ -70,7 +71,7 @@ async def _shown_certificate(address: str) -> bytes:
     """Returns the server's certificate in PEM. Raises OSError."""
     host, _, port = address.rpartition(":")
 
-    async def shown(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bytes:
+    async def shown(_: object, writer: asyncio.StreamWriter) -> bytes:  # noqa: ASYNC124 - is awaited
         certificate = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
         return ssl.DER_cert_to_PEM_cert(certificate).encode()
 
