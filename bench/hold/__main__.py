@@ -41,6 +41,7 @@ from bench.hold.rpc_calls import RPC_CALLS
 from bench.hold.rpc_endpoints import RPC_ENDPOINTS
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Target
+from bench.hold.small_requests import SMALL_REQUESTS
 from bench.hold.state import READER, fill
 from bench.hold.tls_handshakes import TLS_HANDSHAKES
 from bench.hold.witness import Waited, witness
@@ -57,7 +58,7 @@ answers: what the hostile client got. It may be refused, and gets 404 for keys t
 SCENARIOS = (
     *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *RPC_ENDPOINTS, *DNS_QUESTIONS,
     *LARGE_COMMANDS, *AGENT_REQUESTS, *TLS_HANDSHAKES, *XDS_REQUESTS, *HOSTILE_PEERS, *GOSSIP_MESSAGES,
-    *CROWDS, *LARGE_RIGHTS, *HELD_MEMORY, *MANY_CONNECTIONS, *INVENTED_MEMBERS,
+    *CROWDS, *LARGE_RIGHTS, *HELD_MEMORY, *MANY_CONNECTIONS, *SMALL_REQUESTS, *INVENTED_MEMBERS,
 )  # fmt: skip
 
 

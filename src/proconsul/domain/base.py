@@ -260,7 +260,7 @@ def _hints(type_: type) -> dict[str, Any]:
 def _builtin(value: object) -> object:
     """Converts a struct to a map, and a byte field to bytes, which `msgpack` can write."""
     if isinstance(value, Raw):
-        return msgpack.unpackb(value, raw=True, strict_map_key=False)
+        return msgpack.unpackb(value, raw=True)
     if not isinstance(value, msgspec.Struct):
         raise TypeError(f"{type(value).__name__} cannot be encoded")
     fields = zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True)

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.prepared_query import NAME_PREFIX_MATCH, PreparedQuery, ServiceQuery
-from proconsul.domain.regexps.regexps import RegexpError, compile_regexp
+from proconsul.domain.regexps.regexps import RegexpError, regexp_in_steps
 from proconsul.util.steps import ROWS_PER_STEP, Effort, Steps, TooCostlyError
 
 if TYPE_CHECKING:
@@ -29,6 +29,7 @@ EFFORT_MAX = 400_000
 """The limit of the expression for one name, about 20 ms, since everybody may ask repeatedly."""
 INTERPOLATIONS_MAX = 1024
 """The limit of `$` in all texts of a template. Each may be replaced by the whole name."""
+_INTERPOLATION_CHARS_MAX = 1024
 _VARIABLES = ("name.full", "name.prefix", "name.suffix", "agent.segment")
 _INTERPOLATION = re.compile(
     r"""\$\{ \s* (?: (?P<variable>[A-Za-z_][\w.\-]*)
@@ -63,7 +64,7 @@ def compile_template(query: PreparedQuery) -> Steps[CompiledTemplate]:
         raise TemplateError(f"Bad Template.Type '{template.type}'")
     texts = yield from _parsed(query.service)
     try:
-        regexp = compile_regexp(template.regexp) if template.regexp else None
+        regexp = (yield from regexp_in_steps(template.regexp)) if template.regexp else None
     except RegexpError as error:
         kind = UnsupportedTemplate if _is_ours(error) else TemplateError
         raise kind(f"Bad Regexp: {error}") from error
@@ -166,7 +167,7 @@ def _parts(path: str, text: str) -> Iterator[_Part]:
             yield _Part("${")
             at = dollar + 3
         elif text.startswith("${", dollar):
-            found = _INTERPOLATION.match(text, dollar)
+            found = _INTERPOLATION.match(text, dollar, dollar + _INTERPOLATION_CHARS_MAX)
             if found is None:
                 raise _refused(path, text, dollar)
             yield _part(path, text, found)
@@ -194,7 +195,7 @@ def _part(path: str, text: str, found: re.Match[str]) -> _Part:
 
 
 def _refused(path: str, text: str, at: int) -> DomainError:
-    name = _NAME.match(text, at)
+    name = _NAME.match(text, at, at + _INTERPOLATION_CHARS_MAX)
     if "}" not in text[at:]:
         return TemplateError(f"Bad format '{text}' in Service{path}: expected \"}}\" but found end")
     if name is not None and name[2] and name[1] != "match":

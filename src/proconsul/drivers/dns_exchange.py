@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from typing_extensions import override
 
-from proconsul.util.address import Address
+from proconsul.util.address import Address, is_resolvable
 from proconsul.util.errors import ProconsulError
 
 
@@ -26,14 +26,16 @@ class DnsError(ProconsulError):
 
 async def lookup_host(host: str, timeout_s: float = 5.0) -> list[str]:
     """Returns every address of `host` from the system's resolver and /etc/hosts. Raises `DnsError`."""
+    if not is_resolvable(host):
+        raise DnsError(f"lookup {host}: no such host", is_missing=True)
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(timeout_s):
             found = await loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except TimeoutError:
         raise DnsError(f"lookup {host}: i/o timeout") from None
-    except (socket.gaierror, UnicodeError) as error:
-        missing = isinstance(error, socket.gaierror) and error.errno == socket.EAI_NONAME
+    except socket.gaierror as error:
+        missing = error.errno == socket.EAI_NONAME
         text = "no such host" if missing else str(error.args[-1])
         raise DnsError(f"lookup {host}: {text}", is_missing=missing) from None
     return list(dict.fromkeys(str(item[4][0]) for item in found))

@@ -17,7 +17,7 @@ from msgspec import Struct, field
 
 from proconsul.drivers.probe_connections import addresses_of, converse, tls_context
 from proconsul.util import defaults
-from proconsul.util.address import host_port
+from proconsul.util.address import excess_in_target, host_port
 from proconsul.util.errors import ProconsulError
 
 ANSWER_BYTES_MAX = 1 << 20
@@ -149,7 +149,7 @@ async def http_probe(
                 redirects = answer.status in _REDIRECTS and answer.location
                 if not redirects or not redirects_max:
                     return answer
-                before, url = url, urljoin(url, answer.location)
+                before, url = url, _redirected(url, answer.location)
                 if _origin(before) != _origin(url):
                     headers = None
                 if answer.status not in _REDIRECTS_AS_IS:
@@ -167,6 +167,13 @@ async def http_probe(
     except (httptools.HttpParserError, httptools.HttpParserUpgrade, ValueError) as error:
         raise ProbeError(f'{method.capitalize()} "{url}": {error}') from error
     raise ProbeError(f'{method.capitalize()} "{url}": stopped after {redirects_max} redirects')
+
+
+def _redirected(url: str, location: str) -> str:
+    """Returns the URL that a redirect leads to. Raises ValueError, also if it is too long."""
+    if problem := excess_in_target(location) or excess_in_target(url := urljoin(url, location)):
+        raise ValueError(f"the redirect is too long: {problem}")
+    return url
 
 
 def _origin(url: str) -> tuple[str, str]:

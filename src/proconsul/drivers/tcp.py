@@ -24,7 +24,7 @@ from proconsul.drivers.intake import (
 from proconsul.drivers.loops import EventLoop
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PeerInfo, Receiver
-from proconsul.util.address import host_port
+from proconsul.util.address import HOST_CHARS_MAX, host_port, is_resolvable
 
 log = logging.getLogger("proconsul.tcp")
 
@@ -390,6 +390,8 @@ async def connect(
     """
     loop = asyncio.get_running_loop()
     host, port = address
+    if not is_resolvable(host):
+        raise ConnectError(f"dial tcp: lookup {host[:HOST_CHARS_MAX]}: no such host")
     try:
         async with asyncio.timeout_at(deadline):
             stream = TcpStream()

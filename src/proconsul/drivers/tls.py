@@ -26,6 +26,7 @@ from proconsul.drivers.tls_errors import (
     translate,
 )
 from proconsul.drivers.tls_handshake import HandshakeInput, handshake_step
+from proconsul.util.address import is_resolvable
 
 RECORD_BYTES = 16384
 """The largest TLS record. One read never returns more."""
@@ -51,8 +52,10 @@ async def client_handshake(
 
     `needed_name` must be in the peer's certificate (`TlsNameError`). `alpn` is the protocol that `context`
     offers and the peer must choose (`TlsAlpnError`). After a failure, closes `stream` and raises a
-    `TlsError`.
+    `TlsError`. Raises ValueError at once if `server_name` is not a host name.
     """
+    if server_name and not is_resolvable(server_name):
+        raise ValueError("it must be ASCII, with at most 253 characters and 63 between two dots")
     tls = TlsStream(stream, context, server_side=False, server_name=server_name)
     try:
         await tls.handshake(deadline)

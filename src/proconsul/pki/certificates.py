@@ -44,8 +44,9 @@ _KEY_ALGORITHMS = {
 """The accepted algorithms, with their DER form. Other keys must not even be loaded: `cryptography` tests the
 prime of a Diffie-Hellman key, which stops all threads for seconds."""
 _PRIVATE_KEY = re.compile(
-    r"-----BEGIN (EC |RSA |)PRIVATE KEY-----([^-]+)-----END \1PRIVATE KEY-----"
+    rb"-----BEGIN (EC |RSA |)PRIVATE KEY-----([A-Za-z0-9+/=\s]+)-----END \1PRIVATE KEY-----"
 )
+"""It allows no header lines, which `cryptography` would skip and `b64decode` would not."""
 _ALGORITHM_IN_PKCS8, _ALGORITHM_IN_REQUEST = (1, 0), (0, 2, 0, 0)
 """The paths to the key's algorithm (RFC 5208, section 5; RFC 2986, section 4)."""
 
@@ -97,12 +98,12 @@ def load_key(pem: str) -> PrivateKey:
 
 def _ec_or_rsa_key(pem: str) -> object:
     """Returns the first private key; None if it is of another kind. Raises one of `_UNREADABLE`."""
-    if (block := _PRIVATE_KEY.search(pem)) is None:
+    if (block := _PRIVATE_KEY.search(_bounded(pem))) is None:
         raise ValueError("no private key found")
-    checked, is_pkcs8 = _bounded(block[0]), not block[1]
+    is_pkcs8 = not block[1]
     if is_pkcs8 and not _is_ec_or_rsa(base64.b64decode(block[2]), _ALGORITHM_IN_PKCS8):
         return None
-    return serialization.load_pem_private_key(checked, None, unsafe_skip_rsa_key_validation=True)
+    return serialization.load_pem_private_key(block[0], None, unsafe_skip_rsa_key_validation=True)
 
 
 def _is_ec_or_rsa(encoded: bytes, path: tuple[int, ...]) -> bool:

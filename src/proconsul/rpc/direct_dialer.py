@@ -51,6 +51,10 @@ class DirectDialer:
             raise HopError(Hop.TLS, to.datacenter, f"{_name(to)}: {error}") from error
         except StreamError as error:
             raise HopError(Hop.DIAL, to.datacenter, f"{_name(to)}: {error}") from error
+        except ValueError as error:
+            stream.abort()
+            reason = f"{_name(to)}: its datacenter cannot be part of a server name: {error}"
+            raise HopError(Hop.TLS, to.datacenter, reason) from error
         except BaseException:
             stream.abort()
             raise

@@ -7,6 +7,10 @@ import re
 
 Address = tuple[str, int]
 """Host and port. The host is an IP address unless stated otherwise."""
+HOST_CHARS_MAX = 253
+TARGET_CHARS_MAX = 16 * 1024
+"""The limit for a URL or address that a client chooses."""
+_NON_ASCII_BYTES_MAX = 512
 _IPV4 = re.compile(r"\.".join(["(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"] * 4))
 
 
@@ -31,6 +35,28 @@ def is_ip(host: str) -> bool:
     except ValueError:
         return False
     return True
+
+
+def is_resolvable(host: str) -> bool:
+    """Returns False for a name that DNS cannot have. Check this before an event loop gets the name.
+
+    The loop converts other characters than ASCII at once, and 1,000 of them take seconds.
+    """
+    if len(host) > HOST_CHARS_MAX or not host.isascii():
+        return False
+    return all(0 < len(label) < 64 for label in host.removesuffix(".").split("."))
+
+
+def excess_in_target(target: str) -> str | None:
+    """Returns why a URL or address is too large to be parsed, or None.
+
+    `urlsplit` and `getaddrinfo` normalise Unicode, which takes quadratic time and holds the GIL.
+    """
+    if len(target) > TARGET_CHARS_MAX:
+        return f"{len(target)} characters are too many, at most {TARGET_CHARS_MAX} are allowed"
+    if len(target.encode("utf-8", "replace")) - len(target) > _NON_ASCII_BYTES_MAX:
+        return "too many characters are not ASCII, write them with percent escapes"
+    return None
 
 
 def reachable_host(bound: str) -> str:

@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
+from proconsul.util.steps import Steps, finished
 from proconsul.wire.hcl_scanner import HclError, Kind, Scanner, Token
 
 __all__ = [
@@ -25,6 +25,12 @@ __all__ = [
 TEXT_CHARS_MAX = 1 << 20
 """A policy has a few hundred characters. Reading a text of this length takes about a second."""
 DEPTH_MAX = 32
+_USUAL_KEYS = 2
+_CONVERTED_CHARS = 16 * 1024
+STRING_CHARS_MAX = 8192
+"""The limit of `parse_in_steps` for heredocs and strings with escapes, each of which is read in one step."""
+JSON_VALUES_MAX = 50_000
+"""The limit of `parse_in_steps` for the values of a text in JSON, which is parsed in one step."""
 
 
 class Literal(msgspec.Struct, frozen=True, gc=False):
@@ -69,8 +75,8 @@ class _EndOfFile(Exception):
 
 
 class _Parser:
-    def __init__(self, text: str) -> None:
-        self._scanner = Scanner(text)
+    def __init__(self, text: str, string_chars_max: int) -> None:
+        self._scanner = Scanner(text, string_chars_max)
         self._depth = 0
 
     def file(self) -> Steps[Items]:
@@ -116,7 +122,7 @@ class _Parser:
             match token.kind:
                 case Kind.IDENT | Kind.STRING:
                     keys.append(token)
-                    if len(keys) % ROWS_PER_STEP == 0:
+                    if len(keys) > _USUAL_KEYS:
                         yield
                     continue
                 case Kind.EOF if not keys:
@@ -168,6 +174,7 @@ class _Parser:
         self._descend(opening)
         found, need_comma = list[Node](), False
         while True:
+            yield
             token = self._scanner.scan()
             if need_comma and token.kind not in {Kind.COMMA, Kind.RBRACK}:
                 raise self._fail(
@@ -178,8 +185,6 @@ class _Parser:
                 case Kind.BOOL | Kind.NUMBER | Kind.FLOAT | Kind.STRING | Kind.HEREDOC:
                     found.append(Literal(token))
                     need_comma = True
-                    if len(found) % ROWS_PER_STEP == 0:
-                        yield
                 case Kind.COMMA:
                     need_comma = False
                 case Kind.LBRACE:
@@ -195,17 +200,35 @@ class _Parser:
 
 
 def parse(text: str, *, chars_max: int = TEXT_CHARS_MAX) -> Items:
-    """Parses HCL or JSON at once."""
-    return finished(parse_in_steps(text, chars_max=chars_max))
+    """Parses HCL or JSON at once. It is for files, so only the length and the nesting are limited."""
+    return finished(_parsed(text, chars_max, chars_max, chars_max))
 
 
-def parse_in_steps(text: str, *, chars_max: int = TEXT_CHARS_MAX) -> Steps[Items]:
-    """Parses HCL, or JSON if the first character is `{`, in steps. Raises `HclError`."""
+def parse_in_steps(text: str) -> Steps[Items]:
+    """Parses HCL, or JSON if the first character is `{`, in short steps. Raises `HclError`."""
+    return _parsed(text, TEXT_CHARS_MAX, STRING_CHARS_MAX, JSON_VALUES_MAX)
+
+
+def _parsed(text: str, chars_max: int, string_chars_max: int, json_values_max: int) -> Steps[Items]:
     if len(text) > chars_max:
         raise HclError(f"{len(text)} characters are too many: at most {chars_max}")
-    if text.lstrip().startswith("{"):
-        return (yield from _flattened((yield from _parse_json(text))))
-    return (yield from _Parser(text.replace("\r\n", "\n")).file())
+    if not text.lstrip().startswith("{"):
+        return (yield from _Parser((yield from _with_unix_lines(text)), string_chars_max).file())
+    if sum(map(text.count, "{[,")) > json_values_max:
+        raise HclError(f"more than {json_values_max} values in JSON: use HCL, or several policies")
+    yield
+    return (yield from _flattened((yield from _parse_json(text))))
+
+
+def _with_unix_lines(text: str) -> Steps[str]:
+    parts, start = [], 0
+    while start < len(text):
+        end = start + _CONVERTED_CHARS
+        end += text[end - 1 : end + 1] == "\r\n"
+        parts.append(text[start:end].replace("\r\n", "\n"))
+        start = end
+        yield
+    return "".join(parts)
 
 
 # --- JSON
@@ -220,8 +243,8 @@ def _parse_json(text: str) -> Steps[Items]:
             text,
             object_pairs_hook=tuple,
             parse_constant=refuse,
-            parse_int=_number,
-            parse_float=_real,
+            parse_int=_Integer,
+            parse_float=_Real,
         )
     except (ValueError, RecursionError) as error:
         raise HclError(str(error) or "nested too deeply") from None
@@ -234,20 +257,24 @@ def _json_token(kind: Kind, text: str) -> Token:
     return Token(kind, json.dumps(text) if kind is Kind.STRING else text, text, 0, "-")
 
 
-def _number(text: str) -> Token:
-    return _json_token(Kind.NUMBER, text)
+class _Integer(str):
+    """The text of a number. Making it runs no Python code, so that `json.loads` ends soon."""
+
+    __slots__ = ()
+    kind = Kind.NUMBER
 
 
-def _real(text: str) -> Token:
-    return _json_token(Kind.FLOAT, text)
+class _Real(str):
+    __slots__ = ()
+    kind = Kind.FLOAT
 
 
 def _node(raw: Any, depth: int) -> Steps[Node]:
     if depth == 0:
         raise HclError(f"nested deeper than {DEPTH_MAX} levels")
     match raw:
-        case Token():
-            return Literal(raw)
+        case _Integer() | _Real():
+            return Literal(_json_token(raw.kind, str(raw)))
         case str():
             return Literal(_json_token(Kind.STRING, raw))
         case None:
@@ -259,14 +286,14 @@ def _node(raw: Any, depth: int) -> Steps[Node]:
             for raw_value in raw:
                 value = yield from _node(raw_value, depth - 1)
                 values.append(value)
-            yield
+                yield
             return Values(tuple(values), "-")
         case _:
             items = list[Item]()
             for key, raw_value in raw:
                 value = yield from _node(raw_value, depth - 1)
                 items.append(Item((_json_token(Kind.STRING, key),), value))
-            yield
+                yield
             return Items(tuple(items), "-")
 
 

@@ -9,8 +9,9 @@ import msgspec
 
 from proconsul.util.errors import WireError
 
-STRING_CHARS_MAX = 1 << 16
-"""The limit for strings with escapes or `${`, which are read character by character."""
+_ANCHOR_CHARS_MAX = 128
+_GAP_FACTOR = 16
+"""Comments and white space between two tokens may be this many times as long as a string."""
 
 
 class HclError(WireError):
@@ -65,17 +66,18 @@ _NUMBER = re.compile(
     r"-?(?:0[xX][0-9a-fA-F]+|[0-9]+(?P<fraction>\.[0-9]*)?(?P<exponent>[eE][+-]?[0-9]*)?)"
     r"|\.[0-9]+(?:[eE][+-]?[0-9]*)?"
 )
-_PLAIN_STRING = re.compile(r'"((?:[^"\\\n$]++|\$(?!\{))*+)"')
+_PLAIN_STRING = re.compile(r'"((?:[^"\\\n$]++|\$(?!\{)){0,4096}+)"')
 _ESCAPE = re.compile(r'\\(?:[abfnrtv\\"]|[0-7]{3}|x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8})')
 _ESCAPED = {"a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
-_ANCHOR = re.compile(r"<<(-?\w+)\r?\n")
+_ANCHOR = re.compile(r"<<(-?\w++)\r?\n")
 
 
 class Scanner:
     """Returns the tokens of a text one after the other. One of them can be put back."""
 
-    def __init__(self, text: str) -> None:
-        self._text = text
+    def __init__(self, text: str, string_chars_max: int) -> None:
+        """`string_chars_max` limits heredocs and strings with escapes or `${`, which are slow to read."""
+        self._text, self._string_chars_max = text, string_chars_max
         self._offset = 0
         self._line, self._line_start, self._counted = 1, 0, 0
         self._ends_read = 0
@@ -107,7 +109,10 @@ class Scanner:
 
     def _next(self) -> Token:
         text = self._text
-        if (skipped := _SKIPPED.match(text, self._offset)) is not None:
+        gap_max = _GAP_FACTOR * self._string_chars_max
+        if (skipped := _SKIPPED.match(text, self._offset, self._offset + gap_max)) is not None:
+            if skipped.end() - self._offset == gap_max:
+                raise self._fail(self._offset, f"{gap_max} or more characters of comments in a row")
             self._offset = skipped.end()
             if self._offset == len(text) and text[-1] not in " \t\r\n/":
                 self._ends_read += 1
@@ -153,8 +158,8 @@ class Scanner:
         text, offset, braces = self._text, start + 1, 0
         parts: list[str] = []
         while True:
-            if offset - start > STRING_CHARS_MAX:
-                raise self._fail(start, f"string of more than {STRING_CHARS_MAX} characters")
+            if offset - start > self._string_chars_max:
+                raise self._fail(start, f"string of more than {self._string_chars_max} characters")
             char = text[offset : offset + 1]
             if not char or (char == "\n" and not braces):
                 raise self._fail(offset, "literal not terminated")
@@ -185,8 +190,14 @@ class Scanner:
         name = anchor[1].removeprefix("-")
         if not name:
             raise self._fail(start + 2, "zero-length heredoc anchor")
-        end = re.compile(rf"^[ \t\r\f\v]*{re.escape(name)}\r*$\n", re.MULTILINE)
-        found = end.search(text, anchor.end())
+        if len(name) > _ANCHOR_CHARS_MAX:
+            raise self._fail(
+                start + 2, f"heredoc anchor of more than {_ANCHOR_CHARS_MAX} characters"
+            )
+        end = re.compile(rf"^[ \t\r\f\v]*+{re.escape(name)}\r*$\n", re.MULTILINE)
+        found = end.search(text, anchor.end(), limit := start + self._string_chars_max)
+        if found is None and limit < len(text):
+            raise self._fail(start, f"heredoc of more than {self._string_chars_max} characters")
         if found is None:
             raise self._fail(len(text), "heredoc not terminated")
         body = text[anchor.end() : found.start()]

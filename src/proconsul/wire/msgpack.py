@@ -5,7 +5,8 @@ writes a nil slice as nil. Our decoders accept all of today's forms. Since texts
 keys and values are decoded as `bytes`.
 
 Every decoder limits the size, the announced number of items in a container, and the nesting (the C extension
-stops at 1,024 levels).
+stops at 1,024 levels). The keys of maps must be texts, because a sender could choose numbers or times whose
+hashes collide.
 """
 
 from __future__ import annotations
@@ -114,7 +115,6 @@ def _unpack_whole(
             data,
             raw=raw,
             unicode_errors="surrogateescape",
-            strict_map_key=False,
             max_array_len=items_max,
             max_map_len=items_max,
             **hooks,

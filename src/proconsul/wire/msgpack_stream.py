@@ -52,7 +52,6 @@ class StreamDecoder:
         self._counter = ItemCounter(max(items_max, long_list.items_max if long_list else 0))
         self._unpacker = msgpack.Unpacker(
             raw=True,
-            strict_map_key=False,
             # The initial size of its buffer. The default of 1 MB would soon be used by every stream.
             read_size=min(_READ_BYTES, value_bytes_max),
             max_buffer_size=min(text_bytes_max, value_bytes_max),
@@ -144,7 +143,6 @@ class StreamSplitter:
         self._start = 0
         self._unpacker = msgpack.Unpacker(
             raw=True,
-            strict_map_key=False,
             max_buffer_size=value_bytes_max,
             max_str_len=value_bytes_max,
             max_bin_len=value_bytes_max,

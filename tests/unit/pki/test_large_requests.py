@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -65,3 +67,22 @@ def test_ordinary_keys_are_loaded_also_behind_other_blocks(kind: str, form: str)
 def test_a_long_text_is_refused_unread() -> None:
     with pytest.raises(SigningRequestError, match="at most 65536 are allowed"):
         load_request("a:b\n" * 20_000 + _request(1))
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (
+            "KEY-----\n",
+            "KEY-----\nMA4CAQAwCQYHKoZIzj0CAQAA:\n\n",
+        ),  # the header decodes to an EC key's start
+        ("PRIVATE", "EC PRIVATE"),
+        ("PRIVATE", "RSA PRIVATE"),
+    ],
+)
+def test_a_diffie_hellman_key_cannot_pass_as_another_kind(old: str, new: str) -> None:
+    disguised = diffie_hellman_pem("PRIVATE KEY").replace(old, new, 1 if "\n" in old else 2)
+    began = time.thread_time()
+    with pytest.raises(CertificateError, match="cannot be read"):
+        load_key(disguised)
+    assert time.thread_time() - began < 1  # the test of its prime takes many times as long

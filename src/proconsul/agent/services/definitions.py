@@ -14,6 +14,7 @@ from proconsul.domain.bounds import ITEMS_MAX, holds_more, long_check_id
 from proconsul.domain.catalog import CRITICAL, HealthCheck, NodeService, ServiceAddress, Weights
 from proconsul.domain.definitions import CheckType, DefinitionError, ServiceDefinition
 from proconsul.domain.row_bytes import repeated_bytes
+from proconsul.util.address import excess_in_target
 from proconsul.util.steps import Steps
 
 CHECKS_BYTES_MAX = 4 << 20
@@ -113,6 +114,16 @@ def require_runnable(check: CheckType, settings: AgentSettings, *, local: bool) 
         raise DefinitionError(
             f"Check is not valid: Header has more than {ITEMS_MAX} names and values"
         )
+    for target in (
+        check.http,
+        check.tcp,
+        check.udp,
+        check.grpc,
+        check.h2ping,
+        check.tls_server_name,
+    ):
+        if target and (problem := excess_in_target(target)):
+            raise DefinitionError(f"Check is not valid: its target is too long: {problem}")
     if not check.script_args:
         return
     if local and not settings.local_scripts:

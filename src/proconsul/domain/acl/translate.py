@@ -6,6 +6,7 @@ Consul's printer. Comments are lost, because the parser ignores them.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import groupby
 
 from proconsul.domain.acl.rules import RulesError
@@ -17,6 +18,8 @@ _RENAMED = {
     for name in ("agent", "key", "node", "query", "service", "session", "event")
 }
 _INDENT = "  "
+_WIDTH_MAX = 32
+"""Keys are not padded beyond this, because one long key would lengthen every line."""
 
 
 def translate_legacy_rules(text: str) -> str:
@@ -30,15 +33,22 @@ def translation_steps(text: str) -> Steps[str]:
         items = list((yield from parse_in_steps(text)).items)
     except HclError as error:
         raise RulesError(f"Failed to parse rules: {error}") from None
-    translated = yield from mapped(items, lambda item: _item(item, ""))
+    translated = yield from _each(items, "")
     yield from emptied(items)
     return "\n\n".join(translated)
 
 
-def _item(item: Item, indent: str, width: int = 0) -> str:
-    keys = " ".join((_first(item.keys[0]), *(key.text for key in item.keys[1:])))
-    assigned = "" if isinstance(item.value, Items) else "= "
-    return f"{indent}{keys.ljust(width)} {assigned}{_value(item.value, indent)}"
+def _each(items: Sequence[Item], indent: str, width: int = 0) -> Steps[list[str]]:
+    """Returns the text of each item. Its keys are padded to `width`."""
+    texts = []
+    for item in items:
+        further = yield from mapped(item.keys[1:], lambda key: key.text)
+        keys = " ".join((_first(item.keys[0]), *further))
+        assigned = "" if isinstance(item.value, Items) else "= "
+        value = yield from _value(item.value, indent)
+        texts.append(f"{indent}{keys.ljust(width)} {assigned}{value}")
+        yield
+    return texts
 
 
 def _first(key: Token) -> str:
@@ -46,25 +56,30 @@ def _first(key: Token) -> str:
     return _RENAMED.get(name, "policy" if name == "policy" else key.text)
 
 
-def _value(node: Node, indent: str) -> str:
+def _value(node: Node, indent: str) -> Steps[str]:
     if isinstance(node, Literal):
         return node.token.text
-    if isinstance(node, Values):
-        return "[" + ", ".join(_value(value, indent) for value in node.values) + "]"
-    return _object(node, indent)
+    if not isinstance(node, Values):
+        return (yield from _object(node, indent))
+    texts = []
+    for value in node.values:
+        text = yield from _value(value, indent)
+        texts.append(text)
+        yield
+    return "[" + ", ".join(texts) + "]"
 
 
-def _object(node: Items, indent: str) -> str:
+def _object(node: Items, indent: str) -> Steps[str]:
     """Returns the text of an object. The `=` of successive assignments are in the same column."""
     if not node.items:
         return "{}"
     inner = indent + _INDENT
     parts = []
     for is_block, group in groupby(node.items, lambda item: isinstance(item.value, Items)):
-        items = list(group)
+        items = yield from mapped(group, lambda item: item)
         if is_block:
-            parts += [_item(item, inner) for item in items]
+            parts += yield from _each(items, inner)
             continue
-        width = max(len(_first(item.keys[0])) for item in items)
-        parts.append("\n".join(_item(item, inner, width) for item in items))
+        widths = yield from mapped(items, lambda item: len(_first(item.keys[0])))
+        parts.append("\n".join((yield from _each(items, inner, min(max(widths), _WIDTH_MAX)))))
     return "{\n" + "\n\n".join(parts) + f"\n{indent}}}"

@@ -8,8 +8,10 @@ nesting.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import cache
 from typing import Any, TypeAlias
 
 from proconsul.domain.filters.filter import FilterError
@@ -18,6 +20,7 @@ from proconsul.util.goquote import go_unquote
 from proconsul.util.steps import ROWS_PER_STEP, Steps
 
 EXPRESSION_CHARS_MAX = 16 << 10
+SELECTOR_NAMES_MAX = 64
 DEPTH_MAX = 32
 """The limit for nested parentheses. go-bexpr needs four times as long per level, so nobody uses 20."""
 
@@ -48,6 +51,11 @@ def parse(expression: str) -> Steps[Expression]:
     if len(expression) > EXPRESSION_CHARS_MAX:
         raise FilterError(f"expression of {len(expression)} characters is too long")
     return (yield from _Parser(expression).parse())
+
+
+@cache
+def _run_of(chars: frozenset[str] | str) -> re.Pattern[str]:
+    return re.compile(f"[{''.join(chars)}]*")
 
 
 class _Parser:
@@ -144,9 +152,13 @@ class _Parser:
         return ok
 
     def _many(self, chars: frozenset[str] | str, name: str, at: int) -> int:
-        while self._char(chars, name, at):
-            at += 1
-        return at
+        """Skips all `chars`. Only the last match and the failure after it can be part of an error."""
+        run = _run_of(chars).match(self._text, at)
+        assert run is not None
+        if run.end() > at:
+            self._note(True, run.end() - 1, name)
+        self._note(False, run.end(), name)
+        return run.end()
 
     def _end(self, at: int) -> bool:
         with self._inverted():
@@ -297,6 +309,8 @@ class _Parser:
             part = part or self._index(end)
             if part is None:
                 return tuple(names), end
+            if len(names) == SELECTOR_NAMES_MAX:
+                raise FilterError(f"a selector has more than {SELECTOR_NAMES_MAX} parts")
             names.append(part[0])
             end = part[1]
 

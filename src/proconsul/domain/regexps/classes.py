@@ -7,8 +7,10 @@ are refused.
 from __future__ import annotations
 
 import unicodedata
-from collections.abc import Callable
-from typing import TypeAlias
+from bisect import bisect_right
+from collections.abc import Callable, Iterable
+from functools import lru_cache
+from typing import NamedTuple, TypeAlias
 
 from proconsul.domain.regexps.regexps import RegexpError
 
@@ -52,41 +54,63 @@ _CATEGORIES = frozenset(
 )
 
 
+_ALL_CATEGORIES = frozenset({"Cn", *(name for name in _CATEGORIES if len(name) == 2)})
+"""Every character has one of these. Go has no name for `Cn`, the unassigned codes."""
+
+
+class CharClass(NamedTuple):
+    """The characters in any of the `ranges`, including both ends, and those of the `categories`."""
+
+    ranges: tuple[tuple[int, int], ...] = ()
+    categories: frozenset[str] = frozenset()
+
+
 def up_to(text: str, rest: str) -> str:
     """Returns the part of `text` that was read if `rest` is left."""
     return text[: len(text) - len(rest)]
 
 
+@lru_cache(256)
 def cases(char: str) -> tuple[str, ...]:
     """Returns the character in all cases that are a single character."""
-    return (char, *(c for c in (char.lower(), char.upper(), char.casefold()) if len(c) == 1))
+    return tuple({c for c in (char, char.lower(), char.upper(), char.casefold()) if len(c) == 1})
 
 
-def in_ranges(ranges: tuple[tuple[int, int], ...]) -> Matcher:
-    """Matches characters whose code is in one of the ranges, including both ends."""
-    return lambda c: any(low <= ord(c) <= high for low, high in ranges)
+def any_of(classes: Iterable[CharClass]) -> Matcher:
+    """Returns a matcher for all these classes. Its cost hardly depends on their number."""
+    distinct = set(classes)
+    categories = frozenset[str]().union(*(part.categories for part in distinct))
+    bounds: list[int] = []  # in turn, the first code of a range and the first code after it
+    for low, high in sorted({pair for part in distinct for pair in part.ranges}):
+        if bounds and low <= bounds[-1]:
+            bounds[-1] = max(bounds[-1], high + 1)
+        else:
+            bounds += low, high + 1
+    return lambda c: bisect_right(bounds, ord(c)) % 2 == 1 or unicodedata.category(c) in categories
 
 
-def _not(matcher: Matcher) -> Matcher:
-    return lambda c: not matcher(c)
+def _complement(ranges: tuple[tuple[int, int], ...]) -> tuple[tuple[int, int], ...]:
+    """Returns the gaps around sorted ranges."""
+    lows = (0, *(high + 1 for _, high in ranges))
+    highs = (*(low - 1 for low, _ in ranges), RUNE_MAX)
+    return tuple((low, high) for low, high in zip(lows, highs, strict=True) if low <= high)
 
 
-def posix(name: str) -> Matcher:
+def posix(name: str) -> CharClass:
     """Returns the class `[:alpha:]` or `[:^alpha:]`."""
     bare = name[2:-2]
     ranges = _POSIX.get(bare.removeprefix("^"))
     if ranges is None:
         raise RegexpError("invalid character class range", name)
-    matcher = in_ranges(ranges)
-    return _not(matcher) if bare.startswith("^") else matcher
+    return CharClass(_complement(ranges) if bare.startswith("^") else ranges)
 
 
-def escaped_class(rest: str) -> tuple[Matcher, str] | None:
+def escaped_class(rest: str) -> tuple[CharClass, str] | None:
     """Reads `\\d` and similar classes, `\\pL` and `\\p{Lu}`. Returns None for anything else."""
     kind = rest[1:2] if rest.startswith("\\") else ""
     if kind and kind in "dswDSW":
-        matcher = in_ranges(_PERL[kind.lower()])
-        return (_not(matcher) if kind.isupper() else matcher), rest[2:]
+        ranges = _PERL[kind.lower()]
+        return CharClass(_complement(ranges) if kind.isupper() else ranges), rest[2:]
     if not kind or kind not in "pP":
         return None
     if len(rest) < 3:
@@ -100,13 +124,15 @@ def escaped_class(rest: str) -> tuple[Matcher, str] | None:
         name, after = rest[2], rest[3:]
     negated = (kind == "P") != name.startswith("^")
     name = name.removeprefix("^")
-    if name == "Any":
-        matcher = in_ranges(((0, RUNE_MAX),))
-    elif name in _CATEGORIES:
-        matcher = lambda c: unicodedata.category(c).startswith(name)  # noqa: E731
-    else:
+    if name != "Any" and name not in _CATEGORIES:
         raise RegexpError("invalid character class range", up_to(rest, after))
-    return (_not(matcher) if negated else matcher), after
+    return _unicode_class("" if name == "Any" else name, negated), after
+
+
+@lru_cache(2 * len(_CATEGORIES) + 2)
+def _unicode_class(prefix: str, negated: bool) -> CharClass:
+    chosen = (name for name in _ALL_CATEGORIES if name.startswith(prefix) != negated)
+    return CharClass(categories=frozenset(chosen))
 
 
 def class_char(rest: str, whole: str) -> tuple[int, str]:

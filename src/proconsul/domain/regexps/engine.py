@@ -17,6 +17,8 @@ from proconsul.util.steps import Effort, Steps
 LEARNED_MAX = 40_000
 """The size limit of one expression's DFA, about half a megabyte. It is then built again."""
 _STATE_SIZE, _TRANSITION_SIZE = 30, 5
+_VISITS_PER_INSTRUCTION = 3
+"""Limits the compiling of parts that add no instruction, such as `a{0}`, but may be repeated."""
 PIECE_CHARS = 4096
 """How many characters `matching` reads without interruption."""
 PLACE_UNITS = 4
@@ -56,6 +58,7 @@ class Regexp:
     def __init__(self, source: str, tree: Node, captures: int, program_max: int) -> None:
         self.source, self.captures, self._program_max = source, captures, program_max
         self._program: list[_Step] = []
+        self._visits_left = _VISITS_PER_INSTRUCTION * program_max
         # The end is first, because each instruction refers to those after it.
         self._program.append(_Step())
         self._start = self._emit(Capture(tree, 0), 0)
@@ -153,6 +156,9 @@ class Regexp:
 
     def _emit(self, node: Node, then: int) -> int:
         """Adds instructions for `node` that continue at `then`. Returns the place of the first one."""
+        self._visits_left -= 1
+        if self._visits_left < 0:
+            raise RegexpError("expression too large", self.source)
         match node:
             case Char(matches):
                 return self._add(_Step(matcher=matches, next=(then,)))

@@ -42,11 +42,13 @@ def regexp_in_steps(source: str, program_max: int = PROGRAM_MAX) -> Steps[Regexp
     parser = Parser(source)
     tree = yield from parser.parse()
     yield
-    return Regexp(source, tree, parser.captures, program_max)
+    regexp = Regexp(source, tree, parser.captures, program_max)
+    yield
+    return regexp
 
 
 def compile_regexp(source: str) -> Regexp:
-    """Does the same as `regexp_in_steps`, at once. This takes up to 10 ms."""
+    """Does the same as `regexp_in_steps`, at once. This may take 40 ms, which is too long for an agent."""
     return finished(regexp_in_steps(source))
 
 

@@ -11,12 +11,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.regexps.classes import (
+    CharClass,
     Matcher,
+    any_of,
     cases,
     class_char,
     escape,
     escaped_class,
-    in_ranges,
     posix,
     up_to,
 )
@@ -56,6 +57,8 @@ class Repeat(Struct, frozen=True):
     low: int
     high: int | None
     greedy: bool
+    times: int
+    """How often the innermost part occurs after all repetitions are expanded."""
 
 
 class Capture(Struct, frozen=True):
@@ -117,7 +120,7 @@ class Parser:
                     every = self._flags.dot_newline
                     rest = self._push(Char(lambda c, e=every: e or c != "\n"), rest[1:])  # type: ignore[misc]
                 case "[":
-                    rest = self._class(rest)
+                    rest = yield from self._class(rest)
                 case "*" | "+" | "?":
                     low, high = {"*": (0, None), "+": (1, None), "?": (0, 1)}[rest[0]]
                     rest = self._repeat(before, rest[1:], low, high, last_repeat)
@@ -208,8 +211,9 @@ class Parser:
         parts = self._groups[-1].parts
         if not parts:
             raise RegexpError("missing argument to repetition operator", up_to(before, after))
-        node = Repeat(parts[-1], low, high, not lazy)
-        if (low > 1 or (high or 0) > 1) and _times(node) > REPEAT_MAX:
+        most = max(low, high or 0, 1)
+        node = Repeat(parts[-1], low, high, not lazy, most * _times(parts[-1]))
+        if most > 1 and node.times > REPEAT_MAX:
             raise RegexpError("invalid repeat count", up_to(before, after))
         parts[-1] = node
         return after
@@ -236,30 +240,32 @@ class Parser:
             case _:
                 pass
         if (found := escaped_class(rest)) is not None:
-            matcher, rest = found
-            return self._push(Char(self._folded(matcher)), rest)
+            named, rest = found
+            return self._push(Char(self._folded(any_of((named,)))), rest)
         code, rest = escape(rest)
         return self._push(self._literal(chr(code)), rest)
 
     def _folded(self, matcher: Matcher) -> Matcher:
         return (lambda c: any(map(matcher, cases(c)))) if self._flags.fold else matcher
 
-    def _class(self, whole: str) -> str:
+    def _class(self, whole: str) -> Steps[str]:
         rest = whole[1:]
         negated = rest.startswith("^")
         if negated:
             rest = rest[1:]
         ranges: list[tuple[int, int]] = []
-        matchers: list[Matcher] = []
+        classes: list[CharClass] = []
         first = True
         while not rest or rest[0] != "]" or first:
             first = False
+            if (len(ranges) + len(classes) + 1) % CHARS_PER_STEP == 0:
+                yield
             if rest.startswith("[:") and (end := rest.find(":]", 2)) >= 0:
-                matchers.append(posix(rest[: end + 2]))
+                classes.append(posix(rest[: end + 2]))
                 rest = rest[end + 2 :]
             elif (found := escaped_class(rest)) is not None:
-                matcher, rest = found
-                matchers.append(matcher)
+                named, rest = found
+                classes.append(named)
             else:
                 start = rest
                 low, rest = class_char(rest, whole)
@@ -269,8 +275,7 @@ class Parser:
                     if high < low:
                         raise RegexpError("invalid character class range", up_to(start, rest))
                 ranges.append((low, high))
-        matchers.append(in_ranges(tuple(ranges)))
-        inside = self._folded(lambda c: any(m(c) for m in matchers))
+        inside = self._folded(any_of((*classes, CharClass(tuple(ranges)))))
         return self._push(Char((lambda c: not inside(c)) if negated else inside), rest[1:])
 
 
@@ -286,8 +291,8 @@ def _closed(group: _Group) -> Node:
 def _times(node: Node) -> int:
     """Returns how often the innermost part occurs after repetitions are expanded."""
     match node:
-        case Repeat(of, low, high, _):
-            return max(low, high or 0, 1) * _times(of)
+        case Repeat():
+            return node.times
         case Capture(of, _):
             return _times(of)
         case Concat(parts) | Alternate(parts):

@@ -9,7 +9,7 @@ from ipaddress import ip_address
 
 from msgspec import Struct
 
-from proconsul.util.address import Address
+from proconsul.util.address import Address, is_resolvable
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.memberlist_crypto import NO_KEY_FITS
 
@@ -48,7 +48,9 @@ def parse_target(text: str, default_port: int) -> Target:
         host, port = rest.split(":")
     if not host:
         raise TargetError(f"{text!r}: the host is empty")
-    if port and not (port.isascii() and port.isdigit() and 0 < int(port) < 65536):
+    if port and not (
+        port.isascii() and port.isdigit() and len(port) < 16 and 0 < int(port) < 65536
+    ):
         raise TargetError(f"{text!r}: {port!r} is not a port")
     return Target(node, host, int(port) if port else default_port)
 
@@ -59,6 +61,8 @@ async def resolve(target: Target) -> list[Address]:
         return [(str(ip_address(target.host)), target.port)]
     except ValueError:
         pass
+    if not is_resolvable(target.host):
+        raise TargetError(f"lookup {target.host}: no such host")
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(RESOLVE_S):
