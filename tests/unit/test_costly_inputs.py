@@ -20,8 +20,8 @@ from proconsul.drivers.stream import memory_pair
 from proconsul.drivers.tls import client_handshake
 from proconsul.util.address import excess_in_target, is_resolvable
 from proconsul.util.errors import WireError
-from proconsul.util.steps import finished
-from proconsul.wire import hcl
+from proconsul.util.steps import Effort, finished
+from proconsul.wire import dns, hcl
 from proconsul.wire.msgpack import unpack, unpack_text
 
 FOREIGN_NAME = "".join(chr(0x4E00 + number) for number in range(200))
@@ -48,6 +48,20 @@ def test_parts_without_instructions_count_towards_the_size_of_an_expression(repe
 )
 def test_the_parts_of_a_class_are_merged(expression: str, found: str) -> None:
     assert matching(expression, "aeghZ_7é") == set(found)
+
+
+def test_parts_without_instructions_count_towards_a_shared_effort() -> None:
+    effort = Effort(12_000)
+    assert matching("(?:a{0}){990}", [""], effort) == {""}
+    with pytest.raises(RegexpError, match="takes too long"):
+        matching("(?:a{0}){990}", [""], effort)
+
+
+def test_only_the_first_records_of_a_long_answer_are_decoded() -> None:
+    record = b"\x00\x00\x01\x00\x01" + bytes(4) + b"\x00\x04" + bytes(4)
+    answer = bytes(6) + (1000).to_bytes(2, "big") + bytes(4) + record * 1000
+    assert len(dns.decode(answer).answer) == 1000
+    assert len(dns.decode(answer, 128).answer) == 128
 
 
 def test_a_selector_has_a_limited_number_of_parts() -> None:

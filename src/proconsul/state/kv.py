@@ -260,7 +260,9 @@ class KvQueries:
             at = key.find(separator, len(prefix))
             return key if at < 0 else key[: at + len(separator)]
 
-        while batch := list(islice(keys, ROWS_PER_STEP)):
+        # `find` may compare the whole separator at each position of a key.
+        keys_per_step = max(ROWS_PER_STEP // max(len(separator), 1), 1)
+        while batch := list(islice(keys, keys_per_step)):
             if readable is not None:
                 batch = list(filter(readable, batch))
             if separator:  # the keys are in order, so equal beginnings follow each other

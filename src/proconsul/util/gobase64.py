@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from base64 import b64decode
 from binascii import Error
+
+_LEGAL = re.compile(r"[A-Za-z0-9+/]*+")
 
 
 def decode(text: str) -> bytes:
@@ -17,7 +20,6 @@ def decode(text: str) -> bytes:
 
 def _illegal_at(text: str) -> int:
     """Returns where Go stops: at the first invalid character, or in the last, incomplete group."""
-    for at, char in enumerate(text):
-        if not (char.isascii() and (char.isalnum() or char in "+/")):
-            return at
-    return len(text) // 4 * 4
+    legal = _LEGAL.match(text)
+    assert legal is not None
+    return legal.end() if legal.end() < len(text) else len(text) // 4 * 4

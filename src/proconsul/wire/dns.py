@@ -195,11 +195,12 @@ def peek_header(data: bytes) -> tuple[int, int, Counts]:
     return message_id, flags, Counts(*counts)
 
 
-def decode(data: bytes) -> Message:
+def decode(data: bytes, records_max: int = 1 << 16) -> Message:
     """Decodes a query, or the answer to one of ours. Raises `WireError`.
 
     Only the answer's A, AAAA, CNAME and TXT records are returned. The lengths of all others are checked. At
-    most one question is allowed. Of the additional records, the last OPT record is used.
+    most one question is allowed. Of the additional records, the last OPT record is used. Records after
+    the first `records_max` are ignored.
     """
     message_id, flags, counts = peek_header(data)
     offset = HEADER_BYTES
@@ -220,8 +221,9 @@ def decode(data: bytes) -> Message:
     edns: Edns | None = None
     for section, count in enumerate(counts[1:]):
         for _ in range(count):
-            if offset == len(data):
+            if offset == len(data) or not records_max:
                 break  # some servers send a wrong count
+            records_max -= 1
             record, rdata, offset = _record_at(data, offset)
             if section == 0 and record.rtype in {A, AAAA, CNAME, TXT}:
                 answer.append(record._replace(data=_kept(data, record, rdata)))

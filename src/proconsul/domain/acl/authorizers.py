@@ -68,6 +68,7 @@ class PolicyAuthorizer:
             _intentions(rules.prefix.get(Resource.SERVICE, ())),
         )
         yield from self._keys.find_readable()
+        yield from self._keys.find_unwritable()
 
     def is_unrestricted(self) -> bool:
         return False
@@ -120,7 +121,7 @@ class PolicyAuthorizer:
         over = self._keys.longest_prefix(prefix)
         if over not in (NO_RULE, MAY_WRITE):
             return False
-        if any(level != MAY_WRITE for level in self._keys.below(prefix)):
+        if self._keys.has_unwritable_below(prefix):
             return False
         return over == MAY_WRITE or self._default
 

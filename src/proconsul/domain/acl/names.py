@@ -27,7 +27,7 @@ def level_of(policy: str) -> int:
 class Names:
     """The rules for one resource. Calling it returns the level for a name."""
 
-    __slots__ = ("_exact", "_highest", "_lengths", "_lowest", "_prefix", "_readable")
+    __slots__ = ("_exact", "_highest", "_lengths", "_lowest", "_prefix", "_readable", "_unwritable")
 
     def __init__(self) -> None:
         self._exact: dict[str, int] = {}
@@ -37,6 +37,8 @@ class Names:
         self._lowest, self._highest = MAY_WRITE, NO_RULE
         self._readable: list[tuple[Scope, int]] = []
         """The rules that allow reading, by name, with the length of the longest prefix above each, or -1."""
+        self._unwritable: list[str] = []
+        """The sorted names of the rules that do not allow writing."""
 
     def fill(self, exact: Iterable[Rule], prefix: Iterable[Rule]) -> Steps[None]:
         """Stores the rules. Each name must have at most one exact rule and one prefix rule."""
@@ -69,6 +71,12 @@ class Names:
             if count % ROWS_PER_STEP == 0:
                 yield
 
+    def find_unwritable(self) -> Steps[None]:
+        """Sorts the rules that do not allow writing, for `has_unwritable_below`."""
+        names = yield from chosen(self._prefix, lambda name: self._prefix[name] != MAY_WRITE)
+        names += yield from chosen(self._exact, lambda name: self._exact[name] != MAY_WRITE)
+        self._unwritable = yield from ordered(names)
+
     def __call__(self, name: str) -> int:
         level = self._exact.get(name)
         if level is not None:
@@ -83,10 +91,10 @@ class Names:
                 return level
         return NO_RULE
 
-    def below(self, prefix: str) -> Iterable[int]:
-        """Returns the levels of all rules for names that begin with `prefix`."""
-        for rules in (self._exact, self._prefix):
-            yield from (level for name, level in rules.items() if name.startswith(prefix))
+    def has_unwritable_below(self, prefix: str) -> bool:
+        """Returns True if a rule for a name that begins with `prefix` does not allow writing."""
+        first = bisect_left(self._unwritable, prefix)
+        return first < len(self._unwritable) and self._unwritable[first].startswith(prefix)
 
     def scopes(self, prefix: str, *, default_allow: bool) -> list[Scope]:
         """Returns the parts below `prefix` that may be read, except names with stricter rules."""

@@ -22,6 +22,8 @@ VALUES_MAX = 50_000
 it."""
 VALUES_AT_ONCE_MAX = 4096
 """Up to this many values are parsed in one call, which takes about a millisecond."""
+_SHORT_BYTES, _VALUES_OF_LONG_TEXT_MAX = 128 * 1024, 32
+"""A longer text is parsed at once only if it has so few values, since long integers take quadratic time."""
 _COUNTED_AT_ONCE_BYTES = 4096
 """Counting the punctuation of a shorter text is not worth a step of its own."""
 NESTING_MAX = 32
@@ -39,6 +41,8 @@ _PART_OF_TEXT = re.compile(
     re.VERBOSE,
 )
 """Matches the next valid part of a JSON string, up to 64 KiB. A part never ends within an escape."""
+_DECODER = msgspec.json.Decoder(float_hook=float)
+"""Its own parser of floats takes 25 times as long for a number like `9e307`."""
 _SURROGATE = re.compile("[\ud800-\udfff]")
 
 
@@ -69,9 +73,9 @@ def json_steps(body: bytes) -> Steps[Any]:
         raise GoDecodeError("EOF")
     if len(body) > _COUNTED_AT_ONCE_BYTES:
         yield
-    if values <= VALUES_AT_ONCE_MAX:
+    if values <= (VALUES_AT_ONCE_MAX if len(body) <= _SHORT_BYTES else _VALUES_OF_LONG_TEXT_MAX):
         try:
-            value = msgspec.json.decode(body)
+            value = _DECODER.decode(body)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             if "truncated" in str(error):
                 raise GoDecodeError("unexpected EOF") from None

@@ -17,7 +17,7 @@ from proconsul.util.steps import Effort, Steps
 LEARNED_MAX = 40_000
 """The size limit of one expression's DFA, about half a megabyte. It is then built again."""
 _STATE_SIZE, _TRANSITION_SIZE = 30, 5
-_VISITS_PER_INSTRUCTION = 3
+_VISITS_PER_INSTRUCTION = 2
 """Limits the compiling of parts that add no instruction, such as `a{0}`, but may be repeated."""
 PIECE_CHARS = 4096
 """How many characters `matching` reads without interruption."""
@@ -58,7 +58,8 @@ class Regexp:
     def __init__(self, source: str, tree: Node, captures: int, program_max: int) -> None:
         self.source, self.captures, self._program_max = source, captures, program_max
         self._program: list[_Step] = []
-        self._visits_left = _VISITS_PER_INSTRUCTION * program_max
+        self.visits = 0
+        """How many parts were compiled, counting each repetition."""
         # The end is first, because each instruction refers to those after it.
         self._program.append(_Step())
         self._start = self._emit(Capture(tree, 0), 0)
@@ -76,6 +77,8 @@ class Regexp:
     def matching(self, texts: Iterable[str], effort: Effort) -> Steps[set[str]]:
         """Returns those of `texts` that contain a match (`MatchString`)."""
         found: set[str] = set()
+        # Searching for a text may compare all of it at each position.
+        weight = 1 if self._test is None else 1 + len(self.source) // 32
         for text in texts:
             if self._test is not None:
                 matches = self._test(text)
@@ -87,7 +90,7 @@ class Regexp:
                 matches = yield from self._matches(pieces, effort)
             if matches:
                 found.add(text)
-            if effort.spend(2 + len(text) // 16):
+            if effort.spend(2 + weight * len(text) // 16):
                 yield
         return found
 
@@ -107,7 +110,9 @@ class Regexp:
             if effort.spend(len(piece)):
                 yield
         if state.ends is None:
-            state.ends = self._closure(state.places, state.before, "")[1]
+            live, state.ends = self._closure(state.places, state.before, "")
+            if effort.spend(len(live) * PLACE_UNITS):
+                yield
         return state.ends
 
     def groups(self, text: str, effort: Effort) -> Steps[list[str] | None]:
@@ -156,8 +161,8 @@ class Regexp:
 
     def _emit(self, node: Node, then: int) -> int:
         """Adds instructions for `node` that continue at `then`. Returns the place of the first one."""
-        self._visits_left -= 1
-        if self._visits_left < 0:
+        self.visits += 1
+        if self.visits > _VISITS_PER_INSTRUCTION * self._program_max:
             raise RegexpError("expression too large", self.source)
         match node:
             case Char(matches):
@@ -169,7 +174,10 @@ class Regexp:
                     then = self._emit(part, then)
                 return then
             case Alternate(choices):
-                return self._add(_Step(next=tuple(self._emit(c, then) for c in choices)))
+                starts = (
+                    self._emit(choice, then) for choice in choices
+                )  # empty ones are all `then`
+                return self._add(_Step(next=tuple(dict.fromkeys(starts))))
             case Capture(of, number):
                 inside = self._emit(of, self._add(_Step(slot=2 * number + 1, next=(then,))))
                 return self._add(_Step(slot=2 * number, next=(inside,)))

@@ -68,7 +68,7 @@ def matching_in_steps(
     try:
         effort.spend(_COMPILING_UNITS * min(len(source), EXPRESSION_CHARS_MAX))
         regexp = yield from regexp_in_steps(source, SMALL_PROGRAM_MAX)
-        effort.spend(_COMPILING_UNITS * len(regexp))
+        effort.spend(_COMPILING_UNITS * max(len(regexp), regexp.visits))
         try:
             return (yield from regexp.matching(texts, effort))
         finally:

@@ -15,6 +15,8 @@ from proconsul.wire.dns import Name, Record
 
 log = logging.getLogger("proconsul.dns")
 
+_RECORDS_MAX = 128
+"""How many records of an answer are decoded. The owner of a domain can send thousands. All are forwarded."""
 _ANSWERS = frozenset({dns.NOERROR, dns.NXDOMAIN})
 """With any other code, the next recursor is asked."""
 
@@ -61,7 +63,7 @@ class Recursion:
         for recursor in self._settings.recursors:
             answer = await self._asked(request, question, recursor, tcp=False)
             if answer is not None and answer[3] & dns.RCODE_MASK in _ANSWERS:
-                return dns.decode(answer).answer
+                return dns.decode(answer, _RECORDS_MAX).answer
         self._log.error("all resolvers failed for name: name=%s", dns.text_of(name))
         return []
 
@@ -72,7 +74,7 @@ class Recursion:
         timeout = self._settings.recursor_timeout_s
         try:
             answer = await self._exchange(own_id + request[2:], recursor, tcp, timeout)
-            message = dns.decode(answer)
+            message = dns.decode(answer, _RECORDS_MAX)
         except (OSError, TimeoutError, WireError) as error:
             self._log.error("recurse failed: recursor=%s error=%s", host_port(recursor), error)
             return None
