@@ -9,7 +9,7 @@ from proconsul.domain.acl.enforce import ACLAuthorizationRequest, answers
 from proconsul.domain.acl.rules import PolicyRules, Rule, Syntax, merged_in_steps, rules_in_steps
 from proconsul.domain.acl.types import ACLPolicy
 from proconsul.domain.base import GoStruct
-from proconsul.util.steps import Steps, chosen, ordered
+from proconsul.util.steps import Steps, chosen, emptied, ordered
 
 _NAMELESS = ("acl", "keyring", "operator")
 
@@ -46,13 +46,15 @@ def effective_rights(
             yield
     rules = []
     for key, rule in _flattened((yield from merged_in_steps(parsed))):
-        rules.append(EffectiveRule(*key, rule.policy, rule.intentions, sorted(origins[key])))
+        rules.append(EffectiveRule(*key, rule.policy, rule.intentions, sorted(origins.pop(key))))
         yield
     rules = yield from ordered(rules, lambda rule: (rule.resource, rule.name, rule.prefix))
-    if not tried.resource:
-        return rules, None
-    authorizer = yield from authorizer_in_steps(parsed, default_allow=default_allow)
-    return rules, Trial(answers(authorizer, [tried])[0].allow, (yield from _deciding(rules, tried)))
+    trial = None
+    if tried.resource:
+        authorizer = yield from authorizer_in_steps(parsed, default_allow=default_allow)
+        trial = Trial(answers(authorizer, [tried])[0].allow, (yield from _deciding(rules, tried)))
+    yield from emptied(parsed)
+    return rules, trial
 
 
 def _flattened(rules: PolicyRules) -> Iterator[tuple[tuple[str, str, bool], Rule]]:

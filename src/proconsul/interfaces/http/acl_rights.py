@@ -24,6 +24,7 @@ from proconsul.interfaces.http.long_json import Rows
 from proconsul.interfaces.http.query import Ask
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import emptied
 
 
 async def rights(api: HttpApi, ask: Ask) -> Response:
@@ -52,7 +53,9 @@ async def rights(api: HttpApi, ask: Ask) -> Response:
         "Rules": Rows(rules, list),
         "Trial": trial,
     }
-    return await api.long_json(ask, view)
+    response = await api.long_json(ask, view)
+    await api.agent.turns.run(emptied(rules))
+    return response
 
 
 async def _own_token(api: HttpApi, options: dict[str, Any]) -> t.ACLToken:
