@@ -75,7 +75,7 @@ def too_long(what: str, chars: int, chars_max: int = REPEATED_CHARS_MAX) -> str 
 def excess_in_node(node: c.Node, meta_field: str = "Meta") -> str | None:
     """Returns what is too large in a node, or None."""
     meta, addresses = node.meta or {}, node.tagged_addresses or {}
-    # Items are counted first, because measuring 100,000 texts takes long. The sum saves most rows a call.
+    # Count first, because measuring 100,000 texts takes long. Ordinary rows skip the call of `excess`.
     if len(meta) + len(addresses) > ITEMS_MAX and (
         too_many := excess(**{meta_field: meta}, TaggedAddresses=addresses)
     ):

@@ -46,7 +46,7 @@ prime of a Diffie-Hellman key, which stops all threads for seconds."""
 _PRIVATE_KEY = re.compile(
     rb"-----BEGIN (EC |RSA |)PRIVATE KEY-----([A-Za-z0-9+/=\s]+)-----END \1PRIVATE KEY-----"
 )
-"""It allows no header lines, which `cryptography` would skip and `b64decode` would not."""
+"""Header lines are refused, because `b64decode` and `cryptography` would then read different keys."""
 _ALGORITHM_IN_PKCS8, _ALGORITHM_IN_REQUEST = (1, 0), (0, 2, 0, 0)
 """The paths to the key's algorithm (RFC 5208, section 5; RFC 2986, section 4)."""
 

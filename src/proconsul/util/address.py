@@ -40,7 +40,7 @@ def is_ip(host: str) -> bool:
 def is_resolvable(host: str) -> bool:
     """Returns False for a name that DNS cannot have. Check this before an event loop gets the name.
 
-    The loop converts other characters than ASCII at once, and 1,000 of them take seconds.
+    The loop encodes a non-ASCII name (IDNA) in one call, which takes seconds for 1,000 characters.
     """
     if len(host) > HOST_CHARS_MAX or not host.isascii():
         return False

@@ -222,7 +222,7 @@ def decode(data: bytes, records_max: int = 1 << 16) -> Message:
     for section, count in enumerate(counts[1:]):
         for _ in range(count):
             if offset == len(data) or not records_max:
-                break  # some servers send a wrong count
+                break  # the limit is reached, or the server sent a wrong count
             records_max -= 1
             record, rdata, offset = _record_at(data, offset)
             if section == 0 and record.rtype in {A, AAAA, CNAME, TXT}:

@@ -200,7 +200,7 @@ class _Parser:
 
 
 def parse(text: str, *, chars_max: int = TEXT_CHARS_MAX) -> Items:
-    """Parses HCL or JSON at once. It is for files, so only the length and the nesting are limited."""
+    """Parses HCL or JSON at once. It is for files, so long strings and comments are allowed."""
     return finished(_parsed(text, chars_max, chars_max, chars_max))
 
 

@@ -123,7 +123,7 @@ def require_runnable(check: CheckType, settings: AgentSettings, *, local: bool) 
         check.tls_server_name,
     ):
         if target and (problem := excess_in_target(target)):
-            raise DefinitionError(f"Check is not valid: its target is too long: {problem}")
+            raise DefinitionError(f"Check is not valid: its URL or address is refused: {problem}")
     if not check.script_args:
         return
     if local and not settings.local_scripts:

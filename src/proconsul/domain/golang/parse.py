@@ -23,7 +23,7 @@ it."""
 VALUES_AT_ONCE_MAX = 4096
 """Up to this many values are parsed in one call, which takes about a millisecond."""
 _SHORT_BYTES, _VALUES_OF_LONG_TEXT_MAX = 128 * 1024, 32
-"""A longer text is parsed at once only if it has so few values, since long integers take quadratic time."""
+"""A text above `_SHORT_BYTES` is parsed at once only if it has few values, since long integers are slow."""
 _COUNTED_AT_ONCE_BYTES = 4096
 """Counting the punctuation of a shorter text is not worth a step of its own."""
 NESTING_MAX = 32
@@ -42,7 +42,7 @@ _PART_OF_TEXT = re.compile(
 )
 """Matches the next valid part of a JSON string, up to 64 KiB. A part never ends within an escape."""
 _DECODER = msgspec.json.Decoder(float_hook=float)
-"""Its own parser of floats takes 25 times as long for a number like `9e307`."""
+"""Uses Python's `float`, because msgspec takes 25 times as long for a number like `9e307`."""
 _SURROGATE = re.compile("[\ud800-\udfff]")
 
 

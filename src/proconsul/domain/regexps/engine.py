@@ -18,7 +18,7 @@ LEARNED_MAX = 40_000
 """The size limit of one expression's DFA, about half a megabyte. It is then built again."""
 _STATE_SIZE, _TRANSITION_SIZE = 30, 5
 _VISITS_PER_INSTRUCTION = 2
-"""Limits the compiling of parts that add no instruction, such as `a{0}`, but may be repeated."""
+"""Limits the work of compiling. A part like `a{0}` adds no instruction, but may be repeated 1,000 times."""
 PIECE_CHARS = 4096
 """How many characters `matching` reads without interruption."""
 PLACE_UNITS = 4
@@ -174,9 +174,8 @@ class Regexp:
                     then = self._emit(part, then)
                 return then
             case Alternate(choices):
-                starts = (
-                    self._emit(choice, then) for choice in choices
-                )  # empty ones are all `then`
+                # Every empty choice starts at `then`, and one branch to it is enough.
+                starts = (self._emit(choice, then) for choice in choices)
                 return self._add(_Step(next=tuple(dict.fromkeys(starts))))
             case Capture(of, number):
                 inside = self._emit(of, self._add(_Step(slot=2 * number + 1, next=(then,))))
