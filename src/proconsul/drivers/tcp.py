@@ -69,6 +69,8 @@ class TcpStream(asyncio.BufferedProtocol):
         self._gone = WaiterSet()
         self._write_paused = self._read_paused = False
         self._eof_sent = self._closing = self._lost = False
+        self._end: str | None = None
+        """Why the connection was lost, until that has been reported."""
         self.on_lost: Callable[[], None] | None = None
         """Called once when the connection has ended, or has moved to another event loop."""
         self.bytes_received = 0
@@ -116,16 +118,31 @@ class TcpStream(asyncio.BufferedProtocol):
 
     @override
     def connection_lost(self, exc: Exception | None) -> None:
-        self._lost = True
-        error = StreamError(
-            f"connection to {self._name} lost: {exc}" if exc else "stream is closed"
-        )
+        intake, self._intake, self._lost = self._intake, None, True
+        self._end = f"connection to {self._name} lost: {exc}" if exc else "stream is closed"
+        if exc is None or intake is None:
+            self._report_end()
+        elif intake.left_s > 0:
+            self._report_reset(intake)
+        else:  # peers can reset thousands of connections at the same moment
+            report = partial(self._context.run, self._report_reset, intake)
+            intake.later(self._peer.address[0], report)
+
+    def _report_reset(self, intake: Intake) -> None:
+        began = intake.clock()
+        self._report_end()
+        intake.spend(began, intake.clock(), 0)
+
+    def _report_end(self) -> None:
+        """Reports a lost connection to everything that uses it, unless that has been done."""
+        if self._end is None:
+            return
+        error, self._end = StreamError(self._end), None
         # There is a backlog only if a write has failed. A reader may still get it.
         if (rest := self._backlog.take(None)) and self._receiver is None and not self._closing:
             self._buffer.feed(rest)
         if self._eof_waits and self._receiver is None:
             self._buffer.feed_eof()
-        self._intake = None
         self._buffer.fail(error, discard=self._closing)
         self._write_paused = False
         self._drained.wake()
@@ -250,6 +267,7 @@ class TcpStream(asyncio.BufferedProtocol):
     # -- PushStream
 
     def attach(self, receiver: Receiver) -> None:
+        self._report_end()
         self._receiver, self._read_paused = receiver, False
         if self._lost:
             self._buffer.hand_over(receiver)

@@ -15,6 +15,7 @@ import pytest
 import uvloop
 from hypothesis import given
 from hypothesis import strategies as st
+from typing_extensions import override
 
 from proconsul.drivers.intake import QUIET_S, SLICE_S, Backlog, Intake, running_intake
 from proconsul.drivers.stream import StreamError, memory_pair
@@ -173,3 +174,50 @@ def test_time_is_not_carried_over_a_quiet_period(pause_s: float, is_carried: boo
         assert (intake.left_s <= 0) is is_carried
 
     asyncio.run(run())
+
+
+async def detached_stream() -> TcpStream:
+    """Returns a stream whose transport is closed without telling it, so that a test can report the end."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        stream = await connect(listener.getsockname(), asyncio.get_running_loop().time() + 30)
+        stream.transport.set_protocol(asyncio.Protocol())
+        stream.transport.abort()
+    return stream
+
+
+def test_resets_beyond_the_time_of_a_turn_are_reported_in_later_turns() -> None:
+    lost: list[TcpStream] = []
+
+    async def run() -> list[int]:
+        running_intake().clock = lambda: len(lost) * SLICE_S
+        streams = [await detached_stream() for _ in range(20)]
+        for stream in streams:
+            stream.on_lost = partial(lost.append, stream)
+            stream.connection_lost(ConnectionResetError())
+        counts = [0, len(lost)]
+        async with asyncio.timeout(30):
+            while len(lost) < len(streams):
+                await asyncio.sleep(0)
+                counts.append(len(lost))
+        return [later - earlier for earlier, later in pairwise(counts)]
+
+    assert max(asyncio.run(run())) == 1
+
+
+def test_a_receiver_that_is_attached_while_a_reset_waits_is_told_once() -> None:
+    errors: list[StreamError] = []
+
+    class Receiver(SlowReceiver):
+        @override
+        def connection_lost(self, error: StreamError) -> None:
+            errors.append(error)
+
+    async def run() -> None:
+        stream, intake = await detached_stream(), running_intake()
+        intake.left_s = 0
+        stream.connection_lost(ConnectionResetError("reset by peer"))
+        stream.attach(Receiver())
+        await until(lambda: not intake._waiting)
+
+    asyncio.run(run())
+    assert [str(error).rpartition(": ")[2] for error in errors] == ["reset by peer"]
