@@ -66,6 +66,16 @@ def _large_policy(target: Target) -> str:
         return _used(target, {"Policies": _LINKS[:1]})
 
 
+def _many_lengths(target: Target) -> str:
+    lines = (f'key_prefix "{"x" * length}" {{ policy = "deny" }}' for length in range(1, 1001))
+    rules = "\n".join(('key_prefix "" { policy = "read" }', *lines))
+    with (
+        _stored(target, _POLICY, [{**_LINKS[0], "Rules": rules}]),
+        _stored(target, _TOKEN, [{"Policies": _LINKS[:1]}]) as (row,),
+    ):
+        return _read(target, row["SecretID"], "/v1/kv/?keys", "/v1/kv/?recurse")
+
+
 def _many_identities(target: Target) -> str:
     identities = [{"ServiceName": link["Name"]} for link in _LINKS]
     return _used(target, {"ServiceIdentities": identities})
@@ -93,6 +103,7 @@ LARGE_RIGHTS = (
     Scenario("a token with 1,000 policies of 20 rules", MANAGER, _many_policies),
     Scenario("a token with 60 roles of 1,000 policies", MANAGER, _many_roles),
     Scenario("a token with a policy of 10,000 rules", MANAGER, _large_policy),
+    Scenario("a token with prefixes of 1,000 lengths", MANAGER, _many_lengths),
     Scenario("a token with 1,000 service identities", MANAGER, _many_identities),
     Scenario("40 query templates with 1,000 tags", MANAGER, _large_templates),
     Scenario("500 queries of 60 KB without a name", NOBODY, _unnamed_queries),

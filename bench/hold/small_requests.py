@@ -71,4 +71,7 @@ SMALL_REQUESTS = (
     Scenario("small: rules with one long key among many", MANAGER,
              _translated("a {\n" + "k" * 20_000 + "=1\n" + "b=1\n" * 5000 + "}")),
     Scenario("small: rules with a list of commas", MANAGER, _translated(f"a=[{',' * 100_000}]")),
+    Scenario("small: rules with a word of 1 MB", MANAGER, _translated("é" * 500_000 + "=1")),
+    Scenario("small: rules of 1 MB in JSON", MANAGER,
+             _translated(json.dumps({"key": {f"{n:020}": {"policy": "read"} for n in range(20_000)}}))),
 )  # fmt: skip

@@ -11,7 +11,7 @@ from proconsul.domain.acl.authorizers import PolicyAuthorizer, authorizer
 from proconsul.domain.acl.rules import PolicyRules, Resource, Rule, parse_rules, takes_precedence
 
 LEVELS = ("deny", "read", "list", "write")
-NAMES = st.text("ab/", max_size=4)
+NAMES = st.text("ab/\U0010ffff", max_size=4)
 RULES = st.lists(st.tuples(st.booleans(), NAMES, st.sampled_from(LEVELS)), max_size=8)
 POLICIES = st.lists(RULES, max_size=3)
 GRANTS = {"deny": "", "read": "r", "list": "rl", "write": "rlw"}

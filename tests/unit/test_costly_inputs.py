@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from itertools import islice
 from typing import Any
 
 import msgpack
 import pytest
 
-from proconsul.domain.acl.rules import RulesError
+from proconsul.domain.acl.names import MAY_READ, Names
+from proconsul.domain.acl.rules import Rule, RulesError
 from proconsul.domain.acl.translate import translate_legacy_rules, translation_steps
 from proconsul.domain.filters import grammar
 from proconsul.domain.filters.filter import FilterError
@@ -126,8 +128,11 @@ def test_a_check_does_not_follow_a_redirect_that_is_too_long() -> None:
         ('a = "' + r"\n" * 5000 + '"', "string of more than 8192"),
         ("#\n" * 70_000, "characters of comments in a row"),
         ('{"a":[' + "1," * 50_000 + "1]}", "more than 50000 values"),
+        ("a" * 140_000 + " = 1", "value of more than 131072"),
+        ("a = " + "1" * 140_000, "value of more than 131072"),
+        ('{"' + "a" * 140_000 + '": 1}', "value of more than 131072"),
     ],
-    ids=["anchor", "heredoc", "string", "comments", "JSON"],
+    ids=["anchor", "heredoc", "string", "comments", "JSON", "word", "number", "string in JSON"],
 )
 def test_tokens_of_rules_that_are_slow_to_read_are_limited(rules: str, problem: str) -> None:
     with pytest.raises(RulesError, match=problem):
@@ -144,6 +149,23 @@ def test_files_may_have_longer_tokens_than_rules() -> None:
 )  # fmt: skip
 def test_long_lists_in_rules_are_read_in_steps(rules: str) -> None:
     assert sum(1 for _ in translation_steps(rules)) > 1000
+
+
+def test_json_is_read_in_steps_before_its_error_is_found() -> None:
+    steps = hcl.parse_in_steps('{"a":[' + "1," * 1000 + "!")
+    assert len(list(islice(steps, 1000))) == 1000
+    with pytest.raises(hcl.HclError, match="Expecting value: line 1 column 2007"):
+        finished(steps)
+
+
+def test_a_name_is_not_sliced_for_each_length_of_the_prefixes() -> None:
+    class Unsliced(str):
+        __slots__ = ()
+        __getitem__ = None  # type: ignore[assignment]  # slicing raises TypeError
+
+    names = Names()
+    finished(names.fill((), [Rule("a" * n, "read" if n == 500 else "deny") for n in range(1000)]))
+    assert names(Unsliced("a" * 500 + "b")) == MAY_READ
 
 
 def test_one_long_key_does_not_lengthen_the_other_lines_of_a_translation() -> None:

@@ -11,16 +11,21 @@ Raises only `HclError`. Length and nesting are limited, and long texts are read 
 from __future__ import annotations
 
 import json
-from typing import Any, TypeAlias
+import re
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeAlias, TypeVar
 
 import msgspec
 
-from proconsul.util.steps import Steps, finished
-from proconsul.wire.hcl_scanner import HclError, Kind, Scanner, Token
+from proconsul.util.steps import Steps, finished, mapped
+from proconsul.wire.hcl_scanner import TOKEN_FACTOR, HclError, Kind, Scanner, Token
 
 __all__ = [
     "HclError", "Item", "Items", "Kind", "Literal", "Node", "Token", "Values", "parse", "parse_in_steps",
 ]  # fmt: skip
+
+T = TypeVar("T")
 
 TEXT_CHARS_MAX = 1 << 20
 """A policy has a few hundred characters. Reading a text of this length takes about a second."""
@@ -30,7 +35,8 @@ _CONVERTED_CHARS = 16 * 1024
 STRING_CHARS_MAX = 8192
 """The limit of `parse_in_steps` for heredocs and strings with escapes, each of which is read in one step."""
 JSON_VALUES_MAX = 50_000
-"""The limit of `parse_in_steps` for the values of a text in JSON, which is parsed in one step."""
+"""The limit of `parse_in_steps` for the values of a text in JSON, which are freed in one step."""
+_JSON_SPACE = re.compile(r"[ \t\r\n]+")
 
 
 class Literal(msgspec.Struct, frozen=True, gc=False):
@@ -217,7 +223,8 @@ def _parsed(text: str, chars_max: int, string_chars_max: int, json_values_max: i
     if sum(map(text.count, "{[,")) > json_values_max:
         raise HclError(f"more than {json_values_max} values in JSON: use HCL, or several policies")
     yield
-    return (yield from _flattened((yield from _parse_json(text))))
+    parser = _JsonParser(text, TOKEN_FACTOR * string_chars_max)
+    return (yield from _flattened((yield from parser.file())))
 
 
 def _with_unix_lines(text: str) -> Steps[str]:
@@ -234,67 +241,88 @@ def _with_unix_lines(text: str) -> Steps[str]:
 # --- JSON
 
 
-def _parse_json(text: str) -> Steps[Items]:
-    def refuse(constant: str) -> Any:
-        raise ValueError(f"unexpected token while parsing list: {constant}")
-
-    try:
-        raw = json.loads(
-            text,
-            object_pairs_hook=tuple,
-            parse_constant=refuse,
-            parse_int=_Integer,
-            parse_float=_Real,
-        )
-    except (ValueError, RecursionError) as error:
-        raise HclError(str(error) or "nested too deeply") from None
-    found = yield from _node(raw, DEPTH_MAX)
-    assert isinstance(found, Items)
-    return found
+def _refuse(constant: str) -> Any:
+    raise ValueError(f"unexpected token while parsing list: {constant}")
 
 
 def _json_token(kind: Kind, text: str) -> Token:
     return Token(kind, json.dumps(text) if kind is Kind.STRING else text, text, 0, "-")
 
 
-class _Integer(str):
-    """The text of a number. Making it runs no Python code, so that `json.loads` ends soon."""
+class _JsonParser:
+    """Reads objects and lists in steps. The standard library decodes all other values."""
 
-    __slots__ = ()
-    kind = Kind.NUMBER
+    def __init__(self, text: str, token_chars_max: int) -> None:
+        self._text, self._at, self._token_chars_max = text, 0, token_chars_max
+        self._decode = json.JSONDecoder(
+            parse_constant=_refuse,
+            parse_int=partial(_json_token, Kind.NUMBER),
+            parse_float=partial(_json_token, Kind.FLOAT),
+        ).raw_decode
 
+    def file(self) -> Steps[Items]:
+        found = yield from self._value(DEPTH_MAX)
+        if self._peek():
+            raise self._fail("Extra data")
+        assert isinstance(found, Items)
+        return found
 
-class _Real(str):
-    __slots__ = ()
-    kind = Kind.FLOAT
+    def _fail(self, reason: str) -> HclError:
+        return HclError(str(json.JSONDecodeError(reason, self._text, self._at)))
 
+    def _peek(self) -> str:
+        """Skips white space, and returns the next character; "" at the end."""
+        if (space := _JSON_SPACE.match(self._text, self._at)) is not None:
+            self._at = space.end()
+        return self._text[self._at : self._at + 1]
 
-def _node(raw: Any, depth: int) -> Steps[Node]:
-    if depth == 0:
-        raise HclError(f"nested deeper than {DEPTH_MAX} levels")
-    match raw:
-        case _Integer() | _Real():
-            return Literal(_json_token(raw.kind, str(raw)))
-        case str():
-            return Literal(_json_token(Kind.STRING, raw))
-        case None:
-            return Literal(_json_token(Kind.STRING, ""))  # as in Go
-        case bool():
-            return Literal(_json_token(Kind.BOOL, str(raw).lower()))
-        case list():
-            values = list[Node]()
-            for raw_value in raw:
-                value = yield from _node(raw_value, depth - 1)
-                values.append(value)
-                yield
-            return Values(tuple(values), "-")
-        case _:
-            items = list[Item]()
-            for key, raw_value in raw:
-                value = yield from _node(raw_value, depth - 1)
-                items.append(Item((_json_token(Kind.STRING, key),), value))
-                yield
-            return Items(tuple(items), "-")
+    def _takes(self, char: str) -> bool:
+        is_next = self._peek() == char
+        self._at += is_next
+        return is_next
+
+    def _value(self, depth: int) -> Steps[Node]:
+        if depth == 0:
+            raise HclError(f"nested deeper than {DEPTH_MAX} levels")
+        if self._takes("["):
+            values = yield from self._members("]", partial(self._value, depth - 1))
+            return Values(values, "-")
+        if self._takes("{"):
+            return Items((yield from self._members("}", partial(self._item, depth - 1))), "-")
+        return Literal(self._token())
+
+    def _members(self, closing: str, member: Callable[[], Steps[T]]) -> Steps[tuple[T, ...]]:
+        found: list[T] = []
+        while not self._takes(closing):
+            if found and not self._takes(","):
+                raise self._fail("Expecting ',' delimiter")
+            found += [(yield from member())]
+            yield
+        return tuple(found)
+
+    def _item(self, depth: int) -> Steps[Item]:
+        if self._peek() != '"':
+            raise self._fail("Expecting property name enclosed in double quotes")
+        key = self._token()
+        if not self._takes(":"):
+            raise self._fail("Expecting ':' delimiter")
+        return Item((key,), (yield from self._value(depth)))
+
+    def _token(self) -> Token:
+        try:
+            value, end = self._decode(self._text, self._at)
+        except ValueError as error:
+            raise HclError(str(error)) from None
+        if end - self._at > self._token_chars_max:
+            raise self._fail(f"value of more than {self._token_chars_max} characters")
+        self._at = end
+        match value:
+            case Token():
+                return value
+            case bool():
+                return _json_token(Kind.BOOL, str(value).lower())
+            case _:
+                return _json_token(Kind.STRING, value or "")  # as in Go, null is an empty string
 
 
 def _flattened(list_: Items) -> Steps[Items]:
@@ -304,7 +332,7 @@ def _flattened(list_: Items) -> Steps[Items]:
     while waiting:
         item = waiting.pop()
         yield
-        inner = _inner_objects(item)
+        inner = yield from _inner_objects(item)
         if inner:
             waiting += inner
         else:
@@ -315,10 +343,12 @@ def _flattened(list_: Items) -> Steps[Items]:
     return Items(tuple(reversed(found)), list_.brace)
 
 
-def _inner_objects(item: Item) -> list[Item]:
+def _inner_objects(item: Item) -> Steps[list[Item]]:
     value = item.value
     if isinstance(value, Items) and all(isinstance(inner.value, Items) for inner in value.items):
-        return [Item(item.keys + inner.keys, inner.value) for inner in value.items]
+        return (
+            yield from mapped(value.items, lambda inner: Item(item.keys + inner.keys, inner.value))
+        )
     if isinstance(value, Values) and all(isinstance(inner, Items) for inner in value.values):
-        return [Item(item.keys, inner) for inner in value.values]
+        return (yield from mapped(value.values, partial(Item, item.keys)))
     return []

@@ -10,8 +10,8 @@ import msgspec
 from proconsul.util.errors import WireError
 
 _ANCHOR_CHARS_MAX = 128
-_GAP_FACTOR = 16
-"""Comments and white space between two tokens may be this many times as long as a string."""
+TOKEN_FACTOR = 16
+"""A word or number, or the comments between two tokens, may be this many times as long as a string."""
 
 
 class HclError(WireError):
@@ -78,6 +78,7 @@ class Scanner:
     def __init__(self, text: str, string_chars_max: int) -> None:
         """`string_chars_max` limits heredocs and strings with escapes or `${`, which are slow to read."""
         self._text, self._string_chars_max = text, string_chars_max
+        self._token_chars_max = TOKEN_FACTOR * string_chars_max
         self._offset = 0
         self._line, self._line_start, self._counted = 1, 0, 0
         self._ends_read = 0
@@ -109,7 +110,7 @@ class Scanner:
 
     def _next(self) -> Token:
         text = self._text
-        gap_max = _GAP_FACTOR * self._string_chars_max
+        gap_max = self._token_chars_max
         if (skipped := _SKIPPED.match(text, self._offset, self._offset + gap_max)) is not None:
             if skipped.end() - self._offset == gap_max:
                 raise self._fail(self._offset, f"{gap_max} or more characters of comments in a row")
@@ -122,11 +123,11 @@ class Scanner:
             self._ends_read += 1
             return Token(Kind.EOF, "", "", start, at)
         at = self._at(start)
-        first = text[start]
-        if (found := _IDENTIFIER.match(text, start)) is not None:
+        first, end_max = text[start], start + self._token_chars_max + 1
+        if (found := _IDENTIFIER.match(text, start, end_max)) is not None:
             kind = Kind.BOOL if found[0] in {"true", "false"} else Kind.IDENT
             return self._made(kind, found.end(), start, at)
-        if (found := _NUMBER.match(text, start)) is not None:
+        if (found := _NUMBER.match(text, start, end_max)) is not None:
             if found[0] == "0" and text[start + 1 : start + 2] in {"x", "X"}:
                 raise self._fail(start + 2, "illegal hexadecimal number")
             is_float = first == "." or found["fraction"] or found["exponent"]
@@ -146,6 +147,8 @@ class Scanner:
         )
 
     def _made(self, kind: Kind, end: int, start: int, at: str, value: str | None = None) -> Token:
+        if end - start > self._token_chars_max:
+            raise self._fail(start, f"value of more than {self._token_chars_max} characters")
         self._offset = end
         if end == len(self._text) and kind in _OPEN_ENDED:
             self._ends_read += 1
@@ -184,7 +187,7 @@ class Scanner:
         text = self._text
         if not text.startswith("<<", start):
             raise self._fail(start + 1, "heredoc expected second '<', didn't see it")
-        anchor = _ANCHOR.match(text, start)
+        anchor = _ANCHOR.match(text, start, start + self._token_chars_max)
         if anchor is None:
             raise self._fail(start + 2, "invalid characters in heredoc anchor")
         name = anchor[1].removeprefix("-")

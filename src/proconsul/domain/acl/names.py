@@ -5,9 +5,10 @@ Levels are numbers here, and a higher one includes the lower ones. Only `acl.aut
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Iterable
-from itertools import islice
+import sys
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
 
 from proconsul.domain.acl.authorizer import Scope
 from proconsul.domain.acl.rules import DENY, LIST, READ, WRITE, Rule
@@ -27,13 +28,17 @@ def level_of(policy: str) -> int:
 class Names:
     """The rules for one resource. Calling it returns the level for a name."""
 
-    __slots__ = ("_exact", "_highest", "_lengths", "_lowest", "_prefix", "_readable", "_unwritable")
+    __slots__ = (
+        "_exact", "_highest", "_levels", "_lowest", "_prefix", "_readable", "_starts", "_unwritable",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self._exact: dict[str, int] = {}
         self._prefix: dict[str, int] = {}
-        self._lengths: list[int] = []
-        """The different lengths of the prefixes, the longest first."""
+        self._starts: list[str] = []
+        """The sorted names at which the longest matching prefix changes."""
+        self._levels = [NO_RULE]
+        """`_levels[n]` applies below `_starts[n]`, and `_levels[n + 1]` from there on."""
         self._lowest, self._highest = MAY_WRITE, NO_RULE
         self._readable: list[tuple[Scope, int]] = []
         """The rules that allow reading, by name, with the length of the longest prefix above each, or -1."""
@@ -42,7 +47,6 @@ class Names:
 
     def fill(self, exact: Iterable[Rule], prefix: Iterable[Rule]) -> Steps[None]:
         """Stores the rules. Each name must have at most one exact rule and one prefix rule."""
-        lengths = set[int]()
         for levels, left in ((self._exact, iter(exact)), (self._prefix, iter(prefix))):
             while batch := {
                 rule.name: level_of(rule.policy) for rule in islice(left, ROWS_PER_STEP)
@@ -50,10 +54,30 @@ class Names:
                 levels.update(batch)
                 self._lowest = min(self._lowest, *batch.values())
                 self._highest = max(self._highest, *batch.values())
-                if levels is self._prefix:
-                    lengths.update(map(len, batch))
                 yield
-        self._lengths = sorted(lengths, reverse=True)
+        ranges = self._ranges((yield from ordered(list(self._prefix))))
+        for count, (start, level) in enumerate(ranges, start=1):
+            self._starts.append(start)
+            self._levels.append(level)
+            if count % ROWS_PER_STEP == 0:
+                yield
+
+    def _ranges(self, prefixes: list[str]) -> Iterator[tuple[str, int]]:
+        """Yields the first name and the level of each range of names that have the same longest prefix.
+
+        One binary search then finds a level, however many prefixes there are (Lampson, Srinivasan and
+        Varghese, "IP lookups using multiway and multicolumn search"). `prefixes` must be sorted.
+        """
+        covering: list[str] = []
+        for prefix in chain(prefixes, [None]):
+            while covering and (prefix is None or not prefix.startswith(covering[-1])):
+                # No name comes after a prefix that is empty, or has only the last character.
+                if stem := covering.pop().rstrip(chr(sys.maxunicode)):
+                    outer = self._prefix[covering[-1]] if covering else NO_RULE
+                    yield stem[:-1] + chr(ord(stem[-1]) + 1), outer
+            if prefix is not None:
+                covering.append(prefix)
+                yield prefix, self._prefix[prefix]
 
     def find_readable(self) -> Steps[None]:
         """Sorts the rules that allow reading, so that `scopes` need not do it for each request."""
@@ -85,11 +109,7 @@ class Names:
 
     def longest_prefix(self, name: str) -> int:
         """Returns the level of the longest matching prefix rule, regardless of exact rules."""
-        for length in self._lengths:
-            level = self._prefix.get(name[:length])
-            if level is not None:
-                return level
-        return NO_RULE
+        return self._levels[bisect_right(self._starts, name)]
 
     def has_unwritable_below(self, prefix: str) -> bool:
         """Returns True if a rule for a name that begins with `prefix` does not allow writing."""
