@@ -231,3 +231,13 @@ def test_many_frames_at_once_are_handled_in_portions() -> None:
             break
         server.receive(b"", 0.0)
     assert answers == [500] * 5
+
+
+def test_portions_are_smaller_with_many_streams_since_their_ids_may_collide() -> None:
+    server = Session(YamuxConfig(), client=False, now=0.0)
+    for stream in range(1, 4 * session.STREAMS_PER_FRAME * 2, 2):
+        server.receive(wire.encode_header(wire.WINDOW_UPDATE, wire.SYN, stream, 0), 0.0)
+        server.accept(stream)
+    server.take_output()
+    server.receive(wire.encode_header(wire.PING, wire.SYN, 0, 1) * 500, 0.0)
+    assert len(server.take_output()) // wire.HEADER_BYTES == 100

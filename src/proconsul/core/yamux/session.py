@@ -21,6 +21,8 @@ FRAMES_MAX = 500
 """Frames that one call of `receive` handles, in about 1 ms. A peer can send 20,000 at once."""
 NEW_STREAM_FRAMES = 50
 """A new stream costs as much time as this many other frames."""
+STREAMS_PER_FRAME = 512
+"""If a peer chooses colliding IDs, looking through this many streams costs as much time as a frame."""
 DATA_FRAMES = 8
 """A data frame costs as much time as this many other frames, because it wakes the reader of its stream."""
 
@@ -322,7 +324,7 @@ class Session:
             if self._frames >= FRAMES_MAX:
                 self.behind = True
                 break
-            self._frames += 1
+            self._frames += 1 + len(self._streams) // STREAMS_PER_FRAME
             header = wire.decode_header(buffer, offset)
             offset += wire.HEADER_BYTES
             self._handle(header, now)
