@@ -34,6 +34,9 @@ _UNREADABLE = (
 """Errors of `cryptography` for malformed input. Includes warnings, in case they are turned into errors."""
 _REQUEST_PARTS_MAX = 2048
 """The limit for the values in a signing request. `cryptography` converts all names in one call."""
+_CERTIFICATE_PARTS_MAX = _REQUEST_PARTS_MAX + 256
+"""A certificate has the names of its request, and some fields of its own."""
+_ROOT_CHAIN_MAX = 8
 _PEM_CHARS_MAX = 64 * 1024
 """The limit for a request, a key or a chain of certificates. Real ones have a few KiB."""
 _KEY_ALGORITHMS = {
@@ -72,6 +75,12 @@ def load_certificate(pem: str) -> x509.Certificate:
         raise CertificateError("no PEM-encoded data found")
     try:
         found = x509.load_pem_x509_certificate(_bounded(pem))
+        if der.has_more_parts(
+            found.public_bytes(serialization.Encoding.DER), _CERTIFICATE_PARTS_MAX
+        ):
+            raise CertificateError(
+                f"certificate has more than {_CERTIFICATE_PARTS_MAX} names or fields"
+            )
         uris_of(found)
         _ = found.subject, found.issuer, found.not_valid_after_utc
     except _UNREADABLE as error:
@@ -275,6 +284,24 @@ def check_root(root_pem: str, key_pem: str) -> None:
             "RootCert has no subject key identifier, which agents need to recognise its leaves: "
             "create one that has it"
         )
+    _check_rest_of_chain(root_pem)
+
+
+def _check_rest_of_chain(root_pem: str) -> None:
+    """Checks the further blocks of a RootCert, because agents pass all of them to OpenSSL.
+
+    OpenSSL would hold the GIL for seconds to load a key with explicit curve parameters.
+    """
+    blocks = root_pem.split("-----BEGIN")[1:]
+    if len(blocks) > _ROOT_CHAIN_MAX:
+        raise CertificateError(
+            f"RootCert has {len(blocks)} PEM blocks: give at most {_ROOT_CHAIN_MAX} certificates"
+        )
+    for number, block in enumerate(blocks, start=1):
+        try:
+            public_key_of(load_certificate(f"-----BEGIN{block}"))
+        except CertificateError as error:
+            raise CertificateError(f"remove block {number} from RootCert: {error}") from error
 
 
 def check_intermediate(

@@ -21,6 +21,7 @@ from proconsul.pki.certificates import (
     key_pem_of,
     load_key,
 )
+from proconsul.testing.certs import diffie_hellman_pem
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 CLUSTER = "11111111-2222-3333-4444-555555555555"
@@ -140,12 +141,15 @@ def test_a_chain_holds_each_certificate_once_the_issuer_first() -> None:
     assert chain("leaf", "", []) == "leaf\n"
 
 
-def _self_signed(*, authority: bool = True, key_id: bool = True) -> str:
+def _self_signed(*, authority: bool = True, key_id: bool = True, names: int = 0) -> str:
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "own")])
     builder = (
         x509.CertificateBuilder(name, name, KEY.public_key(), 1, NOW, NOW + YEAR)
         .add_extension(x509.BasicConstraints(authority, None), critical=True)
     )  # fmt: skip
+    if names:
+        alternatives = x509.SubjectAlternativeName([x509.DNSName("a")] * names)
+        builder = builder.add_extension(alternatives, critical=False)
     if key_id:
         own = x509.SubjectKeyIdentifier.from_public_key(KEY.public_key())
         builder = builder.add_extension(own, critical=False)
@@ -154,12 +158,16 @@ def _self_signed(*, authority: bool = True, key_id: bool = True) -> str:
 
 def test_roots_that_users_give() -> None:
     check_root(_self_signed(), ROOT.key_pem)
+    check_root(f"subject=own\n{_self_signed(names=1000)}" * 8, ROOT.key_pem)
     other = key_pem_of(ec.generate_private_key(ec.SECP256R1()))
     for root, key, complaint in (
         (_self_signed(), other, "do not belong together"),
         (_self_signed(authority=False), ROOT.key_pem, "not a CA certificate"),
         (_self_signed(key_id=False), ROOT.key_pem, "no subject key identifier"),
         ("none", ROOT.key_pem, "no PEM-encoded data"),
+        (_self_signed(names=3000), ROOT.key_pem, "more than 2304 names or fields"),
+        (_self_signed() * 9, ROOT.key_pem, "at most 8 certificates"),
+        (_self_signed() + diffie_hellman_pem("CERTIFICATE"), ROOT.key_pem, "remove block 2"),
     ):
         with pytest.raises(CertificateError, match=complaint):
             check_root(root, key)
