@@ -6,7 +6,8 @@ In default deny they find nothing. Where DNS is used, the anonymous token may re
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from functools import partial
 
 from bench.hold.cluster import DNS_PORT
 from bench.hold.scenario import Scenario
@@ -79,6 +80,28 @@ def _where_open(send: Send) -> Send:
     return open_and_send
 
 
+def _of_large_node(node: Mapping[str, object], service: Mapping[str, object]) -> Send:
+    """Registers a node with 64 instances, asks for their SRV records and addresses, and deletes it."""
+
+    def send(target: Target) -> str:
+        ask, named = partial(target.cluster.ask, "PUT", host=target.leader), {"Node": "large"}
+        address = {**named, "Address": "10.9.9.9"}
+        ask("/v1/catalog/register", {**address, **node})
+        try:
+            for port in range(1, 65):
+                instance = {"ID": f"large-{port}", "Service": "large", "Port": port, **service}
+                ask(
+                    "/v1/catalog/register", {**address, "SkipNodeUpdate": True, "Service": instance}
+                )
+            return _over_tcp([question("large.service.consul", kind) for kind in (_SRV, _A)])(
+                target
+            )
+        finally:
+            ask("/v1/catalog/deregister", named)
+
+    return _where_open(send)
+
+
 def _spelt(name: str, number: int) -> str:
     """The name in another mixture of small and capital letters for each number: all are equal."""
     return "".join(c.upper() if number >> i & 1 else c for i, c in enumerate(name))
@@ -89,6 +112,9 @@ _SPELT = [question(_spelt("web.service.consul", n), _SRV) for n in range(1200)]
 _REVERSE = [question(f"{n & 255}.{n >> 8}.0.10.in-addr.arpa", _PTR) for n in range(1200)]
 _NODES = [question(f"node-{n}.node.consul", _ANY) for n in range(1200)]
 _LONG = [question(".".join(["a"] * 60 + [str(n)]) + ".web.service.consul", _A) for n in range(1200)]
+_META = {"NodeMeta": {f"k{n}": "v" for n in range(1024)}}
+_CHECKS = {"Checks": [{"CheckID": f"c{n}", "Name": "c", "Status": "passing"} for n in range(1024)]}
+_ESCAPED = {"TaggedAddresses": {"lan_ipv4": {"Address": "\\a" + "b" * 60_000}}}
 
 DNS_QUESTIONS = (
     Scenario("DNS: 300 a second, each for another tag", NOBODY, _asked(_TAGS)),
@@ -102,4 +128,9 @@ DNS_QUESTIONS = (
     Scenario("DNS: 300 a second, nodes", OPEN, _where_open(_asked(_NODES))),
     Scenario("DNS: 300 a second, 60 labels", NOBODY, _asked(_LONG)),
     Scenario("DNS: 1,200 tags in one packet over TCP", OPEN, _where_open(_over_tcp(_TAGS))),
+    Scenario("DNS: 64 instances on a node with 1,024 pairs of metadata", OPEN, _of_large_node(_META, {})),
+    Scenario("DNS: 64 instances on a node with 1,024 checks", OPEN, _of_large_node(_CHECKS, {})),
+    Scenario("DNS: 64 instances whose address is such a node", OPEN,
+             _of_large_node(_META, {"Address": "large.node.consul"})),
+    Scenario("DNS: 64 instances with escaped addresses of 60 KB", OPEN, _of_large_node({}, _ESCAPED)),
 )  # fmt: skip

@@ -113,6 +113,9 @@ class Counts(NamedTuple):
 
 # --- names
 
+_NAME_CHARS_MAX = 4 * NAME_BYTES_MAX
+"""An escape has up to four characters for one byte."""
+
 
 def name_of(text: str) -> Name:
     r"""Parses a name, with or without the final dot. `\.` and `\DDD` are escapes.
@@ -121,6 +124,8 @@ def name_of(text: str) -> Name:
     """
     if text in {"", "."}:
         return ()
+    if len(text) > _NAME_CHARS_MAX:
+        raise WireError(f"not a domain name: {text[:80]!r} is too long")
     if "\\" in text:
         labels = _split_escaped(text)
     else:

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Iterable
-from functools import lru_cache
+from functools import lru_cache, partial
+
+from msgspec.structs import replace
 
 from proconsul.domain.catalog import CheckServiceNode, HealthCheck, Node, NodeService
 from proconsul.interfaces.dns.settings import DnsSettings
+from proconsul.util.steps import Steps, mapped
 from proconsul.wire import dns
 
 LAN_IPV4, LAN_IPV6 = "lan_ipv4", "lan_ipv6"
 WAN, WAN_IPV4, WAN_IPV6 = "wan", "wan_ipv4", "wan_ipv6"
+_TAGS = (LAN_IPV4, LAN_IPV6, WAN, WAN_IPV4, WAN_IPV6)
 _ADDRESSES_KEPT = 4096
+_IP_CHARS_MAX = 45
 _IPV4 = re.compile(r"(?:(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])(?:\.(?!$)|$)){4}")
 """Recognises an IPv4 address, the usual case, ten times as fast as `ipaddress`."""
+_CHECK_UNITS = 8
 _NODE_MAINTENANCE = "_node_maintenance"
 _SERVICE_MAINTENANCE = "_service_maintenance:"
 
@@ -26,6 +31,8 @@ def ip_bytes(text: str) -> bytes | None:
 
     An IPv4 address within an IPv6 one has 4 bytes.
     """
+    if len(text) > _IP_CHARS_MAX:
+        return None
     if _IPV4.fullmatch(text):
         return bytes(map(int, text.split(".")))
     try:
@@ -60,7 +67,8 @@ def node_address(settings: DnsSettings, node: Node, qtype: int) -> str:
 
 def service_address(settings: DnsSettings, dc: str, service: NodeService, qtype: int) -> str:
     """Returns the service's own address, or "" if it has none. `dc` is the service's datacenter."""
-    tagged = {key: a.address for key, a in (service.tagged_addresses or {}).items()}
+    given = service.tagged_addresses
+    tagged = {tag: given[tag].address for tag in _TAGS if tag in given} if given else {}
     default, v4, v6 = service.address, tagged.get(LAN_IPV4, ""), tagged.get(LAN_IPV6, "")
     if settings.translate_wan_addrs and dc != settings.datacenter:
         default, v4 = tagged.get(WAN, default), tagged.get(WAN_IPV4, v4)
@@ -77,6 +85,11 @@ def service_port(settings: DnsSettings, dc: str, service: NodeService) -> int:
     return service.port
 
 
+def checks_cost(instance: CheckServiceNode) -> int:
+    """Returns the cost of `is_healthy` or `weight`, in the units of `Effort`."""
+    return _CHECK_UNITS * len(instance.checks or ())
+
+
 def is_healthy(instance: CheckServiceNode, *, only_passing: bool) -> bool:
     """Returns True if answers include the instance."""
     return not any(
@@ -88,29 +101,27 @@ def is_healthy(instance: CheckServiceNode, *, only_passing: bool) -> bool:
 def weight(instance: CheckServiceNode) -> int:
     """Returns the weight for the combined state of the instance's checks (`findWeight`)."""
     service = instance.service
-    passing, warning = 1, 1
-    if service.weights is not None:
-        passing, warning = service.weights.passing, service.weights.warning
-    own = [c for c in instance.checks or () if c.service_name in (service.service, "")]
-    match _aggregated(own):
-        case "warning":
-            return warning
-        case "passing":
-            return passing
-        case "maintenance" | "critical":
-            return 0
-        case _:
-            return 1
+    states = {_state(service, check) for check in instance.checks or ()}
+    if "unknown" in states:
+        return 1
+    if "critical" in states:
+        return 0
+    if service.weights is None:
+        return 1
+    return service.weights.warning if "warning" in states else service.weights.passing
 
 
-def _aggregated(checks: Iterable[HealthCheck]) -> str:
-    found = set()
-    for check in checks:
-        if check.check_id == _NODE_MAINTENANCE or check.check_id.startswith(_SERVICE_MAINTENANCE):
-            found.add("maintenance")
-        elif check.status in {"passing", "warning", "critical"}:
-            found.add(check.status)
-        else:
-            return ""
-    order = ("maintenance", "critical", "warning")
-    return next((status for status in order if status in found), "passing")
+def with_few_checks(instance: CheckServiceNode) -> Steps[CheckServiceNode]:
+    """Returns the instance with only one check in each state, which gives it the same `weight`."""
+    checks = instance.checks or []
+    states = yield from mapped(checks, partial(_state, instance.service))
+    return replace(instance, checks=list(dict(zip(states, checks, strict=True)).values()))
+
+
+def _state(service: NodeService, check: HealthCheck) -> str:
+    """Returns the state with which a check counts for the weight of a service."""
+    if check.service_name not in {service.service, ""}:
+        return "passing"
+    if check.check_id == _NODE_MAINTENANCE or check.check_id.startswith(_SERVICE_MAINTENANCE):
+        return "critical"
+    return check.status if check.status in {"passing", "warning", "critical"} else "unknown"

@@ -10,13 +10,17 @@ from proconsul.domain.catalog import CheckServiceNode, Node
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.util.errors import WireError
-from proconsul.util.steps import ROWS_PER_STEP, Steps
+from proconsul.util.steps import ROWS_PER_STEP, UNITS_PER_STEP, Steps, mapped
 from proconsul.wire import dns
 from proconsul.wire.dns import Name, Record
 
 _EITHER = frozenset({dns.SRV, dns.ANY, dns.NS, dns.TXT})
 _SRV = struct.Struct("!HHH")
 PRIORITY = 1
+_ROW_UNITS = UNITS_PER_STEP // ROWS_PER_STEP
+"""The cost of an ordinary instance, in the units of `Effort`."""
+_HOST_UNITS, _NAME_CHAR_UNITS = 8 * _ROW_UNITS, 2
+"""Names with escapes are parsed character by character."""
 
 
 class Instance(NamedTuple):
@@ -59,16 +63,38 @@ def node_name(shape: Shape, node: Node) -> Name:
 def instances_of(shape: Shape, rows: Iterable[CheckServiceNode]) -> Steps[list[Instance]]:
     """Returns the instances of the rows. Rows without records or without a valid name are left out."""
     found: list[Instance] = []
-    for count, row in enumerate(rows, start=1):
-        if count % ROWS_PER_STEP == 0:
-            yield
+    units, meta_of = 0, dict[str, tuple[Record, ...]]()
+    has_meta = shape.qtype == dns.SRV and shape.settings.node_meta_txt
+    for whole in rows:
+        row = whole
+        if shape.qtype == dns.SRV and len(row.checks or ()) > ROWS_PER_STEP:
+            row = yield from addresses.with_few_checks(row)
         try:
             instance = _instance(shape, row)
+            if instance is not None and has_meta and row.node.meta:
+                if (name := row.node.node) not in meta_of:
+                    records = meta_records(node_name(shape, row.node), row.node, shape.ttl)
+                    meta_of[name] = tuple((yield from records))
+                instance = _with_meta(instance, meta_of[name])
         except (WireError, struct.error):
-            continue  # the name of the node or host does not fit in a DNS message
+            instance = None  # the name of the node or host does not fit in a DNS message
         if instance is not None:
             found.append(instance)
+        units += _cost(shape, row, instance)
+        if units >= UNITS_PER_STEP:
+            units = 0
+            yield
     return found
+
+
+def _cost(shape: Shape, row: CheckServiceNode, instance: Instance | None) -> int:
+    """Returns what it took to make an instance, in the units of `Effort`."""
+    is_address = instance is not None and instance.alias is None
+    units = _ROW_UNITS if is_address else _HOST_UNITS
+    if shape.qtype == dns.SRV:
+        units += addresses.checks_cost(row) + len(row.node.meta or ())
+        units += len(row.node.node) * _NAME_CHAR_UNITS
+    return units
 
 
 def _instance(shape: Shape, row: CheckServiceNode) -> Instance | None:
@@ -111,8 +137,7 @@ def _plain(shape: Shape, ip: bytes) -> Instance | None:
 def _srv_instance(shape: Shape, row: CheckServiceNode, target: Name, ip: bytes) -> Instance:
     address = address_record(target, ip, dns.SRV, shape.ttl)
     own = () if address is None else (address,)
-    meta = _meta(shape, row.node)
-    return Instance((_srv(shape, row, target),), own + meta, _srv_key(shape, row))
+    return Instance((_srv(shape, row, target),), own, _srv_key(shape, row))
 
 
 def _srv(shape: Shape, row: CheckServiceNode, target: Name) -> Record:
@@ -133,27 +158,25 @@ def _aliased(
     alias = dns.name_of(host)
     fallback = None if node_ip is None else _at_node(shape, row, node_ip) or _NOTHING
     if shape.qtype == dns.SRV:
-        meta = _meta(shape, row.node)
-        key = _srv_key(shape, row)
-        return Instance((_srv(shape, row, alias),), meta, key, alias, fallback)
+        return Instance((_srv(shape, row, alias),), (), _srv_key(shape, row), alias, fallback)
     record = Record(None, dns.CNAME, shape.ttl, (alias,))
     return Instance((record,), (), alias, alias, fallback)
 
 
-def _meta(shape: Shape, node: Node) -> tuple[Record, ...]:
-    if not shape.settings.node_meta_txt or not node.meta:
-        return ()
-    return tuple(meta_records(node_name(shape, node), node, shape.ttl))
+def _with_meta(instance: Instance, meta: tuple[Record, ...]) -> Instance:
+    answer, additional, key, alias, own = instance
+    return Instance(answer, additional + meta, key, alias, own and _with_meta(own, meta))
 
 
-def meta_records(name: Name | None, node: Node, ttl: int) -> list[Record]:
+def meta_records(name: Name | None, node: Node, ttl: int) -> Steps[list[Record]]:
     """Returns the node's metadata, as `key=value` of RFC 1464 unless the key begins with `rfc1035-`."""
-    return [
-        dns.text_record(
-            name, ttl, value if key.lower().startswith("rfc1035-") else rfc1464(key, value)
-        )
-        for key, value in (node.meta or {}).items()
-    ]
+
+    def record(pair: tuple[str, str]) -> Record:
+        key, value = pair
+        text = value if key.lower().startswith("rfc1035-") else rfc1464(key, value)
+        return dns.text_record(name, ttl, text)
+
+    return mapped((node.meta or {}).items(), record)
 
 
 def rfc1464(key: str, value: str) -> str:

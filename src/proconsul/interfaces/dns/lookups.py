@@ -27,6 +27,9 @@ STALE_NS = 5_000_000_000
 """Answers that are older than this are counted in a metric."""
 
 
+ALIASES_AT_ONCE = 4
+
+
 class MustWait(Exception):
     """The answer is not available at once. The question has to be repeated in a task."""
 
@@ -67,7 +70,7 @@ class Calls:
 class Lookups:
     """RPCs for one question. With `now` they raise `MustWait` instead of waiting."""
 
-    __slots__ = ("_agent", "_calls", "_settings", "_token", "is_own", "now")
+    __slots__ = ("_agent", "_aliases", "_calls", "_settings", "_token", "is_own", "now")
 
     def __init__(self, calls: Calls, settings: DnsSettings, token: str, *, now: bool) -> None:
         self._calls, self._agent = calls, calls.agent
@@ -75,6 +78,15 @@ class Lookups:
         self.now = now
         self.is_own = True
         """True if all results come from the state that `AgentCore.state_version` describes."""
+        self._aliases = 0
+
+    async def before_alias(self) -> None:
+        """Lets other clients go first if the question has followed several aliases already."""
+        self._aliases += 1
+        if self._aliases % ALIASES_AT_ONCE == 0:
+            if self.now:
+                raise MustWait
+            await self._agent.turns.one_by_one()
 
     async def service(self, lookup: ServiceLookup) -> c.IndexedCheckServiceNodes:
         """Returns the instances, healthy or not. Raises `ProconsulError`, `TimeoutError`."""

@@ -15,7 +15,7 @@ from proconsul.drivers.turns import Turns, unlimited
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.instances import Instance, Shape, instances_of
 from proconsul.interfaces.dns.srv_entries import Entries, entries_of
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps, chosen_by_cost
 from proconsul.wire import dns
 
 PREPARED_MAX, PREPARED_ROWS_MAX = 512, 100_000
@@ -82,9 +82,8 @@ class Preparation:
         self, shape: Shape, rows: list[CheckServiceNode], *, healthy: bool, ordered: bool
     ) -> Steps[Prepared]:
         if not healthy:
-            rows = yield from chosen(
-                rows, lambda row: addresses.is_healthy(row, only_passing=self._only_passing)
-            )
+            is_healthy = partial(addresses.is_healthy, only_passing=self._only_passing)
+            rows = yield from chosen_by_cost(rows, is_healthy, addresses.checks_cost)
         instances = yield from instances_of(shape, rows)
         plain = not ordered and shape.qtype != dns.SRV
         plain = plain and all(instance.alias is None for instance in instances)

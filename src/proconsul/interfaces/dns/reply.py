@@ -23,8 +23,8 @@ TCP_SRV_RECORDS_MAX = 1024
 """More SRV records never fit."""
 SRV_BYTES_MIN = 18
 """The size of an SRV record without its target, whose name is never compressed."""
-_ADDRESS_RECORD_BYTES = 12
-"""The size of a record without its address, if its name is that of the question."""
+RECORD_BYTES_MIN = 12
+"""The size of a record without its data, if its name is compressed."""
 BYTES_BEYOND = 256
 """How far an answer may exceed its limit before it is reduced."""
 BINARY_BEYOND = 100
@@ -89,8 +89,8 @@ def addresses_max(
     room = bytes_max(edns, tcp=tcp) - (0 if tcp else UDP_SPARE)
     room -= dns.HEADER_BYTES + dns.name_bytes(question.name) + 4
     if not size or not compress:
-        return room // (_ADDRESS_RECORD_BYTES + 4) + 1
-    return max(room // (_ADDRESS_RECORD_BYTES + size), 1)
+        return room // (RECORD_BYTES_MIN + 4) + 1
+    return max(room // (RECORD_BYTES_MIN + size), 1)
 
 
 def trim(

@@ -37,7 +37,9 @@ from proconsul.interfaces.dns.questions import (
 from proconsul.interfaces.dns.recursion import Recursion
 from proconsul.interfaces.dns.reply import (
     BYTES_BEYOND,
+    RECORD_BYTES_MIN,
     SRV_BYTES_MIN,
+    TCP_BYTES,
     TCP_RECORDS_MAX,
     TCP_SRV_RECORDS_MAX,
     UDP_BYTES,
@@ -54,7 +56,7 @@ from proconsul.rpc.table import Cost
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.goduration import parse_duration_ns
-from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, finished, sampled
+from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen_by_cost, finished, sampled
 from proconsul.wire import dns
 from proconsul.wire.dns import Name, Record
 
@@ -84,6 +86,8 @@ class Ask(NamedTuple):
     source_ip: str
     lookups: Lookups
     level: int = LEVELS
+    with_meta: bool = True
+    """False if the metadata of nodes would be dropped anyway."""
 
 
 class Resolver:
@@ -229,7 +233,7 @@ class Resolver:
         add = self._srv if ask.question.qtype == dns.SRV else self._addresses
         await add(ask, shape, instances, reply)
         trimming = trim(reply, self.settings, ask.edns, tcp=ask.tcp, dropped=dropped)
-        await self.in_turn(trimming, len(reply.answer))
+        await self.in_turn(trimming, len(reply.answer) + len(reply.additional))
         if not reply.answer and not reply.truncated:
             reply.authority.append(self._soa())
 
@@ -298,19 +302,25 @@ class Resolver:
             reply.answer = aliased
 
     async def _srv(self, ask: Ask, shape: Shape, instances: list[Instance], reply: Reply) -> None:
-        followed = 0
+        followed, room = 0, TCP_BYTES + BYTES_BEYOND
         for instance in instances:
             reply.answer.extend(instance.answer)
             if instance.alias is not None and followed < ALIASES_MAX:
                 followed += 1
                 reply.additional.extend(await self._alias(ask, instance.alias, shape.ttl))
-            reply.additional.extend(instance.additional)
+            if room >= 0:
+                reply.additional.extend(instance.additional)
+                if len(instance.additional) > 1 or instance.alias is not None:
+                    room -= sum(RECORD_BYTES_MIN + len(r.data[0]) for r in instance.additional)
+            elif instance.alias is None:
+                # The answer is too large already, so `trim` will remove all metadata.
+                reply.additional.extend(instance.additional[:1])
 
     async def _alias(self, ask: Ask, alias: Name, ttl: int) -> list[Record]:
         """Returns the records to which an alias leads, with our TTL."""
         found = [
             record._replace(ttl=ttl)
-            for record in await self._follow(ask, alias)
+            for record in await self._follow(ask._replace(with_meta=False), alias)
             if record.rtype in {dns.CNAME, dns.A, dns.AAAA}
         ]
         return found if ask.edns is not None else found[:RECURSED_RECORDS_MAX]
@@ -327,8 +337,9 @@ class Resolver:
                 dns.text_of(alias),
             )
             return []
+        await ask.lookups.before_alias()
         question = dns.Question(alias, dns.ANY)
-        inner = Ask(question, None, False, "", ask.lookups, ask.level - 1)
+        inner = Ask(question, None, False, "", ask.lookups, ask.level - 1, ask.with_meta)
         reply = Reply(question)
         await self._dispatch(inner, reply)
         return [r if r.name is not None else r._replace(name=alias) for r in reply.answer]
@@ -347,9 +358,10 @@ class Resolver:
             return
         if qtype != dns.TXT:
             reply.answer.extend(await self._node_records(ask, node, qtype, None))
-        if settings.node_meta_txt or qtype in {dns.TXT, dns.ANY}:
+        if ask.with_meta and node.meta and (settings.node_meta_txt or qtype in {dns.TXT, dns.ANY}):
             target = reply.answer if qtype in {dns.TXT, dns.ANY} else reply.additional
-            target.extend(meta_records(None, node, settings.node_ttl))
+            records = meta_records(None, node, settings.node_ttl)
+            target.extend(await self.in_turn(records, len(node.meta)))
 
     async def _node_records(
         self, ask: Ask, node: c.Node, qtype: int, name: Name | None
@@ -375,7 +387,9 @@ class Resolver:
             return [], []
         servers = out.nodes or ()
         is_healthy = partial(addresses.is_healthy, only_passing=settings.only_passing)
-        rows = await self.in_turn(chosen(servers, is_healthy), len(servers))
+        rows = await self._agent.turns.run(
+            chosen_by_cost(servers, is_healthy, addresses.checks_cost)
+        )
         if not rows:
             self._log.warning("no servers found")
         reply.is_repeatable = len(rows) == 1

@@ -41,16 +41,21 @@ def entries_of(instances: Sequence[Instance]) -> Steps[Entries | None]:
     """Returns the encoded instances, or None if they are too complex for `srv_pool`."""
     found: list[Entry] = []
     targets: set[dns.Name | bytes] = set()
-    for count, instance in enumerate(instances, start=1):
+    records = 0
+    for instance in instances:
         entry = _entry(instance)
         if entry is None:
             return None
         found.append(entry)
         targets.add(instance.answer[0].data[-1])
-        if count % ROWS_PER_STEP == 0:
+        if len(targets) < len(found):
+            return None  # two instances on one node share its address records
+        records += max(len(instance.additional), 1)
+        if records >= ROWS_PER_STEP:
+            records = 0
             yield
-    if not found or len(targets) < len(found):
-        return None  # two instances on one node share its address records
+    if not found:
+        return None
     return Entries(
         found,
         sum(entry.whole for entry in found),

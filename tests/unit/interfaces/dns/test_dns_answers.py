@@ -243,11 +243,11 @@ def test_an_answer_that_takes_time_is_made_once_for_equal_questions(
 
 
 def test_few_names_are_looked_up_for_one_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resolver, "ALIASES_MAX", 5)
+    monkeypatch.setattr(resolver, "ALIASES_MAX", 3)
     rows = [instance(f"n{n}", "10.0.0.1", own=f"m{n}.node.consul", port=n) for n in range(20)]
     agent = FakeAgent(web=rows)
     assert len(Asked(agent)("web.service.consul", "SRV", tcp=True).rr) == 20
-    assert [method for method, _ in agent.calls].count("Catalog.NodeServices") == 5
+    assert [method for method, _ in agent.calls].count("Catalog.NodeServices") == 3
 
 
 def test_the_largest_answers_fit_into_a_datagram() -> None:

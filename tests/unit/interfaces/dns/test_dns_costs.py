@@ -1,0 +1,78 @@
+"""Instances with many checks, much metadata or aliases are turned into records in short steps."""
+
+from __future__ import annotations
+
+import asyncio
+
+import dnslib
+import pytest
+from dns_fakes import SETTINGS, Asked, FakeAgent, instance
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from proconsul.domain.catalog import CheckServiceNode, HealthCheck, Weights
+from proconsul.interfaces.dns import addresses, resolver
+from proconsul.interfaces.dns.instances import Shape, instances_of
+from proconsul.interfaces.dns.reply import Reply, trim
+from proconsul.util.errors import WireError
+from proconsul.util.steps import finished
+from proconsul.wire import dns
+
+META = {f"k{number}": "v" for number in range(1024)}
+PLAIN = instance("n", "10.0.0.1", weights=Weights(passing=9, warning=5))
+CHECKS = st.builds(
+    HealthCheck,
+    check_id=st.sampled_from(["c", "_node_maintenance"]),
+    status=st.sampled_from(["passing", "warning", "critical", "other"]),
+    service_name=st.sampled_from(["", "web", "db"]),
+)
+
+
+@pytest.mark.parametrize(
+    "row",
+    [instance("n", "10.0.0.1", meta=META), replace(PLAIN, checks=[HealthCheck()] * 1000)],
+    ids=["metadata", "checks"],
+)
+def test_a_large_instance_is_a_step_of_its_own(row: CheckServiceNode) -> None:
+    assert sum(1 for _ in instances_of(Shape(SETTINGS, "dc1", dns.SRV, 0), [row] * 10)) >= 10
+
+
+@given(st.lists(CHECKS, max_size=8))
+def test_one_check_in_each_state_gives_the_same_weight(checks: list[HealthCheck]) -> None:
+    row = replace(PLAIN, checks=checks)
+    assert addresses.weight(finished(addresses.with_few_checks(row))) == addresses.weight(row)
+
+
+def test_a_long_name_is_refused_before_its_escapes_are_read() -> None:
+    with pytest.raises(WireError, match="' is too long"):
+        dns.name_of("\\a" + "b" * 60_000)
+    assert dns.name_of(".".join(["\\097" * 61] * 4)) == (b"a" * 61,) * 4
+
+
+def test_metadata_that_cannot_fit_is_not_collected(monkeypatch: pytest.MonkeyPatch) -> None:
+    collected = []
+
+    def counting(reply: Reply, *args: object, **options: object) -> object:
+        collected.append(len(reply.additional))
+        return trim(reply, *args, **options)  # type: ignore[arg-type]  # they are passed on unchanged
+
+    monkeypatch.setattr(resolver, "trim", counting)
+    rows = [instance(f"n{n}", f"10.0.0.{n}", meta=META) for n in range(20)]
+    answer = Asked(FakeAgent(web=rows))("web.service.consul", "SRV", tcp=True)
+    assert (len(answer.rr), [record.rtype for record in answer.ar]) == (20, [dns.A] * 20)
+    assert max(collected) < 5 * len(META)
+
+
+def test_many_aliases_are_not_followed_in_the_callback_of_the_socket() -> None:
+    rows = [instance("n", "10.0.0.1", own="n.node.consul", port=port) for port in range(8)]
+    ask = Asked(FakeAgent(web=rows))
+    question = bytes(dnslib.DNSRecord.question("web.service.consul", "SRV").pack())
+
+    async def run() -> bytes | None:
+        outcome = ask.server.handle(question, "192.0.2.99", True)
+        assert outcome is not None
+        assert not isinstance(outcome, bytes)
+        return await outcome
+
+    assert len(dnslib.DNSRecord.parse(asyncio.run(run())).ar) == 8
