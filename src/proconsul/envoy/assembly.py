@@ -13,8 +13,9 @@ from collections.abc import Callable, Generator, Hashable, Iterator
 from typing import Any, NamedTuple, TypeAlias, TypeVar, TypeVarTuple
 from weakref import WeakValueDictionary
 
+from proconsul.envoy.encoding import RESOURCE_BYTES_MAX, TooLargeError
 from proconsul.envoy.resources import Resource, ResourceSet
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, mapped, ordered
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
@@ -126,6 +127,20 @@ class Assembly:
     def leave_out(self, name: str, reason: object) -> None:
         """Notes for the log why something is missing."""
         self._problems.append(f"{name} is left out: {reason}")
+
+    def fitting(self, by_service: dict[str, list[bytes]]) -> Steps[list[bytes]]:
+        """Returns the pieces of a resource that several services share.
+
+        If they are too large together, the largest services are left out, so that the others still work.
+        """
+        sizes = yield from mapped(by_service, lambda name: (sum(map(len, by_service[name])), name))
+        total, left_out = 0, set()
+        for size, name in (yield from ordered(sizes)):
+            total += size
+            if total > RESOURCE_BYTES_MAX:
+                left_out.add(name)
+                self.leave_out(name, TooLargeError())
+        return [piece for name in by_service if name not in left_out for piece in by_service[name]]
 
     def _shared_part(
         self, name: str, key: Hashable, make: Hashable, arguments: tuple[Any, ...], anew: Part

@@ -56,12 +56,12 @@ def _kept(_cluster: str, _priorities: tuple[Priority, ...]) -> list[tuple[Resour
 def _assignment(cluster: str, priorities: tuple[Priority, ...]) -> Steps[tuple[Resource, bool]]:
     message = endpoint_pb2.ClusterLoadAssignment(cluster_name=cluster)
     message.policy.overprovisioning_factor.value = OVERPROVISIONING_PERCENT
-    members = [
-        message.endpoints.add(
-            priority=number, locality={"region": priority.datacenter}
-        ).lb_endpoints
-        for number, priority in enumerate(priorities)
-    ]
+    members = []
+    for number, priority in enumerate(priorities):
+        group = message.endpoints.add(priority=number, locality={"region": priority.datacenter})
+        members.append(group.lb_endpoints)
+        if number:
+            yield
     # Filling one message and copying it is several times faster than making a new one.
     member = endpoint_components_pb2.LbEndpoint()
     address, weight = member.endpoint.address.socket_address, member.load_balancing_weight
@@ -81,6 +81,8 @@ def _distinct(priorities: Iterable[Priority]) -> Steps[Iterable[tuple[int, Endpo
     """Leaves out duplicates, and endpoints without a usable address, for which Envoy would reject all."""
     found: dict[tuple[str, int], tuple[int, Endpoint]] = {}
     for number, priority in enumerate(priorities):
+        if number:
+            yield
         for at, endpoint in enumerate((yield from ordered(list(priority.endpoints))), 1):
             if not at % ROWS_PER_STEP:
                 yield

@@ -53,37 +53,49 @@ def ingress_gateway_resources(
         ports.setdefault(link.port, []).append((link, snapshot.upstreams[link.service.name].chain))
     certificate = gateway if snapshot.has_tls else ""
     for port, services in ports.items():
+        is_http = services[0][0].protocol in HTTP_PROTOCOLS
+        hosts = (yield from _add_hosts(assembly, services)) if is_http else []
         yield from assembly.add(
-            f"port {port}", _listeners, snapshot.addresses, services, certificate
+            f"port {port}", _listeners, snapshot.addresses, services, hosts, certificate
         )
     return assembly.finish()
 
 
-def _listeners(addresses: Sequence[str], services: _Services, certificate: str) -> Part:
+def _listeners(
+    addresses: Sequence[str], services: _Services, hosts: list[bytes], certificate: str
+) -> Part:
     """Yields the listeners of one port. `certificate` is a service's name, or "" for no TLS."""
     link, chain = services[0]
     if link.protocol in HTTP_PROTOCOLS:
-        yield from _routes(str(link.port), services)
+        yield (yield from routes_resource(str(link.port), hosts))
         name, alpn = link.protocol, alpn_of(link.protocol)
         proxy = http_filter(f"ingress_upstream_{link.port}", link.protocol, str(link.port))
     else:  # a port for TCP has only one service
         name, alpn = link.service.name, ()
         proxy = upstream_tcp_filter(name, chain)
-    socket = tls.accepting(certificate, callers=None, alpn=alpn) if certificate else None
+    socket = (
+        (yield from tls.accepting(certificate, callers=None, alpn=alpn)) if certificate else b""
+    )
     for address in addresses:
         listener = new_listener(Bind(name, address, link.port), "OUTBOUND")
-        listener.filter_chains.add(filters=[proxy], transport_socket=socket)
+        filter_chain = listener.filter_chains.add(filters=[proxy])
+        if socket:
+            filter_chain.transport_socket.ParseFromString(socket)
         yield Resource.of(listener.name, listener)
 
 
-def _routes(name: str, services: _Services) -> Part:
-    hosts, taken = [], set[str]()
-    for link, chain in services:
+def _add_hosts(assembly: Assembly, services: _Services) -> Steps[list[bytes]]:
+    """Returns the encoded virtual hosts of one port."""
+    hosts: dict[str, list[bytes]] = {}
+    taken: set[str] = set()
+    for number, (link, chain) in enumerate(services):
         # Envoy would reject all routes of the port for one domain that occurs twice.
         if domains := sorted(_domains(link) - taken):
             taken.update(domains)
-            hosts.append((yield from virtual_host(chain, domains)))
-    yield routes_resource(name, *hosts)
+            name = f"{link.service.name} (service {number} on port {link.port})"
+            if host := (yield from assembly.share(name, name, virtual_host, chain, domains)):
+                hosts[name] = [host]
+    return (yield from assembly.fitting(hosts))
 
 
 def _domains(link: GatewayService) -> set[str]:

@@ -20,7 +20,7 @@ from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.envoy.assembly import Part
 from proconsul.envoy.clusters import BUFFER_BYTES_MAX, dead_peer_options, duration, socket_address
 from proconsul.envoy.names import entry_cluster, stat_prefix
-from proconsul.envoy.resources import Resource, packed
+from proconsul.envoy.resources import large_resource, packed
 from proconsul.util.address import is_ip
 
 SERVICE_ATTEMPTS_MAX = 4
@@ -59,11 +59,10 @@ def new_listener(bind: Bind, direction: str) -> Any:
     )
 
 
-def inspecting_listener(bind: Bind, chains: Sequence[Any]) -> Any:
-    """Returns a listener that selects one of `chains` by the names in a client's TLS handshake."""
+def inspecting_listener(bind: Bind) -> Any:
+    """Returns a listener that selects a filter chain by the names in a client's TLS handshake."""
     listener = new_listener(bind, "INBOUND")
     listener.MergeFromString(_inspection())
-    listener.filter_chains.extend(chains)
     return listener
 
 
@@ -83,16 +82,16 @@ def _inspection() -> bytes:
     return packed(settings).value
 
 
-def gateway_listeners(binds: Iterable[Bind], kind: str, chains: Sequence[Any]) -> Part:
+def gateway_listeners(binds: Iterable[Bind], kind: str, chains: Sequence[bytes]) -> Part:
     """Yields one listener for each address. They close connections for names that no chain has."""
     by_address = {(bind.host, bind.port): bind for bind in sorted(binds, reverse=True)}
     for bind in sorted(by_address.values()):
-        listener = inspecting_listener(bind, chains)
+        listener = inspecting_listener(bind)
         listener.stat_prefix = f"{kind}.{bind.name}"
         refusal = listener.default_filter_chain  # it also makes a listener without chains valid
         refusal.name = "refused"
         refusal.filters.append(network_filter("direct_response", direct_response_pb2.Config()))
-        yield Resource.of(listener.name, listener)
+        yield (yield from large_resource(listener.name, listener, filter_chains=chains))
 
 
 def network_filter(name: str, settings: Any) -> Any:

@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from proconsul.envoy import clusters, listeners
 from proconsul.envoy.assembly import Assembly, Part
+from proconsul.envoy.encoding import encoded
 from proconsul.envoy.endpoints import Endpoint, Priority
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.names import SHADOWED, datacenter_sni, is_valid_sni, server_sni, service_sni
@@ -179,6 +180,8 @@ def _listeners(binds: Sequence[Bind], routes: Sequence[_Route], local_names: str
     yield from listeners.gateway_listeners(binds, "mesh_gateway", chains)
 
 
-def _chain(name: str, server_names: Sequence[str], *filters: object) -> object:
+def _chain(name: str, server_names: Sequence[str], *filters: object) -> bytes:
     match = {"server_names": server_names}
-    return listener_components_pb2.FilterChain(name=name, filter_chain_match=match, filters=filters)
+    return encoded(
+        listener_components_pb2.FilterChain(name=name, filter_chain_match=match, filters=filters)
+    )

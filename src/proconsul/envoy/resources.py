@@ -11,18 +11,21 @@ Envoy that reconnects is therefore sent nothing that it has already. The idea is
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from google.protobuf import any_pb2
 
-_PREFIX = "type.googleapis.com/"
-CLUSTER = _PREFIX + "envoy.config.cluster.v3.Cluster"
-ENDPOINT = _PREFIX + "envoy.config.endpoint.v3.ClusterLoadAssignment"
-SECRET = _PREFIX + "envoy.extensions.transport_sockets.tls.v3.Secret"
-LISTENER = _PREFIX + "envoy.config.listener.v3.Listener"
-ROUTE = _PREFIX + "envoy.config.route.v3.RouteConfiguration"
+from proconsul.envoy.encoding import BYTES_PER_STEP, TYPE_PREFIX, encoded, spliced
+from proconsul.util.steps import Steps
+
+_VERSION_BYTES = 12
+CLUSTER = TYPE_PREFIX + "envoy.config.cluster.v3.Cluster"
+ENDPOINT = TYPE_PREFIX + "envoy.config.endpoint.v3.ClusterLoadAssignment"
+SECRET = TYPE_PREFIX + "envoy.extensions.transport_sockets.tls.v3.Secret"
+LISTENER = TYPE_PREFIX + "envoy.config.listener.v3.Listener"
+ROUTE = TYPE_PREFIX + "envoy.config.route.v3.RouteConfiguration"
 
 # Make before break, after "eventual consistency considerations" in Envoy's description of xDS: Envoy gets
 # a destination before anything leads there, and loses it when nothing leads there any more.
@@ -50,9 +53,9 @@ class Resource:
 
     @classmethod
     def of(cls, name: str, message: Any) -> Resource:
-        """Serialises a protobuf message."""
+        """Serialises a small protobuf message."""
         value = packed(message)
-        version = hashlib.blake2b(value.value, digest_size=12).hexdigest()
+        version = hashlib.blake2b(value.value, digest_size=_VERSION_BYTES).hexdigest()
         return cls(value.type_url, name, version, value.value)
 
 
@@ -78,9 +81,26 @@ class ResourceSet:
         return self.by_type.get(type_url, {})
 
 
+def large_resource(name: str, message: Any, **fields: Sequence[bytes]) -> Steps[Resource]:
+    """Returns the resource for a small message and the encoded values of its large fields."""
+    body = yield from spliced(message, **fields)
+    version = yield from digest_of(body, _VERSION_BYTES)
+    return Resource(TYPE_PREFIX + message.DESCRIPTOR.full_name, name, version, body)
+
+
+def digest_of(data: bytes, digest_bytes: int) -> Steps[str]:
+    """Returns a hash in hexadecimal digits."""
+    digest = hashlib.blake2b(digest_size=digest_bytes)
+    for start in range(0, len(data), BYTES_PER_STEP):
+        if start:
+            yield
+        digest.update(data[start : start + BYTES_PER_STEP])
+    return digest.hexdigest()
+
+
 def packed(message: Any) -> any_pb2.Any:
     """Wraps a message in an `Any`, deterministically."""
     return any_pb2.Any(
-        type_url=_PREFIX + message.DESCRIPTOR.full_name,
-        value=message.SerializeToString(deterministic=True),
+        type_url=TYPE_PREFIX + message.DESCRIPTOR.full_name,
+        value=encoded(message),
     )

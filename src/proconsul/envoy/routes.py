@@ -14,33 +14,40 @@ from proconsul.domain.config_entries.kinds import (
 )
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, DiscoveryRoute
 from proconsul.envoy.clusters import duration
+from proconsul.envoy.encoding import Pieces, encoded, spliced
 from proconsul.envoy.listeners import CONNECT_BACKOFF_S, attempts_of
 from proconsul.envoy.names import UNREACHED_HEADER, entry_cluster
 from proconsul.util.steps import Steps
 
 
-def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Steps[Any]:
-    """Returns the routes of requests for a service."""
-    nodes, attempts = chain.nodes or {}, attempts_of(chain)
+def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Steps[bytes]:
+    """Returns the encoded routes of requests for a service. Raises `TooLargeError`."""
+    nodes, attempts, routes = chain.nodes or {}, attempts_of(chain), Pieces()
+    for route in nodes[chain.start_node].routes or [DiscoveryRoute(next_node=chain.start_node)]:
+        routes.add((yield from _route(chain, route, attempts)))
+        yield
     host = route_components_pb2.VirtualHost(name=chain.service_name, domains=domains)
     # An application that passes the header on would make its own callers repeat an executed request.
     host.response_headers_to_remove.append(UNREACHED_HEADER)
-    for route in nodes[chain.start_node].routes or [DiscoveryRoute(next_node=chain.start_node)]:
-        definition = route.definition or ServiceRoute()
-        match = (definition.match and definition.match.http) or ServiceRouteHTTPMatch()
-        action = host.routes.add(match=_match(match)).route
-        _set_options(action, definition.destination or ServiceRouteDestination(), attempts)
-        splits = nodes[route.next_node].splits
-        if not splits:
-            action.cluster = entry_cluster(chain, route.next_node)
-        for split in splits or ():
-            weight = {"value": round(split.weight * 100)}
-            action.weighted_clusters.clusters.add(
-                name=entry_cluster(chain, split.next_node), weight=weight
-            )
-            yield
+    return (yield from spliced(host, routes=routes.values))
+
+
+def _route(chain: CompiledDiscoveryChain, route: DiscoveryRoute, attempts: int) -> Steps[bytes]:
+    definition, message = route.definition or ServiceRoute(), route_components_pb2.Route()
+    wanted = (definition.match and definition.match.http) or ServiceRouteHTTPMatch()
+    yield from _set_match(message.match, wanted)
+    action = message.route
+    _set_options(action, definition.destination or ServiceRouteDestination(), attempts)
+    splits = (chain.nodes or {})[route.next_node].splits
+    if not splits:
+        action.cluster = entry_cluster(chain, route.next_node)
+    for split in splits or ():
+        weight = {"value": round(split.weight * 100)}
+        action.weighted_clusters.clusters.add(
+            name=entry_cluster(chain, split.next_node), weight=weight
+        )
         yield
-    return host
+    return encoded(message)
 
 
 def text_matcher(**patterns: str) -> dict[str, Any] | None:
@@ -61,8 +68,7 @@ def method_matcher(methods: Sequence[str]) -> dict[str, Any]:
     return named_matcher(":method", text_matcher(regex="|".join(methods)))
 
 
-def _match(wanted: ServiceRouteHTTPMatch) -> Any:
-    match = route_components_pb2.RouteMatch()
+def _set_match(match: Any, wanted: ServiceRouteHTTPMatch) -> Steps[None]:
     if wanted.path_exact:
         match.path = wanted.path_exact
     elif wanted.path_regex:
@@ -74,12 +80,13 @@ def _match(wanted: ServiceRouteHTTPMatch) -> Any:
             exact=header.exact, prefix=header.prefix, suffix=header.suffix, regex=header.regex
         )
         match.headers.add(**named_matcher(header.name, text), invert_match=header.invert)
+        yield
     if wanted.methods:
         match.headers.add(**method_matcher(wanted.methods))
     for parameter in wanted.query_param or ():
         text = text_matcher(exact=parameter.exact, regex=parameter.regex)
         match.query_parameters.add(**named_matcher(parameter.name, text))
-    return match
+        yield
 
 
 def _set_options(action: Any, destination: ServiceRouteDestination, attempts: int) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from msgspec import Struct
@@ -18,13 +18,14 @@ from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.envoy import clusters, tls
 from proconsul.envoy.assembly import Assembly, Part
+from proconsul.envoy.encoding import Pieces, encoded, spliced
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.escape_hatches import parse_resource
 from proconsul.envoy.http import http_filter, routes_resource, single_route
-from proconsul.envoy.inbound import Inbound, add_inbound, connection_guard
+from proconsul.envoy.inbound import Inbound, add_inbound, caller_check, connection_guard
 from proconsul.envoy.listeners import Bind, inspecting_listener, new_listener, upstream_tcp_filter
-from proconsul.envoy.rbac import Access, allowed_identities
-from proconsul.envoy.resources import Resource, ResourceSet
+from proconsul.envoy.rbac import Access
+from proconsul.envoy.resources import Resource, ResourceSet, large_resource
 from proconsul.envoy.routes import virtual_host
 from proconsul.envoy.settings import Settings
 from proconsul.envoy.upstreams import Upstream, add_clusters
@@ -83,22 +84,35 @@ def _application(endpoint: Endpoint, protocol: str, config: Mapping[str, Any] | 
         yield clusters.local_cluster(LOCAL_APP, endpoint, timeout_s, protocol)
 
 
-def _public_listener(bind: Bind, chains: list[Any]) -> Part:
-    yield Resource.of(bind.listener, inspecting_listener(bind, chains))
+def _public_listener(bind: Bind, chains: list[bytes]) -> Part:
+    yield (
+        yield from large_resource(bind.listener, inspecting_listener(bind), filter_chains=chains)
+    )
 
 
 def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) -> Part:
     """The operator's own listener gets mutual TLS and intentions, too."""
     listener = parse_resource(Settings(config), "envoy_public_listener_json")
     guard = yield from connection_guard(inbound.access)
-    callers = tls.validation((yield from allowed_identities(inbound.access)))
-    socket = tls.accepting(inbound.service, callers=callers)
+    callers = yield from caller_check(inbound.access)
+    socket = yield from tls.accepting(inbound.service, callers=callers)
+
+    def guarded(originals: Iterable[Any]) -> Steps[list[bytes]]:
+        chains = Pieces()
+        for chain in originals:
+            chain.ClearField("transport_socket")
+            chains.add((yield from spliced(chain, filters=[guard], transport_socket=[socket])))
+            yield
+        return chains.values
+
     has_default = listener.HasField("default_filter_chain")
-    for chain in (*listener.filter_chains, *[listener.default_filter_chain] * has_default):
-        chain.filters.insert(0, guard)
-        chain.transport_socket.CopyFrom(socket)
-        yield None
-    yield Resource.of(listener.name, listener)
+    fields = {
+        "filter_chains": (yield from guarded(listener.filter_chains)),
+        "default_filter_chain": (yield from guarded([listener.default_filter_chain] * has_default)),
+    }
+    for field in fields:
+        listener.ClearField(field)
+    yield (yield from large_resource(listener.name, listener, **fields))
 
 
 def _upstream_listener(
@@ -108,7 +122,8 @@ def _upstream_listener(
     if settings.text("envoy_listener_json"):
         listener = parse_resource(settings, "envoy_listener_json")
     elif chain.protocol in HTTP_PROTOCOLS:
-        yield routes_resource(listener.name, (yield from virtual_host(chain, ["*"])))
+        host = yield from virtual_host(chain, ["*"])
+        yield (yield from routes_resource(listener.name, [host]))
         proxy = http_filter(f"upstream_{bind.name}", chain.protocol, listener.name)
         listener.filter_chains.add(filters=[proxy])
     else:
@@ -123,7 +138,8 @@ def _exposed(path: ExposePath, host: str, application: str, agent: str) -> Part:
     endpoint = Endpoint(application, path.local_path_port)
     yield clusters.local_cluster(cluster, endpoint, clusters.CONNECT_TIMEOUT_S, protocol)
     listener = new_listener(Bind(f"exposed_path_{name}", host, path.listener_port), "INBOUND")
-    yield routes_resource(listener.name, single_route(cluster, 0, path.path or "/"))
+    route = encoded(single_route(cluster, 0, path.path or "/"))
+    yield (yield from routes_resource(listener.name, [route]))
     proxy = http_filter(f"exposed_path_filter_{name}_{path.listener_port}", protocol, listener.name)
     match = listener.filter_chains.add(filters=[proxy]).filter_chain_match
     for caller in sorted({"127.0.0.0/8", "::1", agent}) if path.parsed_from_check else ():

@@ -6,13 +6,13 @@ intentions. Follows `makeTerminatingGatewayListener` in the reference's agent/xd
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any
 
 from proconsul.domain.gateways import GatewayService
 from proconsul.envoy import clusters, tls
 from proconsul.envoy.assembly import Assembly, Part
+from proconsul.envoy.encoding import RESOURCE_BYTES_MAX
 from proconsul.envoy.endpoints import Endpoint, Priority
 from proconsul.envoy.inbound import Inbound, add_inbound
 from proconsul.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
@@ -71,14 +71,26 @@ def terminating_gateway_resources(
                 cluster=sni,
                 server_names=(sni,),
                 connect_attempts=SERVICE_ATTEMPTS_MAX,
+                bytes_max=RESOURCE_BYTES_MAX // len(service.subsets),
             )
-    chains: list[Any] = []
-    for inbound in inbounds.values():
-        chains += yield from add_inbound(assembly, inbound)
+    chains = yield from _add_inbounds(assembly, inbounds.values())
     yield from assembly.add(
         "the listener", gateway_listeners, snapshot.binds, "terminating_gateway", chains
     )
     return assembly.finish()
+
+
+def _add_inbounds(assembly: Assembly, inbounds: Iterable[Inbound]) -> Steps[list[bytes]]:
+    """Returns the filter chains. If they are too large, callers lose the chains of their own first."""
+    every: dict[str, list[bytes]] = {}
+    needed: dict[str, list[bytes]] = {}
+    size = 0
+    for inbound in inbounds:
+        chains = yield from add_inbound(assembly, inbound)
+        every.setdefault(inbound.service, []).extend(chains)
+        needed.setdefault(inbound.service, []).extend(chains[:1])
+        size += sum(map(len, chains))
+    return (yield from assembly.fitting(every if size <= RESOURCE_BYTES_MAX else needed))
 
 
 def _cluster(name: str, service: ExternalService, subset: str, is_dns_logical: bool) -> Part:

@@ -12,13 +12,16 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from envoy.config.core.v3 import base_pb2
-from envoy.extensions.transport_sockets.tls.v3 import secret_pb2, tls_pb2
+from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tls_pb2
 
 from proconsul.domain.gateways import GatewayService
 from proconsul.envoy.assembly import Part
+from proconsul.envoy.encoding import Pieces, encoded, spliced, spliced_any
 from proconsul.envoy.resources import FROM_AGENT, Resource, packed
+from proconsul.util.steps import Steps
 
 ROOTS_SECRET = "roots"
+_SOCKET = "envoy.transport_sockets.tls"
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,15 +52,15 @@ def secrets(trust: Trust, leaf: Leaf) -> Part:
     yield Resource.of(own.name, own)
 
 
-def accepting(service: str, *, callers: Any, alpn: Sequence[str] = ()) -> Any:
-    """Returns the transport socket of a listener that shows the certificate of `service`.
+def accepting(service: str, *, callers: bytes | None, alpn: Sequence[str] = ()) -> Steps[bytes]:
+    """Returns the encoded transport socket of a listener that shows the certificate of `service`.
 
     `callers` is the `validation` of their certificates, or None if they need none.
     """
-    context = tls_pb2.DownstreamTlsContext(common_tls_context=_common(service, alpn, callers))
+    context = tls_pb2.DownstreamTlsContext()
     if callers is not None:
         context.require_client_certificate.value = True
-    return _socket(context)
+    return (yield from _socket(context, _common(service, alpn), callers))
 
 
 def calling(
@@ -67,19 +70,19 @@ def calling(
     alpn: Sequence[str],
     *,
     awaits_application: bool = False,
-) -> Any:
-    """Returns the transport socket by which `service` calls one of the SPIFFE `identities`, or anybody.
+) -> Steps[bytes]:
+    """Returns the encoded socket by which `service` calls one of the SPIFFE `identities`, or anybody.
 
     With `awaits_application`, the handshake fails if the called Envoy cannot connect to its TCP application.
     That Envoy answers the first message at once, but reads no second one before it has connected. So the
     caller begins with a curve that Envoy does not prefer, and is asked again (RFC 8446, 4.1.4).
     """
     # The catalog finds a service regardless of case.
-    called = validation({"exact": uri, "ignore_case": True} for uri in identities)
-    context = tls_pb2.UpstreamTlsContext(common_tls_context=_common(service, alpn, called), sni=sni)
+    called = yield from validation({"exact": uri, "ignore_case": True} for uri in identities)
+    common = _common(service, alpn)
     if awaits_application:
-        context.common_tls_context.tls_params.ecdh_curves.extend(("P-256", "X25519"))
-    return _socket(context)
+        common.tls_params.ecdh_curves.extend(("P-256", "X25519"))
+    return (yield from _socket(tls_pb2.UpstreamTlsContext(sni=sni), common, called))
 
 
 def calling_external(link: GatewayService, alpn: Sequence[str]) -> Any:
@@ -96,24 +99,32 @@ def calling_external(link: GatewayService, alpn: Sequence[str]) -> Any:
         common.tls_certificates.add(
             certificate_chain={"filename": link.cert_file}, private_key={"filename": link.key_file}
         )
-    return _socket(context)
+    return base_pb2.TransportSocket(name=_SOCKET, typed_config=packed(context))
 
 
-def validation(identities: Iterable[Any]) -> Any:
-    """Returns the check of a peer's certificate. Its SPIFFE ID has to fit one of the matchers, if any."""
-    names = [{"san_type": "URI", "matcher": matcher} for matcher in identities]
-    return tls_pb2.CommonTlsContext.CombinedCertificateValidationContext(
-        validation_context_sds_secret_config=_sds(ROOTS_SECRET),
-        default_validation_context={"match_typed_subject_alt_names": names},
+def validation(identities: Iterable[Any]) -> Steps[bytes]:
+    """Returns the encoded check of a peer's certificate. Raises `TooLargeError`.
+
+    The peer's SPIFFE ID has to fit one of the matchers, if there are any.
+    """
+    names = Pieces()
+    for matcher in identities:
+        names.add(encoded(common_pb2.SubjectAltNameMatcher(san_type="URI", matcher=matcher)))
+        yield
+    check = yield from spliced(
+        common_pb2.CertificateValidationContext(), match_typed_subject_alt_names=names.values
     )
+    combined = tls_pb2.CommonTlsContext.CombinedCertificateValidationContext(
+        validation_context_sds_secret_config=_sds(ROOTS_SECRET)
+    )
+    return (yield from spliced(combined, default_validation_context=[check]))
 
 
-def _common(service: str, alpn: Sequence[str], peers: Any) -> Any:
+def _common(service: str, alpn: Sequence[str]) -> Any:
     return tls_pb2.CommonTlsContext(
         tls_params={"tls_maximum_protocol_version": "TLSv1_3"},  # Envoy's clients stop at 1.2
         tls_certificate_sds_secret_configs=[_sds(_leaf_secret(service))],
         alpn_protocols=alpn,
-        combined_validation_context=peers,
     )
 
 
@@ -125,7 +136,7 @@ def _sds(name: str) -> Any:
     return secret_pb2.SdsSecretConfig(name=name, sds_config=FROM_AGENT)
 
 
-def _socket(context: Any) -> Any:
-    return base_pb2.TransportSocket(
-        name="envoy.transport_sockets.tls", typed_config=packed(context)
-    )
+def _socket(context: Any, common: Any, peers: bytes | None) -> Steps[bytes]:
+    checked = yield from spliced(common, combined_validation_context=[peers] if peers else [])
+    settings = yield from spliced_any(context, common_tls_context=[checked])
+    return (yield from spliced(base_pb2.TransportSocket(name=_SOCKET), typed_config=[settings]))

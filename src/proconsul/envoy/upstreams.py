@@ -173,7 +173,8 @@ def _cluster(wanted: _Cluster, targets: Sequence[Target]) -> Part:
     if wanted.is_plain and settings.text("envoy_cluster_json"):
         cluster = parse_resource(settings, "envoy_cluster_json")
         # The operator's own addresses may lead to any service.
-        cluster.transport_socket.CopyFrom(tls.calling(wanted.source, wanted.sni, (), alpn))
+        socket = yield from tls.calling(wanted.source, wanted.sni, (), alpn)
+        cluster.transport_socket.ParseFromString(socket)
         yield Resource.of(cluster.name, cluster)
         if cluster.type == cluster_pb2.Cluster.EDS:
             name = cluster.eds_cluster_config.service_name or cluster.name
@@ -181,9 +182,10 @@ def _cluster(wanted: _Cluster, targets: Sequence[Target]) -> Part:
         return
     cluster = clusters.new_cluster(wanted.name, wanted.connect_timeout_s, wanted.protocol)
     awaits = wanted.protocol not in HTTP_PROTOCOLS and wanted.has_other_instances
-    cluster.transport_socket.CopyFrom(
-        tls.calling(wanted.source, wanted.sni, wanted.identities, alpn, awaits_application=awaits)
+    socket = yield from tls.calling(
+        wanted.source, wanted.sni, wanted.identities, alpn, awaits_application=awaits
     )
+    cluster.transport_socket.ParseFromString(socket)
     cluster.common_lb_config.healthy_panic_threshold.value = 0  # critical instances get no calls
     if wanted.protocol in clusters.HTTP2_PROTOCOLS and wanted.fails_over:
         # All calls share one connection, so only a ping shows that the route is dead.

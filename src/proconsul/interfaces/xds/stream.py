@@ -23,13 +23,13 @@ from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.slices import in_slices
 from proconsul.drivers.turns import Turns, budget_s, client
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
-from proconsul.envoy.resources import Resource, ResourceSet
+from proconsul.envoy.resources import ResourceSet
 from proconsul.interfaces.xds.requests import request_steps
 from proconsul.interfaces.xds.stream_slots import StreamSlots
 from proconsul.interfaces.xds.subscriptions import Refusal, Request, Response, Subscriptions
 from proconsul.rpc.table import Cost
 from proconsul.util.errors import ProconsulError, WireError
-from proconsul.util.steps import Steps, mapped
+from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.envoy")
 
@@ -257,10 +257,9 @@ def _message(response: Response) -> Steps[Any]:
         type_url=response.type_url, nonce=response.nonce, removed_resources=response.removed
     )
 
-    def add(resource: Resource) -> None:
+    for resource in response.resources:
         entry = message.resources.add(name=resource.name, version=resource.version)
         entry.resource.type_url = response.type_url
         entry.resource.value = resource.body
-
-    yield from mapped(response.resources, add)
+        yield  # one resource may have megabytes
     return message

@@ -1,0 +1,119 @@
+"""Puts large protobuf messages together from encoded pieces, in steps.
+
+Protobuf copies and serialises a message in one call, which takes over 10 ms for each megabyte. Joining
+bytes is many times faster. The result is the same as that of protobuf's deterministic serialisation.
+The format is described at https://protobuf.dev/programming-guides/encoding/.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from google.protobuf import any_pb2
+
+from proconsul.util.steps import Steps
+
+TYPE_PREFIX = "type.googleapis.com/"
+RESOURCE_BYTES_MAX = 4 << 20
+"""The limit for the rules, filter chains or routes of a resource, because gRPC copies it in one step."""
+BYTES_PER_STEP = 256 << 10
+_VALUES_PER_STEP = 256
+_LENGTH_DELIMITED = 2
+
+
+class TooLargeError(ValueError):
+    """A resource would be too large to send without a pause."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            f"Envoy's configuration would exceed {RESOURCE_BYTES_MAX >> 20} MiB, so use fewer "
+            "intentions, permissions, subsets, routes, splits or filter chains"
+        )
+
+
+class Pieces:
+    """Collects the encoded values of a repeated field, up to `RESOURCE_BYTES_MAX`."""
+
+    __slots__ = ("_size", "values")
+
+    def __init__(self) -> None:
+        self.values: list[bytes] = []
+        self._size = 0
+
+    def add(self, value: bytes) -> None:
+        """Appends a value. Raises `TooLargeError`."""
+        self._size += len(value)
+        if self._size > RESOURCE_BYTES_MAX:
+            raise TooLargeError
+        self.values.append(value)
+
+
+def encoded(message: Any) -> bytes:
+    """Serialises a small message, deterministically."""
+    result: bytes = message.SerializeToString(deterministic=True)
+    return result
+
+
+def spliced(message: Any, **fields: Sequence[bytes]) -> Steps[bytes]:
+    """Serialises a small message together with the encoded values of further fields.
+
+    In a repeated field, they come before the values that the message has. Other fields must not be set.
+    """
+    known, rest = message.DESCRIPTOR.fields_by_name, encoded(message)
+    pieces: list[bytes] = []
+    for number, name in sorted((known[name].number, name) for name in fields):
+        end = _start_of(number, rest)
+        pieces.append(rest[:end])
+        rest, tag = rest[end:], _varint(number << 3 | _LENGTH_DELIMITED)
+        for count, value in enumerate(fields[name], start=1):
+            pieces += (tag + _varint(len(value)), value)
+            if count % _VALUES_PER_STEP == 0:
+                yield
+    result = b"".join((*pieces, rest))
+    if len(result) > BYTES_PER_STEP:
+        yield
+    return result
+
+
+def spliced_any(message: Any, **fields: Sequence[bytes]) -> Steps[bytes]:
+    """Does the same as `spliced`, and wraps the result in an `Any`."""
+    wrapper = any_pb2.Any(type_url=TYPE_PREFIX + message.DESCRIPTOR.full_name)
+    value = yield from spliced(message, **fields)
+    return (yield from spliced(wrapper, value=[value]))
+
+
+def _start_of(number: int, message: bytes) -> int:
+    """Returns the offset of the first field that has at least this number."""
+    start = 0
+    while start < len(message):
+        tag, end = _read_varint(message, start)
+        if tag >> 3 >= number:
+            break
+        wire_type = tag & 7
+        if wire_type in {0, _LENGTH_DELIMITED}:
+            value, end = _read_varint(message, end)
+            start = end + (value if wire_type == _LENGTH_DELIMITED else 0)
+        else:
+            start = end + (8 if wire_type == 1 else 4)
+    return start
+
+
+def _read_varint(data: bytes, at: int) -> tuple[int, int]:
+    """Returns a number and the offset after it."""
+    number = shift = 0
+    while data[at] & 0x80:
+        number |= (data[at] & 0x7F) << shift
+        at, shift = at + 1, shift + 7
+    return number | data[at] << shift, at + 1
+
+
+def _varint(number: int) -> bytes:
+    if number < 0x80:
+        return number.to_bytes()
+    digits = bytearray()
+    while number > 0x7F:
+        digits.append(number & 0x7F | 0x80)
+        number >>= 7
+    digits.append(number)
+    return bytes(digits)
