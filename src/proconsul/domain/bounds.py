@@ -6,8 +6,8 @@ repeated: a node in each of its instances, a service's name in each tag, and the
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence, Sized
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Sequence, Sized
+from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct
 from msgspec.structs import astuple
@@ -35,6 +35,12 @@ _KINDS = frozenset({
 })  # fmt: skip
 """The kinds of all versions of Consul. Others are refused, since each kind leaves an index row for ever."""
 _NO_PROXY = c.ConnectProxyConfig()
+_Target: TypeAlias = (
+    kinds.ServiceRouteDestination
+    | kinds.ServiceSplit
+    | kinds.ServiceResolverRedirect
+    | kinds.ServiceResolverFailover
+)
 
 
 class Size(NamedTuple):
@@ -118,9 +124,27 @@ def _excess_in_proxy(proxy: c.ConnectProxyConfig, sidecar: object) -> str | None
     size = size_of([proxy, sidecar])
     if size.values > SETTINGS_MAX:
         return f"Proxy: the settings hold more than {SETTINGS_MAX} values"
-    return long_name(DestinationServiceName=proxy.destination_service_name) or too_long(
-        "Proxy", size.chars, SETTINGS_CHARS_MAX
+    return (
+        long_name(DestinationServiceName=proxy.destination_service_name)
+        or too_long("Proxy", size.chars, SETTINGS_CHARS_MAX)
+        or _first_long_name(_names_in_proxy(proxy))
     )
+
+
+def _first_long_name(names: Iterable[tuple[str, str]]) -> str | None:
+    for field, name in names:
+        if len(name) > NAME_CHARS_MAX:
+            return too_long(field, len(name), NAME_CHARS_MAX)
+    return None
+
+
+def _names_in_proxy(proxy: c.ConnectProxyConfig) -> Iterator[tuple[str, str]]:
+    for upstream in proxy.upstreams or ():
+        yield "DestinationName", upstream.destination_name
+        yield "DestinationNamespace", upstream.destination_namespace
+        yield "Datacenter", upstream.datacenter
+    for path in proxy.expose.paths or ():
+        yield "Path", path.path
 
 
 def excess_in_checks(checks: Sequence[c.HealthCheck]) -> str | None:
@@ -146,10 +170,10 @@ def excess_in_entry(entry: ConfigEntry) -> str | None:
         for name in entry.__struct_fields__
         if isinstance(value := getattr(entry, name), (dict, list))
     }
-    problem = excess(**lists) or long_name(**dict(_repeated_names(entry)))
+    problem = excess(**lists) or _first_long_name(_repeated_names(entry))
     if problem is None and holds_more(entry, SETTINGS_MAX):
         return f"the config entry holds more than {SETTINGS_MAX} values"
-    return problem
+    return problem or _first_long_name(_linked_names(entry))
 
 
 def _repeated_names(entry: ConfigEntry) -> Iterator[tuple[str, str]]:
@@ -160,6 +184,39 @@ def _repeated_names(entry: ConfigEntry) -> Iterator[tuple[str, str]]:
         yield "ExternalSNI", entry.external_sni
     if isinstance(entry, (kinds.ServiceConfigEntry, kinds.ProxyConfigEntry)):
         yield "Mode", entry.mesh_gateway.mode
+
+
+def _linked_names(entry: ConfigEntry) -> Iterator[tuple[str, str]]:
+    """Yields the services, datacenters and paths from which Envoy's names are made."""
+    for target in _targets(entry):
+        yield "Service", target.service
+        yield "Namespace", target.namespace
+    match entry:
+        case kinds.ServiceConfigEntry() | kinds.ProxyConfigEntry():
+            yield from (("Path", path.path) for path in entry.expose.paths or ())
+        case kinds.ServiceResolverConfigEntry():
+            yield "Datacenter", entry.redirect.datacenter if entry.redirect else ""
+            for failover in (entry.failover or {}).values():
+                yield from (("Datacenters", name) for name in failover.datacenters or ())
+        case kinds.IngressGatewayConfigEntry():
+            for listener in entry.listeners or ():
+                yield from (("Name", service.name) for service in listener.services or ())
+        case kinds.TerminatingGatewayConfigEntry():
+            yield from (("Name", service.name) for service in entry.services or ())
+        case _:
+            pass
+
+
+def _targets(entry: ConfigEntry) -> Iterable[_Target]:
+    match entry:
+        case kinds.ServiceRouterConfigEntry():
+            return [route.destination for route in entry.routes or () if route.destination]
+        case kinds.ServiceSplitterConfigEntry():
+            return entry.splits or ()
+        case kinds.ServiceResolverConfigEntry():
+            return [*(entry.failover or {}).values(), *([entry.redirect] if entry.redirect else [])]
+        case _:
+            return ()
 
 
 def holds_more(value: object, values_max: int) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from proconsul.domain.bounds import size_of
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.intention_permissions import (
     ALLOW,
@@ -21,6 +22,8 @@ from proconsul.util.goquote import go_quote as quote
 
 PERMISSIONS_MAX = 100
 """The limit for one source. In Envoy's rules, each allowing permission repeats the denials before it."""
+REPEATED_DENIAL_CHARS_MAX = 64 * 1024
+"""The limit for the texts of these repeated denials. Envoy's patterns are up to 50 times as long."""
 _TEXT_BYTES_MAX = 512
 _UNICODE_PROGRAM_MAX = 100
 """RE2 needs over a thousand instructions for a Unicode class, where we count one."""
@@ -48,6 +51,24 @@ def intention_problems(entry: c.ServiceIntentionsConfigEntry) -> Iterator[str | 
             yield f"{where}.Permissions cannot be specified on intentions with wildcarded destinations"
         for number, permission in enumerate(source.permissions or ()):
             yield from _permission_problems(f"{where}.Permissions[{number}]", permission)
+        yield from _repetition_problems(where, source.permissions or [])
+
+
+def _repetition_problems(
+    where: str, permissions: list[IntentionPermission]
+) -> Iterator[str | None]:
+    denied_chars = repeated_chars = 0
+    for permission in permissions:
+        if permission.action == ALLOW:
+            repeated_chars += denied_chars
+        else:
+            denied_chars += size_of(permission.http).chars
+        yield None
+    if repeated_chars > REPEATED_DENIAL_CHARS_MAX:
+        yield (
+            f"{where}.Permissions: each allowance repeats the denials before it, which makes more than "
+            f"{REPEATED_DENIAL_CHARS_MAX} characters, so combine some with PathRegex"
+        )
 
 
 def _service_problems(

@@ -8,8 +8,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from functools import singledispatch
+from itertools import islice
 from typing import Any
 
+from proconsul.domain.bounds import ITEMS_MAX
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.intention_rules import intention_problems
 from proconsul.domain.config_entries.normal import float32, scaled_weight
@@ -23,6 +25,8 @@ from proconsul.util.steps import Steps, finished
 META_PAIRS_MAX = 64
 META_KEY_LENGTH_MAX = 128
 META_VALUE_LENGTH_MAX = 512
+META_ERROR_CHARS_MAX = 4096
+"""Further problems of metadata are not reported, because quoting many long keys takes long."""
 _SUBSET = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
 _SUBSET_LENGTH_MAX = 63
 _SCALED_WEIGHT_MAX = 100 * 100
@@ -74,11 +78,12 @@ def _(entry: c.ProxyConfigEntry) -> Iterator[str]:
 
 
 @_problems.register
-def _(entry: c.ServiceRouterConfigEntry) -> Iterator[str]:
+def _(entry: c.ServiceRouterConfigEntry) -> Iterator[str | None]:
     if not entry.name:
         yield "Name is required"
     yield from _meta_problems(entry.meta)
     for at, route in enumerate(entry.routes or ()):
+        yield None
         http = route.match.http if route.match is not None else None
         if http is not None:
             yield from _match_problems(f"Route[{at}]", http)
@@ -90,13 +95,14 @@ def _(entry: c.ServiceRouterConfigEntry) -> Iterator[str]:
             )
 
 
-def _match_problems(route: str, http: c.ServiceRouteHTTPMatch) -> Iterator[str]:
+def _match_problems(route: str, http: c.ServiceRouteHTTPMatch) -> Iterator[str | None]:
     for name, path in (("PathExact", http.path_exact), ("PathPrefix", http.path_prefix)):
         if path and not path.startswith("/"):
             yield f"{route} {name} doesn't start with '/': {quote(path)}"
     if sum(map(bool, (http.path_exact, http.path_prefix, http.path_regex))) > 1:
         yield f"{route} should only contain at most one of PathExact, PathPrefix, or PathRegex"
     for at, header in enumerate(http.header or ()):
+        yield None
         if not header.name:
             yield f"{route} Header[{at}] missing required Name field"
         parts = (header.present, header.exact, header.regex, header.prefix, header.suffix)
@@ -106,6 +112,7 @@ def _match_problems(route: str, http: c.ServiceRouteHTTPMatch) -> Iterator[str]:
                 "Suffix, or Regex"
             )
     for at, param in enumerate(http.query_param or ()):
+        yield None
         if not param.name:
             yield f"{route} QueryParam[{at}] missing required Name field"
         if sum(map(bool, (param.present, param.exact, param.regex))) != 1:
@@ -141,12 +148,13 @@ def _(entry: c.ServiceSplitterConfigEntry) -> Iterator[str]:
 
 
 @_problems.register
-def _(entry: c.ServiceResolverConfigEntry) -> Iterator[str]:
+def _(entry: c.ServiceResolverConfigEntry) -> Iterator[str | None]:
     if not entry.name:
         yield "Name is required"
     yield from _meta_problems(entry.meta)
     subsets = entry.subsets or {}
     for name in sorted(subsets):
+        yield None
         if not name:
             yield "Subset defined with empty name"
         if (reason := _subset_problem(name)) is not None:
@@ -156,6 +164,7 @@ def _(entry: c.ServiceResolverConfigEntry) -> Iterator[str]:
     if entry.redirect is not None:
         yield from _redirect_problems(entry, entry.redirect)
     for subset, failover in sorted((entry.failover or {}).items()):
+        yield None
         yield from _failover_problems(entry, subset, failover)
     if entry.connect_timeout_ns < 0:
         timeout = format_duration_ns(entry.connect_timeout_ns)
@@ -213,7 +222,7 @@ def _subset_problem(name: str) -> str | None:
 
 
 @_problems.register
-def _(entry: c.IngressGatewayConfigEntry) -> Iterator[str]:
+def _(entry: c.IngressGatewayConfigEntry) -> Iterator[str | None]:
     yield from _meta_problems(entry.meta)
     ports: set[int] = set()
     for listener in entry.listeners or ():
@@ -232,12 +241,14 @@ def _(entry: c.IngressGatewayConfigEntry) -> Iterator[str]:
             yield ("Multiple services per listener are only supported for protocol = 'http' " + at)
         hosts: set[str] = set()
         for service in services:
+            yield None
             yield from _ingress_service_problems(listener, service, at)
             for host in service.hosts or ():
                 if host in hosts:
                     yield f"Hosts must be unique within a specific listener {at}"
                 hosts.add(host)
                 yield from _host_problems(host, tls=entry.tls.enabled)
+                yield None
 
 
 def _ingress_service_problems(
@@ -276,6 +287,8 @@ def _host_problems(host: str, *, tls: bool) -> Iterator[str]:
 
 def _is_domain_name(host: str) -> bool:
     """Returns True if miekg/dns accepts the name: 255 bytes, with labels of 1 to 63 bytes."""
+    if len(host) > _DOMAIN_LENGTH_MAX:
+        return False
     labels = host.removesuffix(".").split(".") if host != "." else []
     sizes = [len(label.encode("utf-8", "surrogateescape")) for label in labels]
     return (
@@ -312,10 +325,18 @@ def _meta_problems(meta: dict[str, str] | None) -> Iterator[str]:
 
 def meta_problems(meta: dict[str, str] | None) -> Iterator[str]:
     """Yields what is wrong with the metadata of a config entry or an intention."""
-    meta = meta or {}
+    chars = 0
+    for problem in _all_meta_problems(meta or {}):
+        yield problem
+        chars += len(problem)
+        if chars > META_ERROR_CHARS_MAX:
+            return
+
+
+def _all_meta_problems(meta: dict[str, str]) -> Iterator[str]:
     if len(meta) > META_PAIRS_MAX:
         yield f"Meta exceeds maximum element count {META_PAIRS_MAX}"
-    for key, value in sorted(meta.items()):
+    for key, value in sorted(islice(meta.items(), ITEMS_MAX)):
         if len(key.encode("utf-8", "surrogateescape")) > META_KEY_LENGTH_MAX:
             yield f"Meta key {quote(key)} exceeds maximum length {META_KEY_LENGTH_MAX}"
         if len(value.encode("utf-8", "surrogateescape")) > META_VALUE_LENGTH_MAX:

@@ -141,6 +141,12 @@ class Graph:
                 "redirects or failover datacenters"
             ) from None
 
+    def spend_on_routes(self, start: Node) -> Steps[None]:
+        """Counts the splits behind each route, since Envoy repeats them. Raises `ChainTooLargeError`."""
+        for _, key in start.routes:
+            self.spend(_STEP_UNITS * len(self.nodes[key].splits))
+            yield
+
     def _start(self) -> Steps[Node]:
         router = self._entries.router(self._service)
         if router is not None and self._plain:

@@ -48,8 +48,9 @@ def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = Fal
 
     entries = ChainEntries.of(lookup)
     for service in (yield from store.config_entries.leading_to(entry.name)):
+        graph = Graph(service, "dc1", entries, effort_max=EFFORT_MAX)
         try:
-            yield from Graph(service, "dc1", entries, effort_max=EFFORT_MAX).assemble()
+            yield from graph.spend_on_routes((yield from graph.assemble()))
         except ChainTooLargeError:
             raise
         except ChainError:
