@@ -8,6 +8,7 @@ The format is described at https://protobuf.dev/programming-guides/encoding/.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache
 from typing import Any
 
 from google.protobuf import any_pb2
@@ -60,12 +61,13 @@ def spliced(message: Any, **fields: Sequence[bytes]) -> Steps[bytes]:
 
     In a repeated field, they come before the values that the message has. Other fields must not be set.
     """
-    known, rest = message.DESCRIPTOR.fields_by_name, encoded(message)
+    rest = encoded(message)
     pieces: list[bytes] = []
-    for number, name in sorted((known[name].number, name) for name in fields):
-        end = _start_of(number, rest)
-        pieces.append(rest[:end])
-        rest, tag = rest[end:], _varint(number << 3 | _LENGTH_DELIMITED)
+    for number, name, tag in _tags(message.DESCRIPTOR, *fields):
+        if rest:
+            end = _start_of(number, rest)
+            pieces.append(rest[:end])
+            rest = rest[end:]
         for count, value in enumerate(fields[name], start=1):
             pieces += (tag + _varint(len(value)), value)
             if count % _VALUES_PER_STEP == 0:
@@ -81,6 +83,13 @@ def spliced_any(message: Any, **fields: Sequence[bytes]) -> Steps[bytes]:
     wrapper = any_pb2.Any(type_url=TYPE_PREFIX + message.DESCRIPTOR.full_name)
     value = yield from spliced(message, **fields)
     return (yield from spliced(wrapper, value=[value]))
+
+
+@cache
+def _tags(descriptor: Any, *names: str) -> list[tuple[int, str, bytes]]:
+    """Returns the number, name and encoded tag of each field, in the order of their numbers."""
+    numbers = sorted((descriptor.fields_by_name[name].number, name) for name in names)
+    return [(number, name, _varint(number << 3 | _LENGTH_DELIMITED)) for number, name in numbers]
 
 
 def _start_of(number: int, message: bytes) -> int:
