@@ -99,6 +99,8 @@ def free_form(value: Any, depth: int = 0) -> Any:
         return None
     if isinstance(value, float):
         return number(value)
+    if not value:
+        return value
     if isinstance(value, dict):
         return {key: free_form(value[key], depth + 1) for key in sorted(value)}
     if isinstance(value, list):

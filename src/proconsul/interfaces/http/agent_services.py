@@ -38,7 +38,7 @@ from proconsul.interfaces.http.agent import set_maintenance
 from proconsul.interfaces.http.answers import JSON_HEAD
 from proconsul.interfaces.http.api import Answer, HttpApi
 from proconsul.interfaces.http.catalog import decode_body
-from proconsul.interfaces.http.catalog_rows import instance_bytes
+from proconsul.interfaces.http.catalog_rows import instance_bytes, service_bytes
 from proconsul.interfaces.http.errors import HttpError, bad_request, undecodable
 from proconsul.interfaces.http.long_json import Rows, each, each_by_name, trees
 from proconsul.interfaces.http.query import Ask
@@ -54,7 +54,8 @@ async def services(api: HttpApi, ask: Ask) -> Response:
     """GET /v1/agent/services"""
     found = await api.agent.access.services(api.token(ask))
     found = await _filtered(api, ask, dict(found), NodeService)
-    return await api.long_json(ask, Rows(found, each_by_name(views.agent_service)))
+    rows = Rows(found, each_by_name(views.agent_service), weigh=service_bytes)
+    return await api.long_json(ask, rows)
 
 
 async def checks(api: HttpApi, ask: Ask) -> Response:

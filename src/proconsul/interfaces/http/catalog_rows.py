@@ -17,11 +17,23 @@ from proconsul.domain.catalog import (
     ConnectProxyConfig,
     HealthCheck,
     NodeService,
+    ServiceConnect,
     ServiceNode,
+    Upstream,
 )
 from proconsul.domain.row_bytes import check_bytes, repeated_bytes, tags_bytes
 from proconsul.interfaces.http import views
-from proconsul.interfaces.http.long_json import HEAVY, Rows, each, each_by_name, packed_bytes
+from proconsul.interfaces.http.long_json import (
+    HEAVY,
+    LIGHT_BYTES,
+    VALUE_BYTES,
+    Rows,
+    each,
+    each_by_name,
+    free_form_tree,
+    packed_bytes,
+    values_bytes,
+)
 
 _WEIGHED_MAX = 4096
 """Lists of more checks or tags count as `HEAVY`, because even weighing them would take long."""
@@ -43,7 +55,7 @@ def instances(rows: Sequence[CheckServiceNode], *, nulls: bool = False) -> Rows[
     def split(row: CheckServiceNode) -> dict[str, Any]:
         return {
             "Node": views.node(row.node),
-            "Service": _service_tree(row.service, nulls=nulls),
+            "Service": service_tree(row.service, nulls=nulls),
             "Checks": None
             if nulls and row.checks is None
             else checks(row.checks or (), nulls=nulls),
@@ -61,8 +73,8 @@ def services(
     return Rows(
         rows,
         each_by_name(show) if isinstance(rows, Mapping) else each(show),
-        weigh=lambda row: _measured_bytes(row, row.proxy),
-        split=partial(_service_tree, nulls=nulls),
+        weigh=service_bytes,
+        split=partial(service_tree, nulls=nulls),
     )
 
 
@@ -76,26 +88,58 @@ def service_nodes(rows: Sequence[ServiceNode]) -> Rows[ServiceNode]:
     return Rows(
         rows,
         each(views.service_node),
-        weigh=lambda row: _measured_bytes(row, row.service_proxy),
+        weigh=lambda row: _measured_bytes(row, row.service_proxy, row.service_connect),
         split=split,
     )
 
 
-def _service_tree(row: NodeService, *, nulls: bool) -> dict[str, Any]:
+def service_tree(row: NodeService, *, nulls: bool) -> dict[str, Any]:
+    """Returns an instance that may be too heavy for one step. With `nulls`, missing tags are null."""
     tree = views.service(replace(row, proxy=ConnectProxyConfig()), nulls=nulls)
     return tree | {"Proxy": _proxy_tree(row.proxy)}
 
 
 def _proxy_tree(proxy: ConnectProxyConfig) -> dict[str, Any]:
-    if not proxy.upstreams:
-        return views.proxy(proxy)
-    # One upstream remains, so that the field gets its place among the others.
-    tree = views.proxy(replace(proxy, upstreams=proxy.upstreams[:1]))
-    return tree | {"Upstreams": Rows(proxy.upstreams, each(views.upstream))}
+    # Short stand-ins give the fields their places among the others.
+    config = {"": None} if proxy.config else None
+    tree = views.proxy(
+        replace(proxy, config=config, upstreams=[Upstream()] if proxy.upstreams else None)
+    )
+    if proxy.config:
+        tree["Config"] = free_form_tree(proxy.config)
+    if proxy.upstreams:
+        tree["Upstreams"] = Rows(
+            proxy.upstreams,
+            each(views.upstream),
+            weigh=lambda row: packed_bytes(row) + (values_bytes(row.config) if row.config else 0),
+            split=_upstream_tree,
+        )
+    return tree
 
 
-def _measured_bytes(row: NodeService | ServiceNode, proxy: ConnectProxyConfig) -> int:
-    return HEAVY if len(proxy.upstreams or ()) > _UPSTREAMS_MAX else packed_bytes(row)
+def _upstream_tree(row: Upstream) -> dict[str, Any]:
+    return views.upstream(replace(row, config=None)) | {"Config": free_form_tree(row.config)}
+
+
+def service_bytes(row: NodeService) -> int:
+    """Returns the weight of an instance without its checks."""
+    return _measured_bytes(row, row.proxy, row.connect)
+
+
+def _measured_bytes(
+    row: NodeService | ServiceNode, proxy: ConnectProxyConfig, connect: ServiceConnect
+) -> int:
+    if len(proxy.upstreams or ()) > _UPSTREAMS_MAX:
+        return HEAVY
+    total = packed_bytes(row) + VALUE_BYTES * len(proxy.expose.paths or ())
+    if proxy.config:
+        total += values_bytes(proxy.config)
+    if connect.sidecar_service:
+        total += values_bytes(connect.sidecar_service)
+    for upstream in proxy.upstreams or ():
+        if upstream.config:
+            total += values_bytes(upstream.config)
+    return total
 
 
 def tags_by_service(found: Mapping[str, list[str] | None]) -> Rows[list[str] | None]:
@@ -123,5 +167,15 @@ def instance_bytes(row: CheckServiceNode) -> int:
         or service.connect.sidecar_service
         or len(service.tagged_addresses or ()) > _ORDINARY_ADDRESSES_MAX
     ):
-        total += _measured_bytes(service, proxy)
+        total += service_bytes(service)
+    return total
+
+
+def instances_bytes(rows: Sequence[CheckServiceNode] | None) -> int:
+    """Returns the weight of several instances. It stops weighing as soon as they are known to be heavy."""
+    total = 0
+    for row in rows or ():
+        total += instance_bytes(row)
+        if total > LIGHT_BYTES:
+            return HEAVY
     return total

@@ -19,6 +19,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.drivers.http import Response
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.long_json import free_form_tree
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import Ask
 from proconsul.interfaces.http.views import plain
@@ -85,7 +86,9 @@ async def configuration(api: HttpApi, ask: Ask) -> Response:
         out: ca.CAConfiguration = await api.agent.rpc(
             "ConnectCA.ConfigurationGet", DCSpecificRequest(**options)
         )
-        return api.json(ask, plain(out, "cluster_id", config=_plain(out.config)))
+        config_tree = free_form_tree(out.config, lambda part, _: _plain(part))
+        tree = plain(out, "cluster_id", config=None) | {"Config": config_tree}
+        return await api.long_json(ask, tree)
     given = await _decoded(api, ask, CAConfiguration)
     config = ca.CAConfiguration(
         provider=given.provider,

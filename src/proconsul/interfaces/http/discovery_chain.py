@@ -16,7 +16,9 @@ from proconsul.domain.golang.weak_decode import WeakDecodeError, kind_name, weak
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.drivers.http import Response
 from proconsul.interfaces.http.api import Answer, HttpApi
+from proconsul.interfaces.http.config import tree
 from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.long_json import LIGHT_BYTES, costly_bytes
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import Ask
 from proconsul.util.steps import Steps
@@ -59,8 +61,10 @@ def _read(api: HttpApi, ask: Ask, options: dict[str, Any]) -> Answer:
         name=ask.rest, evaluate_in_datacenter=ask.first("compile-dc"), **options
     )
 
-    def render(out: DiscoveryChainResponse) -> Response:
+    def render(out: DiscoveryChainResponse) -> Answer:
         head = api.meta(out, request)
+        if costly_bytes(out.chain) > LIGHT_BYTES:
+            return api.long_json(ask, {"Chain": tree(out.chain)}, head)
         if ask.request.method == "POST":
             return api.json(ask, _view(out.chain), head)
         return api.shared(ask, out, out.chain, _view, head)

@@ -7,18 +7,20 @@ from typing import Any
 
 from proconsul.domain.catalog import CheckServiceNode, DatacenterIndexedCheckServiceNodes
 from proconsul.domain.federation import (
+    FederationState,
     FederationStateQuery,
     FederationStateResponse,
     IndexedFederationStates,
 )
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.drivers.http import Response
-from proconsul.interfaces.http import views
+from proconsul.interfaces.http import catalog_rows, views
 from proconsul.interfaces.http.api import Answer, HttpApi
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.long_json import Rows
+from proconsul.interfaces.http.long_json import Rows, trees
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import Ask
+from proconsul.wire.gotime import format_time
 
 
 def state(api: HttpApi, ask: Ask) -> Answer:
@@ -33,19 +35,35 @@ def state(api: HttpApi, ask: Ask) -> Answer:
     options["target_datacenter"] = options.pop("datacenter")
     request = FederationStateQuery(datacenter=ask.rest, **options)
 
-    def render(out: FederationStateResponse) -> Response:
+    def render(out: FederationStateResponse) -> Answer:
         if out.state is None:
             return Response(404)
         view = {
-            "State": views.federation_state(out.state),
+            "State": _tree(out.state),
             "Index": out.index,
             "LastContact": out.last_contact_ns,
             "KnownLeader": out.known_leader,
             "ConsistencyLevel": out.consistency_level,
         }
-        return api.json(ask, view, api.meta(out))
+        return api.long_json(ask, view, api.meta(out))
 
     return api.query("FederationState.Get", request, render, heed_max_stale=False)
+
+
+def _tree(row: FederationState) -> dict[str, Any]:
+    """Returns the mesh gateways of one datacenter."""
+    tree: dict[str, Any] = {"Datacenter": row.datacenter}
+    if row.mesh_gateways:
+        tree["MeshGateways"] = _gateways(row.mesh_gateways)
+    tree["UpdatedAt"] = format_time(row.updated_at_ns)
+    tree["PrimaryModifyIndex"] = row.primary_modify_index
+    tree["CreateIndex"] = row.create_index
+    tree["ModifyIndex"] = row.modify_index
+    return tree
+
+
+def _gateways(rows: list[CheckServiceNode] | None) -> Rows[CheckServiceNode]:
+    return catalog_rows.instances(rows or (), nulls=True)
 
 
 def states(api: HttpApi, ask: Ask) -> Answer:
@@ -53,7 +71,9 @@ def states(api: HttpApi, ask: Ask) -> Answer:
     request = DCSpecificRequest(**query_options(ask, api.config))
 
     def render(out: IndexedFederationStates) -> Answer:
-        rows = Rows(out.states or [], views.federation_states)
+        rows = trees(
+            out.states or [], _tree, lambda row: catalog_rows.instances_bytes(row.mesh_gateways)
+        )
         return api.shared_rows(ask, out, rows, api.meta(out))
 
     return api.query("FederationState.List", request, render, heed_max_stale=False)
@@ -70,7 +90,9 @@ def mesh_gateways(api: HttpApi, ask: Ask) -> Answer:
         }
 
     def render(out: DatacenterIndexedCheckServiceNodes) -> Answer:
-        return api.shared_rows(ask, out, Rows(out.datacenter_nodes or {}, view), api.meta(out))
+        found = out.datacenter_nodes or {}
+        rows = Rows(found, view, weigh=catalog_rows.instances_bytes, split=_gateways)
+        return api.shared_rows(ask, out, rows, api.meta(out))
 
     return api.query("FederationState.ListMeshGateways", request, render, heed_max_stale=False)
 

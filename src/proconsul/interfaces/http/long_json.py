@@ -12,7 +12,8 @@ from typing import Any, Generic, TypeAlias, TypeVar
 
 import msgspec
 
-from proconsul.domain.golang.json import encoded, escaped
+from proconsul.domain.bounds import size_of
+from proconsul.domain.golang.json import encoded, escaped, free_form
 from proconsul.util.steps import Steps, Tally, mapped, ordered
 
 T = TypeVar("T")
@@ -27,8 +28,14 @@ STEP_BYTES = 64 * 1024
 """How much is shown and encoded in one step. A heavier row has steps of its own."""
 HEAVY = 1 << 30
 """The weight of a row that is too large to be weighed."""
+VALUE_BYTES = 128
+"""The weight of a free-form value. It may have a single byte, but is converted and indented by itself."""
+_SPLIT_LEVELS_MAX = 40
+"""Free-form data are not split below this level. Only servers of Consul accept data that are so deep."""
 _STEP_ROWS = 32
 """The most rows in one step, however light they are."""
+_STEP_PIECES = 256
+"""The most pieces that are written in one step, however short they are."""
 _COMPARED_ROWS = 8
 """Rows that are compared in one uninterrupted call. Each may be a key's value of 512 KiB."""
 _packer = msgspec.msgpack.Encoder()
@@ -45,6 +52,12 @@ def packed_bytes(row: object) -> int:
 def costly_bytes(row: object) -> int:
     """Weighs a row that is shown value by value in Python, which takes eight times as long as usual."""
     return 8 * packed_bytes(row)
+
+
+def values_bytes(value: object) -> int:
+    """Returns what the values in free-form data weigh in addition to their bytes."""
+    weight = VALUE_BYTES * size_of(value, STEP_BYTES // VALUE_BYTES).values
+    return HEAVY if weight > STEP_BYTES else weight  # counting has stopped early
 
 
 class Rows(Generic[T]):
@@ -76,6 +89,18 @@ def trees(
 ) -> Rows[T]:
     """Returns a list whose rows `split` shows as trees."""
     return Rows(content, each(lambda row: plain(split(row))), weigh=weigh, split=split)
+
+
+def free_form_tree(value: Any, view: Callable[[Any, int], Any] = free_form, depth: int = 0) -> Any:
+    """Returns `view(value, depth)` as a tree, in which lists and maps with many values are `Rows`."""
+    if depth > _SPLIT_LEVELS_MAX or values_bytes(value) < HEAVY:
+        return view(value, depth)
+    return Rows(
+        value,
+        lambda part: view(part, depth),
+        weigh=lambda item: packed_bytes(item) + values_bytes(item),
+        split=lambda item: free_form_tree(item, view, depth + 1),
+    )
 
 
 def each(show: Callable[[T], Any]) -> Callable[[Iterable[T]], list[Any]]:
@@ -155,6 +180,8 @@ class _Body:
             yield
         self._pieces.append(piece[at:])
         self._size += len(piece) - at
+        if len(self._pieces) % _STEP_PIECES == 0:
+            yield
 
     def _cut(self) -> None:
         self._portions.append(escaped(b"".join(self._pieces)))
@@ -195,6 +222,7 @@ def _write_rows(body: _Body, rows: Rows[Any], newline: bytes) -> Steps[None]:
             yield from body.add(
                 separator + inner + (_label(names[first], newline) if names else b"")
             )
+            yield  # otherwise all levels of a deep tree would be weighed in one step
             yield from _write(body, rows.split(content[first]), inner)
         else:
             part = content[first:last]

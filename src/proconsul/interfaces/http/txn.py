@@ -33,6 +33,7 @@ from proconsul.drivers.http import Response
 from proconsul.drivers.turns import BusyError
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.catalog_rows import service_bytes, service_tree
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.kv import entries_view
 from proconsul.interfaces.http.long_json import Rows, each, packed_bytes
@@ -198,7 +199,9 @@ def _kv(api: HttpApi, given: KVTxnOp) -> TxnKVOp:
 def _view(out: TxnResponse | TxnReadResponse) -> dict[str, Any]:
     results, errors = out.results, out.errors
     return {
-        "Results": None if results is None else Rows(results, each(_result), weigh=_size),
+        "Results": None
+        if results is None
+        else Rows(results, each(_result), weigh=_size, split=_tree),
         "Errors": None
         if not errors
         else [{"OpIndex": error.op_index, "What": error.what} for error in errors],
@@ -206,9 +209,15 @@ def _view(out: TxnResponse | TxnReadResponse) -> dict[str, Any]:
 
 
 def _size(result: TxnResult) -> int:
-    return (
-        packed_bytes(result) if result.kv is None else len(result.kv.key) + len(result.kv.raw_value)
-    )
+    if result.kv is not None:
+        return len(result.kv.key) + len(result.kv.raw_value)
+    return packed_bytes(result) if result.service is None else service_bytes(result.service)
+
+
+def _tree(result: TxnResult) -> dict[str, Any]:
+    if result.service is None:
+        return _result(result)
+    return {"Service": service_tree(result.service, nulls=True)}
 
 
 def _result(result: TxnResult) -> dict[str, Any]:

@@ -25,11 +25,9 @@ from proconsul.domain.catalog import (
     Weights,
 )
 from proconsul.domain.coordinate import DatacenterMap, NodeCoordinate
-from proconsul.domain.federation import FederationState
 from proconsul.domain.gateways import GatewayService
 from proconsul.domain.golang.json import free_form, number
 from proconsul.util.goduration import format_duration_ns
-from proconsul.wire.gotime import format_time
 
 _PLAIN_PROXY = ConnectProxyConfig()
 _PLAIN_PROXY_VIEW: dict[str, Any] = {"MeshGateway": {}, "Expose": {}}
@@ -297,22 +295,6 @@ def check_service_nodes(
             }
         )
     return rows
-
-
-def federation_state(row: FederationState) -> dict[str, Any]:
-    """Returns the mesh gateways of one datacenter."""
-    view: dict[str, Any] = {"Datacenter": row.datacenter}
-    if row.mesh_gateways:
-        view["MeshGateways"] = check_service_nodes(row.mesh_gateways, nulls=True)
-    view["UpdatedAt"] = format_time(row.updated_at_ns)
-    view["PrimaryModifyIndex"] = row.primary_modify_index
-    view["CreateIndex"] = row.create_index
-    view["ModifyIndex"] = row.modify_index
-    return view
-
-
-def federation_states(rows: Iterable[FederationState]) -> list[Any]:
-    return [federation_state(row) for row in rows]
 
 
 def agent_service(row: NodeService) -> dict[str, Any]:
