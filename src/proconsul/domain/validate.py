@@ -29,6 +29,8 @@ _VALUE_LENGTH_MAX = 512
 _PORT_MAX = 65535
 _PROBLEMS_MAX = 16
 """How many wrong upstreams or paths an error names."""
+_QUOTED_CHARS_MAX = 64 * 1024
+"""How much of a wrong key or value an error quotes. Logs show far less, so they never show this cut."""
 _UUID_LENGTH = 36
 _UUID_HYPHENS = (8, 13, 18, 23)
 _HEX_DIGITS = frozenset("0123456789abcdefABCDEF")
@@ -57,7 +59,8 @@ def _check_meta(
     for key, value in sorted(meta.items()):  # sorted, so that every server names the same pair
         reason = _check_pair(key, value, allow_reserved or key in allowed)
         if reason:
-            return f"Couldn't load metadata pair ('{key}', '{value}'): {reason}"
+            pair = f"('{key[:_QUOTED_CHARS_MAX]}', '{value[:_QUOTED_CHARS_MAX]}')"
+            return f"Couldn't load metadata pair {pair}: {reason}"
     return None
 
 

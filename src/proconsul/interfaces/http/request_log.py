@@ -28,6 +28,8 @@ ESCAPES_MAX = 512
 """A URL with more escaped characters is not shown, since decoding thousands takes milliseconds."""
 URL_BYTES_MAX = 4096
 """A longer URL is not shown. Searching it for secrets would take milliseconds, and a cut could split one."""
+REASON_CHARS_MAX = 4096
+"""A longer error is cut before it is searched for secrets, since it may quote a megabyte of the request."""
 
 
 class FailedRequest:
@@ -48,8 +50,21 @@ def failed_request(request: Request, reason: str) -> str:
     secrets = _header_tokens(request)
     return (
         f"Request error: method={request.method} url={shown_url(request.target, secrets)}"
-        f" from={_shown(_peer(request))} error={_shown(_without(secrets, reason))}"
+        f" from={_shown(_peer(request))} error={_shown(_shown_reason(secrets, reason))}"
     )
+
+
+def _shown_reason(secrets: Set[str], reason: str) -> str:
+    """Returns the beginning of an error without secrets. It is hidden if the cut would split a secret."""
+    cut = REASON_CHARS_MAX
+    if len(reason) <= cut:
+        return _without(secrets, reason)
+    is_split = any(
+        secret in reason[max(cut - len(secret) + 1, 0) : cut + len(secret) - 1]
+        for secret in secrets - {""}
+    )
+    beginning = _HIDDEN if is_split else _without(secrets, reason[:cut])
+    return f"{beginning}... ({len(reason)} characters)"
 
 
 def shown_url(target: bytes, secrets: Set[str] = frozenset()) -> str:
