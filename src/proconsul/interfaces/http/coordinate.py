@@ -23,6 +23,7 @@ from proconsul.interfaces.http.long_json import Rows, each
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import Ask, parse_bool
 from proconsul.interfaces.http.views import datacenter_maps, node_coordinate
+from proconsul.util.steps import chosen
 from proconsul.wire.gotime import decode_time, format_time
 
 
@@ -56,8 +57,8 @@ def coordinate_nodes(api: HttpApi, ask: Ask) -> Answer:
     _require_coordinates(api)
     request = DCSpecificRequest(**query_options(ask, api.config))
 
-    def render(out: IndexedCoordinates) -> Answer:
-        return api.long_json(ask, _of_segment(ask, out.coordinates), api.meta(out))
+    async def render(out: IndexedCoordinates) -> Response:
+        return await api.long_json(ask, await _of_segment(api, ask, out), api.meta(out))
 
     return api.query("Coordinate.ListNodes", request, render, heed_max_stale=False)
 
@@ -67,17 +68,18 @@ def coordinate_node(api: HttpApi, ask: Ask) -> Answer:
     _require_coordinates(api)
     request = NodeSpecificRequest(node=ask.rest, **query_options(ask, api.config))
 
-    def render(out: IndexedCoordinates) -> Answer:
-        found = _of_segment(ask, out.coordinates)
-        return api.long_json(ask, found, api.meta(out)) if found.content else Response(404)
+    async def render(out: IndexedCoordinates) -> Response:
+        found = await _of_segment(api, ask, out)
+        return await api.long_json(ask, found, api.meta(out)) if found.content else Response(404)
 
     return api.query("Coordinate.Node", request, render, heed_max_stale=False)
 
 
-def _of_segment(ask: Ask, rows: list[NodeCoordinate] | None) -> Rows[NodeCoordinate]:
-    every, segment = not ask.has("segment"), ask.first("segment")
-    chosen = [row for row in rows or () if every or row.segment == segment]
-    return Rows(chosen, each(node_coordinate))
+async def _of_segment(api: HttpApi, ask: Ask, out: IndexedCoordinates) -> Rows[NodeCoordinate]:
+    rows, segment = out.coordinates or [], ask.first("segment")
+    if ask.has("segment"):
+        rows = await api.agent.turns.run(chosen(rows, lambda row: row.segment == segment))
+    return Rows(rows, each(node_coordinate))
 
 
 def ca_roots(api: HttpApi, ask: Ask) -> Answer:

@@ -11,7 +11,7 @@ from proconsul.domain.coordinate import Coordinate
 from proconsul.domain.options import QuerySource
 from proconsul.server.context import ServerContext
 from proconsul.state.store import Store
-from proconsul.util.steps import Steps, ordered
+from proconsul.util.steps import ROWS_PER_STEP, Steps, mapped, ordered
 
 T = TypeVar("T")
 
@@ -41,6 +41,10 @@ def nearest_first(
             distance = distances[name] = _distance_s(own, store.coordinates.set_of(name))
         return distance
 
+    if len(rows) > ROWS_PER_STEP:
+        yield from mapped(
+            rows, distance_s
+        )  # `ordered` would compute a thousand of them in one step
     return (yield from ordered(rows, key=distance_s))
 
 
