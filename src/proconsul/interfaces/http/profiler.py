@@ -12,7 +12,9 @@ from collections.abc import Callable, Mapping
 from proconsul.drivers import profiling
 from proconsul.drivers.http import Response
 from proconsul.drivers.turns import Turns
-from proconsul.interfaces.http.answers import text_answer
+from proconsul.interfaces.http.answers import TEXT_HEAD, text_answer
+from proconsul.interfaces.http.long_json import PORTION_BYTES, Portions
+from proconsul.util.steps import Steps
 from proconsul.wire.pprof import Stack, profile_steps
 
 SECONDS, SECONDS_MAX = 30, 300
@@ -41,7 +43,7 @@ class Profiler:
             case "profile":
                 return await self._cpu(option("seconds") or str(SECONDS), turns)
             case "heap" | "allocs":
-                found = await asyncio.to_thread(profiling.heap_samples)
+                found = await turns.run(profiling.heap_samples())
                 return await _profile(
                     turns, (("inuse_objects", "count"), ("inuse_space", "bytes")), found
                 )
@@ -75,16 +77,32 @@ class Profiler:
 
 
 async def _tasks(debug: str, turns: Turns) -> Response:
-    found = profiling.tasks()
     if debug in {"", "0"}:
-        stacks = Counter(stack for _, stack in found)
-        return await _profile(
-            turns, (("goroutine", "count"),), {s: (n,) for s, n in stacks.items()}
-        )
-    lines = [f"{len(found)} tasks"]
-    for name, stack in found:
-        lines += ["", name, *(f"\t{frame.function} {frame.file}:{frame.line}" for frame in stack)]
-    return text_answer(200, "\n".join(lines) + "\n")
+        return await _profile(turns, (("goroutine", "count"),), await turns.run(_task_counts()))
+    return Response(200, head=TEXT_HEAD, portions=await turns.run(_task_text()))
+
+
+def _task_counts() -> Steps[dict[Stack, tuple[int]]]:
+    """Returns how many tasks have each stack."""
+    counts = Counter[Stack]()
+    for _, stack in profiling.tasks():
+        counts[stack] += 1
+        yield
+    return {stack: (count,) for stack, count in counts.items()}
+
+
+def _task_text() -> Steps[Portions]:
+    """Returns the number of tasks, and then the name and the stack of each."""
+    portions, portion, count = list[bytes](), bytearray(), 0
+    for name, stack in profiling.tasks():
+        count += 1
+        frames = "".join(f"\t{frame.function} {frame.file}:{frame.line}\n" for frame in stack)
+        if len(portion) >= PORTION_BYTES:
+            portions.append(bytes(portion))
+            portion.clear()
+        portion += f"\n{name}\n{frames}".encode("utf-8", "replace")
+        yield
+    return b"%d tasks\n" % count, *portions, bytes(portion)
 
 
 async def _profile(

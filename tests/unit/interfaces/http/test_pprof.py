@@ -98,11 +98,9 @@ def test_tasks_are_shown_with_what_they_wait_for() -> None:
         task = asyncio.create_task(waiting_for_nothing(), name="idle")
         await asyncio.sleep(0)
         api, _ = make(enable_debug=True)
-        text, profile = [
-            (await ask(api, "GET", f"/debug/pprof/goroutine?debug={n}")).body for n in (1, 0)
-        ]
+        text, profile = [await ask(api, "GET", f"/debug/pprof/goroutine?debug={n}") for n in (1, 0)]
         task.cancel()
-        return text, profile
+        return b"".join(text.portions), profile.body
 
     text, profile = asyncio.run(run())
     assert b"\nidle\n\tasyncio.locks.Event.wait " in text
