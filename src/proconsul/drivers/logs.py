@@ -26,6 +26,8 @@ TRACE = 5
 _LEVELS = {"TRACE": TRACE, "DEBUG": 10, "INFO": 20, "WARN": 30, "ERR": 40, "ERROR": 40}
 _NAMES = {TRACE: "TRACE", 10: "DEBUG", 20: "INFO", 30: "WARN", 40: "ERROR", 50: "ERROR"}
 MONITOR_LINES_MAX = 512
+TAKEN_CHARS = 32 * 1024
+"""A monitor's reader gets about this much at once, since its backlog may have megabytes."""
 LINES_MAX = 50
 LINE_CHARS_MAX = 8192
 REPEAT_S = 30.0
@@ -82,10 +84,12 @@ def _text(record: logging.LogRecord) -> str:
     return text
 
 
-def _message(record: logging.LogRecord) -> str:
-    text = _text(record)
-    if len(text) > LINE_CHARS_MAX:
-        text = f"{text[:LINE_CHARS_MAX]}... ({len(text)} characters)"
+def _message(record: logging.LogRecord, escape: Callable[[str], str] = str) -> str:
+    """Returns the message, cut both before and after `escape`, which may make it ten times as long."""
+    whole = _text(record)
+    text = escape(whole[:LINE_CHARS_MAX])
+    if max(len(whole), len(text)) > LINE_CHARS_MAX:
+        text = f"{text[:LINE_CHARS_MAX]}... ({len(whole)} characters)"
     left_out = getattr(record, _LEFT_OUT, 0)
     return f"{text} ({left_out} more like this were not logged)" if left_out else text
 
@@ -154,7 +158,7 @@ class TextFormatter(logging.Formatter):
     @override
     def format(self, record: logging.LogRecord) -> str:
         level = f"[{_NAMES.get(record.levelno, record.levelname)}]".ljust(7)
-        message = _one_line(_message(record))
+        message = _message(record, _one_line)
         line = f"{_stamp(record.created)} {level} {_subsystem(record.name)}: {message}"
         if record.exc_info:
             line += "\n" + self.formatException(record.exc_info)
@@ -266,11 +270,17 @@ class Monitor(logging.Handler):
             self._wake()
 
     def take(self) -> str:
-        """Returns the collected lines; "" if there are none."""
+        """Returns the oldest lines; "" if there are none. If some remain, `wake` is called again."""
+        taken, chars = list[str](), 0
         self.acquire()  # `emit` runs under this lock, and must see whether its line is the first
-        lines, self._lines = self._lines, deque()
+        while self._lines and chars < TAKEN_CHARS:
+            taken.append(self._lines.popleft())
+            chars += len(taken[-1])
+        has_more = bool(self._lines)
         self.release()
-        return "".join(lines)
+        if has_more:
+            self._wake()
+        return "".join(taken)
 
     @override
     def close(self) -> None:

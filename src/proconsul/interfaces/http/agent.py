@@ -19,6 +19,7 @@ from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.drivers.http import Response
 from proconsul.drivers.logs import Monitor, is_level
+from proconsul.drivers.turns import Turns
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.answers import text_answer
 from proconsul.interfaces.http.api import HttpApi
@@ -228,11 +229,12 @@ async def monitor(api: HttpApi, ask: Ask) -> Response:
     level = ask.first("loglevel") or "INFO"
     if not is_level(level):
         raise bad_request(f"Bad request: Unknown log level: {level}")
-    return Response(200, stream=_lines(level, permitted, as_json=ask.has("logjson")))
+    lines = _lines(level, permitted, api.agent.turns, as_json=ask.has("logjson"))
+    return Response(200, stream=lines)
 
 
 async def _lines(
-    level: str, permitted: Callable[[], Awaitable[bool]], *, as_json: bool
+    level: str, permitted: Callable[[], Awaitable[bool]], turns: Turns, *, as_json: bool
 ) -> AsyncIterator[bytes]:
     loop, more = asyncio.get_running_loop(), asyncio.Event()
     source = Monitor(level, as_json=as_json, wake=lambda: _on(loop, more))
@@ -240,6 +242,7 @@ async def _lines(
         while True:
             await more.wait()
             more.clear()
+            await turns.one_by_one()  # one line wakes all monitors
             try:
                 if not await permitted():
                     return
