@@ -6,10 +6,8 @@ Each asks this agent's HTTP API, within the process, and hands what changed to a
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -27,7 +25,6 @@ from proconsul.drivers.slices import in_slices
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.util.goduration import parse_duration
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.watch")
 
@@ -188,42 +185,32 @@ def _index(response: Response) -> int:
     return 0
 
 
-async def _news(progress: Progress, response: Response) -> bytes | None:
-    """Returns the JSON for the handler, or None if nothing has changed."""
+async def _news(progress: Progress, response: Response) -> list[bytes] | None:
+    """Returns the JSON for the handler in pieces, or None if nothing has changed."""
     watch, portions, index = progress.watch, response.portions, _index(response)
-    if watch.type in LIST_TYPES and portions:
-        pieces = await in_slices(formed_list(watch, portions))
-        return b"".join(pieces) if progress.is_news(pieces, index) else None
+    # Handlers get the answer about services as it is, unless `-dev` has indented it.
+    is_final = watch.type == "services" and portions and not portions[0].startswith(b"{\n")
+    if is_final or (portions and watch.type in LIST_TYPES):
+        from proconsul.app.watch_bodies import digest, formed_list
+
+        pieces = [*portions, b"\n"] if is_final else await in_slices(formed_list(watch, portions))
+        return pieces if progress.is_news(await in_slices(digest(pieces)), index) else None
     body = b"".join(portions) or response.body
     answer = msgspec.json.decode(body or b"null") if response.status == 200 else None
     is_news, told = progress.news(answer, index)
-    return to_json(told) + b"\n" if is_news else None
+    return [to_json(told) + b"\n"] if is_news else None
 
 
-def formed_list(watch: Watch, portions: Sequence[bytes]) -> Steps[list[bytes]]:
-    """Converts a long list for the handler. The portions and the result are parts of JSON texts."""
-    decoder, pieces, text = json.JSONDecoder(), list[bytes](), ""
-    for portion in portions:
-        text, at, rows = text + portion.decode(), 0, list[Any]()
-        with suppress(json.JSONDecodeError):  # the rest of this row is in the next portion
-            while (start := text.find("{", at)) >= 0:
-                row, at = decoder.raw_decode(text, start)
-                rows.append(row)
-        text = text[at:]
-        if rows:
-            pieces += (b"," if pieces else b"[", to_json(watch.form(rows))[1:-1])
-        yield
-    return [*(pieces or [b"["]), b"]\n"]
-
-
-async def _tell(plan: Plan, body: bytes, index: int) -> None:
+async def _tell(plan: Plan, body: list[bytes], index: int) -> None:
     if isinstance(plan.handler, HttpHandler):
         await _tell_url(plan.handler, body, index)
         return
     words = " ".join(plan.handler)
+    # `join` releases the interpreter lock while it copies megabytes.
+    stdin = body[0] if len(body) == 1 else await asyncio.to_thread(b"".join, body)
     try:
         command = await start_command(
-            plan.handler, stdin=body, environment={"CONSUL_INDEX": str(index)}
+            plan.handler, stdin=stdin, environment={"CONSUL_INDEX": str(index)}
         )
     except CommandFailed as error:
         log.error("Failed to run watch handler: watch_handler=%s error=%s", words, error)
@@ -243,7 +230,7 @@ async def _tell(plan: Plan, body: bytes, index: int) -> None:
     log.debug("watch handler output: watch_handler=%s output=%s", words, output)
 
 
-async def _tell_url(handler: HttpHandler, body: bytes, index: int) -> None:
+async def _tell_url(handler: HttpHandler, body: list[bytes], index: int) -> None:
     headers = {
         "User-Agent": ["Consul watch"],
         "Content-Type": ["application/json"],
@@ -255,7 +242,7 @@ async def _tell_url(handler: HttpHandler, body: bytes, index: int) -> None:
             handler.path,
             method=handler.method,
             headers=headers,
-            body=body.decode(),
+            body=body,
             tls_skip_verify=handler.tls_skip_verify,
             timeout_s=handler.timeout_s,
             output_max=OUTPUT_BYTES,

@@ -126,7 +126,7 @@ async def http_probe(
     *,
     method: str = "GET",
     headers: Mapping[str, Sequence[str]] | None = None,
-    body: str = "",
+    body: str | Sequence[bytes] = "",
     tls_skip_verify: bool = False,
     redirects_max: int = REDIRECTS_MAX,
     context: ssl.SSLContext | None = None,
@@ -138,7 +138,7 @@ async def http_probe(
 
     Other hosts do not get the headers, which may contain a token. With `redirects_max` 0, the first answer is
     returned. `context` replaces the system's certificate authorities; the certificate must then be valid for
-    `server_name`.
+    `server_name`. A long `body` should be given in pieces, which are sent one at a time.
     """
     try:
         async with asyncio.timeout(timeout_s):
@@ -189,7 +189,7 @@ async def _ask(
     url: str,
     method: str,
     headers: Mapping[str, Sequence[str]],
-    body: str,
+    body: str | Sequence[bytes],
     tls: ssl.SSLContext | None,
     server_name: str,
     output_max: int,
@@ -200,18 +200,22 @@ async def _ask(
     port = parts.port or (443 if tls else 80)
 
     async def exchange(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> HttpAnswer:
-        writer.write(_request(parts, method, headers, body))
+        pieces = [body.encode()] if isinstance(body, str) else body
+        writer.write(_head(parts, method, headers, sum(map(len, pieces))) + b"".join(pieces[:1]))
+        for piece in pieces[1:]:
+            await writer.drain()
+            await asyncio.sleep(0)  # `drain` does not suspend while the peer keeps up
+            writer.write(piece)
         return await read_answer(reader, output_max)
 
     return await converse(parts.hostname, port, tls, server_name, exchange)
 
 
-def _request(
-    parts: SplitResult, method: str, headers: Mapping[str, Sequence[str]], body: str
+def _head(
+    parts: SplitResult, method: str, headers: Mapping[str, Sequence[str]], body_bytes: int
 ) -> bytes:
     path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     named = {name.lower() for name in headers}
-    data = body.encode()
     lines = [f"{method} {path} HTTP/1.1"]
     if "host" not in named:
         lines.append(f"Host: {parts.netloc.rpartition('@')[2]}")
@@ -220,10 +224,10 @@ def _request(
     if "accept" not in named:
         lines.append("Accept: text/plain, text/*, */*")
     lines += [f"{name}: {value}" for name, values in headers.items() for value in values]
-    lines += [f"Content-Length: {len(data)}", "Connection: close", "", ""]
+    lines += [f"Content-Length: {body_bytes}", "Connection: close", "", ""]
     if any("\r" in line or "\n" in line for line in lines):
         raise ProbeError("the check's URL, method and headers must not contain a line break")
-    return "\r\n".join(lines).encode("utf-8") + data
+    return "\r\n".join(lines).encode("utf-8")
 
 
 async def read_answer(reader: asyncio.StreamReader, output_max: int) -> HttpAnswer:

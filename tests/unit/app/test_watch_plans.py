@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from proconsul.app.watches import HttpHandler, Plan, Watches, formed_list, parse_plans
+from proconsul.app.watch_bodies import formed_list
+from proconsul.app.watches import HttpHandler, Plan, Watches, parse_plans
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv import DirEntry, IndexedDirEntries
 from proconsul.domain.watches import WatchError, parse_watch
@@ -176,4 +177,4 @@ def test_a_long_list_is_converted_portion_by_portion(size: int, count: int) -> N
     body = to_json(rows)
     portions = [body[at : at + size] for at in range(0, len(body), size)]
     assert b"".join(finished(formed_list(watch, portions))) == to_json(watch.form(rows)) + b"\n"
-    assert len(list(formed_list(watch, portions))) == len(portions)
+    assert len(list(formed_list(watch, portions))) >= count
