@@ -34,6 +34,7 @@ from bench.hold.http_bodies import HTTP_BODIES
 from bench.hold.http_connections import HTTP_CONNECTIONS
 from bench.hold.http_reads import HTTP_READS
 from bench.hold.http_writes import HTTP_WRITES
+from bench.hold.large_answers import LARGE_ANSWERS
 from bench.hold.large_commands import LARGE_COMMANDS
 from bench.hold.large_mesh import LARGE_MESH
 from bench.hold.large_rights import LARGE_RIGHTS
@@ -59,8 +60,8 @@ answers: what the hostile client got. It may be refused, and gets 404 for keys t
 SCENARIOS = (
     *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *RPC_ENDPOINTS, *DNS_QUESTIONS,
     *LARGE_COMMANDS, *AGENT_REQUESTS, *TLS_HANDSHAKES, *XDS_REQUESTS, *HOSTILE_PEERS, *GOSSIP_MESSAGES,
-    *CROWDS, *LARGE_RIGHTS, *HELD_MEMORY, *MANY_CONNECTIONS, *SMALL_REQUESTS, *LARGE_MESH,
-    *INVENTED_MEMBERS,
+    *CROWDS, *LARGE_RIGHTS, *HELD_MEMORY, *MANY_CONNECTIONS, *SMALL_REQUESTS,
+    *LARGE_ANSWERS, *LARGE_MESH, *INVENTED_MEMBERS,
 )  # fmt: skip
 
 
