@@ -32,6 +32,8 @@ _NEGATED = {
 }
 _FALSE_WHERE_MISSING = frozenset({Operator.EQUAL, Operator.IS_NOT_EMPTY, Operator.IN})
 _INT_BITS = 63
+_COMPARED_CHARS_MAX = 1 << 20
+"""The most characters of a column that are compared with each other in one step."""
 
 
 def compiled(expression: str, row: type[msgspec.Struct], judged_by_rows: bool) -> Steps[Filter]:
@@ -198,8 +200,16 @@ def _matches(regexp: Regexp) -> Test:
     def holds(column: Column, effort: Effort) -> Steps[Truth]:
         if effort.spend(len(column.values)):
             yield
-        matching = yield from regexp.matching(set(column.values), effort)
-        return bytes(map(matching.__contains__, column.values))
+        if column.matched is None and sum(map(len, column.values)) <= _COMPARED_CHARS_MAX:
+            matching = yield from regexp.matching(set(column.values), effort)
+            return bytes(map(matching.__contains__, column.values))
+        # Rows may share many or long texts. These are recognised by their identity, which costs less.
+        known = {} if column.matched is None else column.matched.setdefault(regexp, {})
+        ids = list(map(id, column.values))
+        new = {key: text for key, text in zip(ids, column.values, strict=True) if key not in known}
+        matching = yield from regexp.matching(set(new.values()), effort)
+        known.update(zip(new, map(matching.__contains__, new.values()), strict=True))
+        return bytes(map(known.__getitem__, ids))
 
     return holds
 
@@ -232,10 +242,15 @@ def _in_any(inner: Test) -> Test:
     """Returns a test that is true if `inner` is true for one of the items."""
 
     def holds(column: Column, effort: Effort) -> Steps[Truth]:
-        items, counts = column.items()
-        if effort.spend(4 * len(counts) + len(items.values)):
+        parts, counts = column.items()
+        if effort.spend(4 * len(counts)):
             yield
-        return any_of((yield from inner(items, effort)), counts)
+        truth = bytearray()
+        for items in parts:
+            if effort.spend(len(items.values)):
+                yield
+            truth += yield from inner(items, effort)
+        return any_of(bytes(truth), counts)
 
     return holds
 
