@@ -26,7 +26,7 @@ from proconsul.domain.catalog import (
     ServiceNode,
 )
 from proconsul.domain.kv import DirEntry
-from proconsul.domain.row_bytes import check_bytes, tags_bytes
+from proconsul.domain.row_bytes import encoded_check_bytes, tags_bytes
 from proconsul.util.steps import Steps, Tally
 
 FEW_ROWS = 16
@@ -57,7 +57,7 @@ def _settings_bytes(proxy: ConnectProxyConfig, connect: ServiceConnect) -> int:
 
 _WEIGHTS: dict[type, Callable[[Any], int]] = {
     DirEntry: lambda row: len(row.raw_value),
-    HealthCheck: lambda row: check_bytes(row) + len(row.definition.body),
+    HealthCheck: encoded_check_bytes,
     NodeService: lambda row: tags_bytes(row.tags) + _settings_bytes(row.proxy, row.connect),
     ServiceNode: lambda row: (
         tags_bytes(row.service_tags) + _settings_bytes(row.service_proxy, row.service_connect)
@@ -93,8 +93,11 @@ def _are_short(rows: Collection[Any]) -> bool:
     if (weigh := _WEIGHTS.get(type_)) is not None:
         if len(rows) == 1:
             return all(map(is_short, rows))
-        if sum(map(weigh, rows)) > VALUES_BYTES_MAX:
-            return False
+        size = 0
+        for row in rows:  # this ends early, because weighing a large row takes time, too
+            size += weigh(row)
+            if size > VALUES_BYTES_MAX:
+                return False
     if type_ in _CONTAINERS:
         inner = chain.from_iterable(map(dict.values, rows) if type_ is dict else rows)
         return max(map(len, rows)) <= FEW_ROWS and _are_short(list(inner))

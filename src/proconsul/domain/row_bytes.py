@@ -5,10 +5,15 @@ Each check repeats the ID, the name and the tags of its service, so one instance
 
 from __future__ import annotations
 
-from proconsul.domain.catalog import HealthCheck, NodeService
+from itertools import chain
+
+from msgspec.structs import astuple
+
+from proconsul.domain.catalog import HealthCheck, HealthCheckDefinition, NodeService
 
 _ROW_BYTES, _TAG_BYTES = 256, 16
 """The bytes that a row and a tag count in addition to their texts."""
+_NO_DEFINITION = HealthCheckDefinition()
 
 
 def tags_bytes(tags: list[str] | None) -> int:
@@ -24,4 +29,19 @@ def repeated_bytes(service: NodeService) -> int:
 def check_bytes(row: HealthCheck) -> int:
     """Returns the estimated bytes of a check."""
     texts = len(row.output) + len(row.notes) + len(row.service_id) + len(row.service_name)
-    return _ROW_BYTES + texts + tags_bytes(row.service_tags)
+    size = _ROW_BYTES + texts + len(row.name) + len(row.status) + len(row.type)
+    return size + tags_bytes(row.service_tags) if row.service_tags else size
+
+
+def encoded_check_bytes(row: HealthCheck) -> int:
+    """Returns the estimated bytes of a check together with its definition."""
+    if row.definition == _NO_DEFINITION:
+        return check_bytes(row)
+    return check_bytes(row) + _definition_bytes(row.definition)
+
+
+def _definition_bytes(definition: HealthCheckDefinition) -> int:
+    size = sum(len(value) for value in astuple(definition) if isinstance(value, str))
+    if header := definition.header:
+        size += tags_bytes([*header, *chain.from_iterable(filter(None, header.values()))])
+    return size + tags_bytes(definition.script_args)
