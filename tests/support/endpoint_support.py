@@ -41,7 +41,7 @@ class Only:
 
     def __getattr__(self, right: str) -> Callable[..., bool]:
         if right.endswith("_any"):
-            return lambda: True
+            return lambda *_prefix: True
         return lambda *names: bool(names) and names[0].startswith("ok")
 
     def key_scopes(self, prefix: str) -> list[Scope]:

@@ -37,6 +37,10 @@ class Authorizer(Protocol):
     def key_list(self, prefix: str) -> bool: ...
     def key_read(self, key: str) -> bool: ...
 
+    def key_read_any(self, prefix: str) -> bool:
+        """Returns True if there are `key_scopes`, without listing them."""
+        ...
+
     def key_scopes(self, prefix: str) -> list[Scope]:
         """Returns the parts below `prefix` that may have readable keys, in order and without overlap.
 
@@ -111,6 +115,9 @@ class AllowAll:
         return True
 
     def key_read(self, key: str) -> bool:
+        return True
+
+    def key_read_any(self, prefix: str) -> bool:
         return True
 
     def key_scopes(self, prefix: str) -> list[Scope]:

@@ -110,6 +110,9 @@ class PolicyAuthorizer:
     def key_read(self, key: str) -> bool:
         return level >= MAY_READ if (level := self._keys(key)) else self._default
 
+    def key_read_any(self, prefix: str) -> bool:
+        return self._keys.has_scopes(prefix, default_allow=self._default)
+
     def key_scopes(self, prefix: str) -> list[Scope]:
         return self._keys.scopes(prefix, default_allow=self._default)
 

@@ -116,6 +116,13 @@ class Names:
         first = bisect_left(self._unwritable, prefix)
         return first < len(self._unwritable) and self._unwritable[first].startswith(prefix)
 
+    def has_scopes(self, prefix: str, *, default_allow: bool) -> bool:
+        """Returns True if `scopes` would return any. There may be thousands."""
+        if (self.longest_prefix(prefix) or default_allow * MAY_WRITE) >= MAY_READ:
+            return True
+        first = bisect_left(self._readable, prefix, key=lambda row: row[0].name)
+        return first < len(self._readable) and self._readable[first][0].name.startswith(prefix)
+
     def scopes(self, prefix: str, *, default_allow: bool) -> list[Scope]:
         """Returns the parts below `prefix` that may be read, except names with stricter rules."""
         if (self.longest_prefix(prefix) or default_allow * MAY_WRITE) >= MAY_READ:

@@ -57,7 +57,7 @@ class TxnRights:
         if verb == kv.KV_DELETE_TREE:
             require(authorizer.key_write_prefix(key))
         elif verb == kv.KV_GET_TREE:  # the results are filtered one by one
-            return bool(authorizer.key_scopes(key))
+            return authorizer.key_read_any(key)
         else:
             require(authorizer.key_read(key) if verb in _CHECKS else authorizer.key_write(key))
         return True
