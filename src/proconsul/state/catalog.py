@@ -203,7 +203,7 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
     )
     key = (node.lower(), service.id.lower())
     existing = get_service(tx.t, node, service.id)
-    is_linked = False
+    is_linked, effort = False, 0
     if existing is not None:
         if existing.is_same(row):
             return
@@ -214,6 +214,7 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
         )
         if not (is_linked := _linked_fields(existing) == _linked_fields(row)):
             _unlink_service(tx, key, existing)
+            effort = _unlinking_effort(existing)
             tx.touch(("service", existing.service.lower()))
     elif not tx.preserve:
         row = replace(row, create_index=tx.index, modify_index=tx.index)
@@ -226,7 +227,7 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
     tx.raise_to(SERVICES, row.modify_index) if tx.preserve else tx.bump(SERVICES)
     tx.touch(SERVICES, ("node-services", key[0]))
     _raise_service(tx, row, row.modify_index)
-    if tx.is_due():
+    if tx.is_due(effort):
         yield
 
 
@@ -234,6 +235,12 @@ def _tagged(service: NodeService) -> set[tuple[str, str]]:
     """Returns the instance's keys in `Tables.service_tags`."""
     name = service.service.lower()
     return {(name, tag.lower()) for tag in service.tags or ()}
+
+
+def _unlinking_effort(service: NodeService) -> int:
+    """Returns the microseconds for finding an instance's keys. Lowering is slow unless a text is ASCII."""
+    tags = service.tags or ()
+    return len(tags) + len(service.tagged_addresses or ()) + sum(map(len, tags)) // 32
 
 
 def own_addresses(service: NodeService) -> set[str]:
@@ -290,7 +297,9 @@ def delete_service(tx: Transaction, node: str, service_id: str) -> Steps[None]:
     if name in t.service_names:
         tx.raise_to(service_index(row.service), tx.index)
     else:
-        _extinct(tx, row.service)
+        yield from _extinct(tx, row.service)
+    if tx.is_due(_unlinking_effort(row)):
+        yield
 
 
 def _checks_of_instance(tx: Transaction, node: str, service_id: str) -> Steps[list[str]]:
@@ -336,7 +345,7 @@ def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
             addresses[address].append(member)
         if target := connect_target(row):
             targets[target].append(member)
-        if tx.is_due(4 + len(row.tags or ())):
+        if tx.is_due(4 + _unlinking_effort(row)):
             yield
     t.node_changes(key)
     tx.touched.update(("connect", target) for target in targets)
@@ -359,17 +368,17 @@ def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
         if name in t.service_names or last[name] != as_written:
             tx.raise_to(service_index(as_written), tx.index)
         else:
-            _extinct(tx, as_written)
+            yield from _extinct(tx, as_written)
         if tx.is_due():
             yield
 
 
-def _extinct(tx: Transaction, name: str) -> None:
+def _extinct(tx: Transaction, name: str) -> Steps[None]:
     """The last instance of a service is gone."""
     if service_index(name) in tx.t.index:
         tx.remove(tx.t.index, service_index(name))
     tx.bump(EXTINCTION)
-    gateways.service_vanished(tx, name)
+    yield from gateways.service_vanished(tx, name)
 
 
 def _raise_service(tx: Transaction, row: NodeService, index: int | None = None) -> None:

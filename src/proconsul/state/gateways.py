@@ -71,12 +71,14 @@ def service_written(tx: Transaction, service: NodeService) -> Steps[None]:
             yield
 
 
-def service_vanished(tx: Transaction, name: str) -> None:
+def service_vanished(tx: Transaction, name: str) -> Steps[None]:
     """Must be called when a service has lost its last instance. Wildcards no longer lead there."""
     for key in sorted(tx.t.gateway_names.get(name.lower(), ())):
         if tx.t.gateway_services[key].from_wildcard:
             _remove(tx, key)
             _changed(tx, tx.index)
+        if tx.is_due(1):
+            yield
 
 
 def _typical_names(tx: Transaction) -> Steps[set[str]]:

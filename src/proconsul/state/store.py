@@ -39,6 +39,8 @@ _ONLY = ""
 STEPS_AT_ONCE_MAX = 5
 """A command with up to this many steps after its first change is not interrupted. That is enough for a
 transaction with 64 services."""
+CHANGES_AT_ONCE_MAX = 2 * STEPS_AT_ONCE_MAX * CHANGES_PER_STEP
+"""A command with more changes is interrupted earlier. One large service or session makes thousands."""
 
 
 class Store:
@@ -108,9 +110,9 @@ class Store:
         tx = Transaction(self._tables, index)
         steps, left = change(tx), STEPS_AT_ONCE_MAX
         try:
-            while left:
+            while left and tx.changes <= CHANGES_AT_ONCE_MAX:
                 next(steps)
-                if tx.has_written:
+                if tx.changes:
                     left -= 1
                 else:
                     yield

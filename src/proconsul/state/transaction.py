@@ -109,9 +109,9 @@ class Transaction:
         """The length of `_undo` at which the present step ends."""
 
     @property
-    def has_written(self) -> bool:
-        """True once anything has changed."""
-        return bool(self._undo)
+    def changes(self) -> int:
+        """The number of changes so far."""
+        return len(self._undo)
 
     def is_due(self, effort: int = 0) -> bool:
         """Returns True if the command should `yield` now.
