@@ -35,11 +35,13 @@ from proconsul.state.watch import Answer, Watch, WatchRegistry
 from proconsul.util.steps import (
     ROWS_PER_STEP,
     SORTED_AT_ONCE,
+    UNITS_PER_STEP,
     Steps,
     chosen,
     chosen_by_cost,
     mapped,
     ordered,
+    ordered_texts,
 )
 from proconsul.util.untracked import untracked
 
@@ -53,6 +55,7 @@ _MERGED_WATCHES_MAX = 64
 
 TAGS_PER_ROW = 16
 """Tags that cost as much as an instance. A service's instances can have a million together."""
+_UNITS_PER_ROW = UNITS_PER_STEP // ROWS_PER_STEP
 
 
 def _any_name(_name: str) -> bool:
@@ -63,7 +66,7 @@ def has_meta(meta: dict[str, str] | None, wanted: dict[str, str] | None) -> bool
     """Whether `meta` contains all pairs of `wanted`."""
     if not wanted:
         return True
-    return meta is not None and all(meta.get(key) == value for key, value in wanted.items())
+    return meta is not None and wanted.items() <= meta.items()
 
 
 def tags_cost(tags: list[str] | None) -> int:
@@ -216,10 +219,9 @@ class CatalogQueries:
         unique: dict[str, set[str]] = {}
         rows_of = t.node_views.moment().get
         seen = 0
-        for key in untracked(list(t.services)) if readable else ():
-            node, instances, *_ = _present(rows_of(key))
-            if node_meta and not has_meta(node.meta, node_meta):
-                continue
+        keys = untracked(list(t.services)) if readable else []
+        for key in (yield from _with_meta(keys, rows_of, node_meta)):
+            _, instances, *_ = _present(rows_of(key))
             for service in list(instances.values()):
                 tags = service.tags or ()
                 unique.setdefault(service.service, set()).update(tags)
@@ -229,8 +231,8 @@ class CatalogQueries:
                     yield
         found: dict[str, list[str]] = {}
         for name in (yield from ordered(list(unique))):
-            found[name] = yield from ordered(list(unique[name]))
-            seen += 1 + len(unique[name]) // TAGS_PER_ROW
+            found[name] = yield from ordered_texts(list(unique[name]))
+            seen += 1 + tags_cost(found[name][:SORTED_AT_ONCE]) // _UNITS_PER_ROW
             if seen >= ROWS_PER_STEP:
                 seen = 0
                 yield
@@ -473,10 +475,9 @@ class CatalogQueries:
         rows_of = t.node_views.moment().get
         rows: list[HealthCheck] = untracked([])
         seen = 0
-        for key in untracked(list(t.node_keys)) if readable else ():
-            node, _, checks, _ = _present(rows_of(key))
-            if not has_meta(node.meta, node_meta):
-                continue
+        keys = untracked(list(t.node_keys)) if readable else []
+        for key in (yield from _with_meta(keys, rows_of, node_meta)):
+            _, _, checks, _ = _present(rows_of(key))
             seen += 1 + len(checks)
             found = (yield from _in_order(checks)) if len(checks) > 1 else checks.values()
             rows += found if state == ANY_STATE else [row for row in found if row.status == state]
@@ -518,6 +519,21 @@ def _present(rows: NodeRows | None) -> NodeRows:
     if rows is None:
         raise AssertionError("a node of this moment is missing")
     return rows
+
+
+def _with_meta(
+    keys: list[str], rows_of: Callable[[str], NodeRows | None], wanted: dict[str, str] | None
+) -> Steps[list[str]]:
+    """Returns the keys of the nodes whose metadata contains `wanted`."""
+    if not wanted:
+        return keys
+    return (
+        yield from chosen_by_cost(
+            keys,
+            lambda key: has_meta(_present(rows_of(key))[0].meta, wanted),
+            lambda _key: 2 * len(wanted),
+        )
+    )
 
 
 def _in_order(rows: dict[str, T]) -> Steps[list[T]]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Generator, Iterable, Sequence
+from heapq import heappop, heappush
 from itertools import islice
 from typing import Any, TypeAlias, TypeVar
 
@@ -26,6 +27,8 @@ ROWS_PER_STEP = 64
 """For rows that cost a few microseconds each."""
 SORTED_AT_ONCE = 1024
 """How many rows are sorted in one step, because `sorted` cannot be interrupted."""
+SORTED_CHARS_MAX = 128
+"""The longest texts that are sorted together. A comparison may have to read both texts to their ends."""
 UNITS_PER_STEP = 4000
 """The `Effort` of one step, a fraction of a millisecond."""
 
@@ -150,6 +153,24 @@ def ordered(rows: list[T], key: Callable[[T], Any] = lambda row: row) -> Steps[l
     for bucket in buckets:
         bucket.sort(key=key)
         result += bucket
+        yield
+    return result
+
+
+def ordered_texts(texts: list[str]) -> Steps[list[str]]:
+    """Does the same as `ordered` for texts that may be long. Then each text is a step of a heapsort."""
+    if len(texts) <= SORTED_AT_ONCE:
+        if sum(map(len, texts)) <= SORTED_AT_ONCE * SORTED_CHARS_MAX:
+            return sorted(texts)
+    elif not (yield from chosen(texts, lambda text: len(text) > SORTED_CHARS_MAX)):
+        return (yield from ordered(texts))
+    heap: list[str] = untracked([])
+    for text in texts:
+        heappush(heap, text)
+        yield
+    result: list[str] = untracked([])
+    while heap:
+        result.append(heappop(heap))
         yield
     return result
 
