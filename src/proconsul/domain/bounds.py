@@ -78,6 +78,15 @@ def too_long(what: str, chars: int, chars_max: int = REPEATED_CHARS_MAX) -> str 
     return f"{what}: {chars} characters are too many, at most {chars_max} are allowed"
 
 
+def excess_in_lookups(names: Iterable[str]) -> str | None:
+    """Returns an error text if looking up these names would take too long.
+
+    They are converted to lower case several times, also to check rights. That is slow unless they are ASCII.
+    """
+    chars = sum(len(name) for name in names if not name.isascii())
+    return too_long("Names and IDs that are not ASCII", chars)
+
+
 def excess_in_node(node: c.Node, meta_field: str = "Meta") -> str | None:
     """Returns what is too large in a node, or None."""
     meta, addresses = node.meta or {}, node.tagged_addresses or {}
@@ -152,6 +161,8 @@ def excess_in_checks(checks: Sequence[c.HealthCheck]) -> str | None:
     values = 0
     for check in checks:
         if problem := long_check_id(check.check_id):
+            return problem
+        if not check.service_id.isascii() and (problem := excess_in_lookups((check.service_id,))):
             return problem
         definition = check.definition
         if check.service_tags or definition.header or definition.script_args:

@@ -11,7 +11,7 @@ from proconsul.domain import catalog as c
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.answer_steps import is_short
-from proconsul.domain.bounds import ITEMS_MAX, excess, excess_in_node
+from proconsul.domain.bounds import ITEMS_MAX, excess, excess_in_lookups, excess_in_node
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.messages import MessageType
 from proconsul.domain.row_bytes import check_bytes
@@ -39,7 +39,15 @@ from proconsul.server.reads import RequestError, Sharing, count_query, refuse, s
 from proconsul.server.subject import Subject
 from proconsul.state.catalog_queries import CatalogQueries, has_meta, service_node
 from proconsul.state.watch import Answer
-from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, finished, mapped, ordered
+from proconsul.util.steps import (
+    ROWS_PER_STEP,
+    Steps,
+    chosen,
+    finished,
+    mapped,
+    ordered,
+    ordered_texts,
+)
 
 MESH_GATEWAYS_MAX = 512
 """The limit for one datacenter. Every server compares all of them after each change, and the leader sends
@@ -72,6 +80,7 @@ class Catalog:
         return Empty()
 
     async def deregister(self, request: c.DeregisterRequest, call: Call) -> Empty:
+        refuse(excess_in_lookups((request.node, request.service_id, request.check_id)))
         if not call.authorizer.is_unrestricted():
             await self._context.settled(MessageType.DEREGISTER, request)
         vet_deregister(request, call.authorizer, self._context.store.catalog)
@@ -246,7 +255,7 @@ def _names_and_tags(rows: list[c.ServiceNode]) -> Steps[dict[str, list[str]]]:
             yield
     names = {}
     for name in (yield from ordered(list(found))):
-        names[name] = yield from ordered(list(found[name]))
+        names[name] = yield from ordered_texts(list(found[name]))
         yield
     return names
 

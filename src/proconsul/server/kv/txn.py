@@ -5,7 +5,7 @@ Writes to the catalog get the same checks and defaults as registrations.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import accumulate
 
 from msgspec import Raw
@@ -15,7 +15,7 @@ from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode, is_byte_field, is_nil
-from proconsul.domain.bounds import excess_in_checks, excess_in_node
+from proconsul.domain.bounds import excess_in_checks, excess_in_lookups, excess_in_node
 from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.txn import (
@@ -210,7 +210,20 @@ def _value_bytes(request: TxnRequest) -> int:
 def _bounded(ops: list[TxnOp] | None) -> list[TxnOp]:
     if ops is not None and len(ops) > TXN_OPS_MAX:
         raise RequestError(f"Transaction contains too many operations ({len(ops)} > {TXN_OPS_MAX})")
+    refuse(excess_in_lookups(_catalog_names(ops or ())))
     return ops or []
+
+
+def _catalog_names(ops: Iterable[TxnOp]) -> Iterator[str]:
+    """Yields the names and IDs that the operations look up in the catalog."""
+    for op in ops:
+        if op.node is not None:
+            yield from (op.node.node.node, op.node.node.id)
+        if op.service is not None:
+            yield from (op.service.node, op.service.service.id)
+        if op.check is not None:
+            check = op.check.check
+            yield from (check.node, check.check_id, check.service_id)
 
 
 def _changes(op: TxnOp) -> bool:
