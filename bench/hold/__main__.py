@@ -38,6 +38,7 @@ from bench.hold.large_answers import LARGE_ANSWERS
 from bench.hold.large_commands import LARGE_COMMANDS
 from bench.hold.large_mesh import LARGE_MESH
 from bench.hold.large_rights import LARGE_RIGHTS
+from bench.hold.large_rows import LARGE_ROWS
 from bench.hold.many_connections import MANY_CONNECTIONS
 from bench.hold.rpc_calls import RPC_CALLS
 from bench.hold.rpc_endpoints import RPC_ENDPOINTS
@@ -61,7 +62,7 @@ SCENARIOS = (
     *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *RPC_ENDPOINTS, *DNS_QUESTIONS,
     *LARGE_COMMANDS, *AGENT_REQUESTS, *TLS_HANDSHAKES, *XDS_REQUESTS, *HOSTILE_PEERS, *GOSSIP_MESSAGES,
     *CROWDS, *LARGE_RIGHTS, *HELD_MEMORY, *MANY_CONNECTIONS, *SMALL_REQUESTS,
-    *LARGE_ANSWERS, *LARGE_MESH, *INVENTED_MEMBERS,
+    *LARGE_ANSWERS, *LARGE_MESH, *LARGE_ROWS, *INVENTED_MEMBERS,
 )  # fmt: skip
 
 

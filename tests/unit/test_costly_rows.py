@@ -1,0 +1,199 @@
+"""A step must stay short even if each row is as large as the limits allow. These tests count steps."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from endpoint_support import ServerInMemory, filled, may, registration
+
+from proconsul.domain import catalog as c
+from proconsul.domain.acl.names import Names
+from proconsul.domain.answer_steps import encode_steps
+from proconsul.domain.base import encode
+from proconsul.domain.config_entries import kinds
+from proconsul.domain.filters.filter import filter_in_steps
+from proconsul.domain.kv import KV_GET_TREE, DirEntry
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.txn import TxnCheckOp, TxnKVOp, TxnOp, TxnReadRequest, TxnServiceOp
+from proconsul.server.reads import RequestError
+from proconsul.state import catalog, gateways, txn
+from proconsul.state.store import Store
+from proconsul.state.transaction import Transaction
+from proconsul.util.steps import Steps, finished, ordered_texts
+
+
+def _counted(steps: Steps[Any]) -> tuple[int, Any]:
+    """Returns the number of steps and the result."""
+    count = 0
+    while True:
+        try:
+            next(steps)
+        except StopIteration as done:
+            return count, done.value
+        count += 1
+
+
+def _register(store: Store, **fields: Any) -> None:
+    request, index = registration(**fields), store.last_index() + 1
+    finished(store.write_steps(index, lambda tx: catalog.ensure_registration(tx, request)))
+
+
+def _web(number: int, **fields: Any) -> c.NodeService:
+    return c.NodeService(id=f"web-{number}", service="web", **fields)
+
+
+def _filtered(expression: str, rows: list[c.CheckServiceNode]) -> tuple[int, Any]:
+    return _counted(finished(filter_in_steps(expression, c.CheckServiceNode)).rows_in_steps(rows))
+
+
+@pytest.mark.parametrize("expression", ["Checks.Name == last", 'Checks.Name matches "l.st"'])
+def test_a_filter_takes_steps_within_the_checks_that_instances_share(expression: str) -> None:
+    shared = [c.HealthCheck(name=f"check-{number}") for number in range(5000)]
+    wanted = c.CheckServiceNode(checks=[*shared, c.HealthCheck(name="last")])
+    other, empty = c.CheckServiceNode(checks=shared), c.CheckServiceNode()
+    steps, rows = _filtered(expression, [other, wanted, empty, other] * 32)
+    assert rows == [wanted] * 32
+    assert steps >= 96 * 5000 // 4000
+
+
+def test_a_filter_does_not_compare_a_shared_text_again_for_each_instance() -> None:
+    compared = []
+
+    class Text(str):
+        __slots__ = ()
+        __hash__ = str.__hash__
+
+        def __eq__(self, other: object) -> bool:
+            compared.append(other)
+            return super().__eq__(other)
+
+    row = c.CheckServiceNode(checks=[c.HealthCheck(output=Text("same" * 1000)) for _ in range(16)])
+    assert len(_filtered('Checks.Output matches "sa"', [row] * 128)[1]) == 128
+    assert len(compared) <= 2 * 16
+
+
+def test_nodes_whose_metadata_does_not_match_count_towards_a_step() -> None:
+    store, meta = Store(), {f"key-{number}": "v" for number in range(1023)}
+    for number in range(40):
+        _register(store, node=f"node-{number}", node_meta=meta, service=_web(0))
+    wanted = {**meta, "key-1022": "other"}
+    for query in (store.catalog.services(wanted), store.catalog.checks_in_state("any", wanted)):
+        steps, answer = _counted(query)
+        assert not answer.value
+        assert steps >= 20
+
+
+def test_long_tags_are_sorted_one_by_one() -> None:
+    store, tags = Store(), [f"{'x' * 60_000}{number}" for number in range(50)]
+    for number, tag in enumerate(tags):
+        _register(store, service=_web(number, tags=[tag]))
+    steps, answer = _counted(store.catalog.services())
+    assert answer.value == {"web": sorted(tags)}
+    assert steps >= len(tags)
+
+
+def test_long_tags_are_also_sorted_with_a_filter() -> None:
+    server, tags = ServerInMemory(), [f"{'x' * 60_000}{number}" for number in range(12)]
+    for number, tag in enumerate(tags):
+        _register(server.store, service=_web(number, tags=[tag]))
+    answer = server.call("Catalog.ListServices", DCSpecificRequest(filter="ServiceName == web"))
+    assert answer.services == {"web": sorted(tags)}
+
+
+@pytest.mark.parametrize("count", [0, 3, 2000])
+@pytest.mark.parametrize("prefix", ["", "x" * 200])
+def test_texts_have_the_same_order_however_they_are_sorted(count: int, prefix: str) -> None:
+    texts = [f"{prefix}{number * 7919 % 1000}" for number in range(count)]
+    assert finished(ordered_texts(texts)) == sorted(texts)
+
+
+@pytest.mark.parametrize(
+    "check",
+    [
+        c.HealthCheck(name="x" * 100_000),
+        c.HealthCheck(status="x" * 100_000),
+        c.HealthCheck(definition=c.HealthCheckDefinition(http="x" * 100_000)),
+        c.HealthCheck(definition=c.HealthCheckDefinition(script_args=["x" * 100_000])),
+        c.HealthCheck(definition=c.HealthCheckDefinition(header={"a": ["x" * 100_000]})),
+    ],
+    ids=["name", "status", "URL", "arguments", "header"],
+)
+def test_every_long_text_of_a_check_counts_when_an_answer_is_encoded(check: c.HealthCheck) -> None:
+    answer = c.IndexedCheckServiceNodes(nodes=[c.CheckServiceNode(checks=[check] * 4)] * 4)
+    parts = finished(encode_steps(answer))
+    assert b"".join(parts) == encode(answer)
+    assert max(map(len, parts)) < 200_000
+
+
+def test_a_transaction_with_a_few_large_services_is_interrupted() -> None:
+    store = Store()
+    _register(store)
+    services = [_web(n, tags=[f"{n}-{tag}" for tag in range(1024)]) for n in range(4)]
+    ops = [TxnOp(service=TxnServiceOp(verb="set", node="ok-node", service=row)) for row in services]
+    steps, outcome = _counted(store.write_steps(9, lambda tx: txn.apply(tx, ops)))
+    assert len(outcome.results) == 4
+    assert steps >= 4
+
+
+@pytest.mark.parametrize("verb", ["delete", "set", "delete the node"])
+def test_instances_with_long_tags_are_removed_one_by_one(verb: str) -> None:
+    store = Store()
+    for number in range(20):
+        _register(store, service=_web(number, tags=[f"{'Ж' * 60_000}{number}"]))
+    tx = Transaction(store.tables, 99)
+    ops = [
+        TxnOp(service=TxnServiceOp(verb=verb, node="ok-node", service=_web(n))) for n in range(20)
+    ]
+    work = catalog.delete_node(tx, "ok-node") if verb == "delete the node" else txn.apply(tx, ops)
+    assert _counted(work)[0] >= 20
+    assert not store.tables.service_tags
+
+
+def test_a_service_behind_many_listeners_is_removed_in_steps() -> None:
+    store, every = Store(), [kinds.IngressService(name="*")]
+    listeners = [kinds.IngressListener(port=port, services=every) for port in range(1, 1001)]
+    entry = kinds.IngressGatewayConfigEntry(name="gateway", listeners=listeners)
+    finished(store.write_steps(1, lambda tx: gateways.entry_written(tx, None, entry, 1)))
+    _register(store, service=_web(0))
+    steps, _ = _counted(catalog.delete_service(Transaction(store.tables, 9), "ok-node", "web-0"))
+    assert "web" not in store.tables.gateway_names
+    assert steps >= 10
+
+
+def test_a_transaction_does_not_list_the_rules_below_its_trees(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.delattr(Names, "scopes")
+    tree = TxnOp(kv=TxnKVOp(verb=KV_GET_TREE, dir_ent=DirEntry(key="a")))
+    authorizer = may('key_prefix "a/" { policy = "read" }')
+    assert not filled().call("Txn.Read", TxnReadRequest(ops=[tree]), authorizer).errors
+
+
+@pytest.mark.parametrize("prefix", ["", "a", "a/", "a/b", "a/c", "a/b/c", "a/b/cd", "b", "z"])
+def test_a_token_may_read_any_key_below_a_prefix_if_it_has_scopes_there(prefix: str) -> None:
+    authorizer = may("""
+        key_prefix "a/" { policy = "read" }
+        key_prefix "a/b" { policy = "deny" }
+        key "a/b/c" { policy = "read" }
+        key_prefix "b" { policy = "deny" }
+    """)
+    assert authorizer.key_read_any(prefix) == bool(authorizer.key_scopes(prefix))
+
+
+def _get_check(node: str) -> TxnOp:
+    return TxnOp(check=TxnCheckOp(verb="get", check=c.HealthCheck(node=node, check_id="a")))
+
+
+@pytest.mark.parametrize(
+    ("method", "body"),
+    [
+        ("Txn.Read", TxnReadRequest(ops=[_get_check("İ" * 30_000)] * 3)),
+        ("Catalog.Deregister", c.DeregisterRequest(node="İ" * 70_000)),
+        ("Catalog.Register", registration(check=c.HealthCheck(service_id="İ" * 70_000))),
+    ],
+    ids=["transaction", "deregistration", "registration"],
+)
+def test_huge_names_that_are_not_ascii_are_not_looked_up(method: str, body: object) -> None:
+    with pytest.raises(RequestError, match="not ASCII"):
+        filled().call(method, body, may(""))
