@@ -1,14 +1,20 @@
-"""Estimates how much there is to encode in rows of the catalog, without encoding them.
+"""Estimates how much there is to encode or to examine in rows of the catalog, without doing that.
 
 Each check repeats the ID, the name and the tags of its service, so one instance may have megabytes.
 """
 
 from __future__ import annotations
 
-from proconsul.domain.catalog import HealthCheck, NodeService
+from proconsul.domain.catalog import CheckServiceNode, HealthCheck, NodeService
 
 _ROW_BYTES, _TAG_BYTES = 256, 16
 """The bytes that a row and a tag count in addition to their texts."""
+_CHECK_UNITS = 8
+
+
+def checks_cost(instance: CheckServiceNode) -> int:
+    """Returns the cost of judging an instance by its checks, in the units of `Effort`."""
+    return _CHECK_UNITS * len(instance.checks or ())
 
 
 def tags_bytes(tags: list[str] | None) -> int:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from proconsul.agent.estate.inquiry import Gap
 from proconsul.domain import catalog
 from proconsul.domain import intention as ixn
@@ -17,6 +19,8 @@ from proconsul.domain.prepared_query import PreparedQuery
 from proconsul.util.steps import Steps
 
 Instances = list[catalog.CheckServiceNode]
+
+_FAILING = (catalog.WARNING, catalog.CRITICAL)
 
 
 @dataclass(slots=True)
@@ -33,6 +37,10 @@ class Datacenter:
     terminating: dict[str, Instances] = field(default_factory=dict)
     """Terminating gateways, by the service behind them or by `*`."""
     kinds: dict[str, Instances] = field(default_factory=dict)
+    gateways: Instances = field(default_factory=list)
+    """The mesh gateways, healthy or not, each with at most one warning and one critical check."""
+    failed_servers: set[str] = field(default_factory=set)
+    """The nodes of the `consul` service that gossip has declared failed."""
     entries: dict[tuple[str, str], ConfigEntry] = field(default_factory=dict)
     queries: dict[str, PreparedQuery] = field(default_factory=dict)
     """By name, and also by ID."""
@@ -48,10 +56,7 @@ class Datacenter:
     ) -> Steps[None]:
         """Sorts the servers' answers into the tables."""
         for row in instances:
-            self.services.setdefault(row.service.service.lower(), []).append(row)
-            self.kinds.setdefault(row.service.kind, []).append(row)
-            if target := catalog.connect_target(row.service):
-                self.proxies.setdefault(target, []).append(row)
+            self._add(row)
             yield
         for entry in entries:
             self.entries[kind_of(entry), entry.name.lower()] = entry
@@ -71,6 +76,22 @@ class Datacenter:
             self.intentions.setdefault(key, []).append(intention)
             yield
 
+    def _add(self, row: catalog.CheckServiceNode) -> None:
+        """Gateways and servers are judged again for each route, so their checks are condensed here."""
+        name, checks = row.service.service.lower(), row.checks or ()
+        self.services.setdefault(name, []).append(row)
+        self.kinds.setdefault(row.service.kind, []).append(row)
+        if target := catalog.connect_target(row.service):
+            self.proxies.setdefault(target, []).append(row)
+        if row.service.kind == catalog.MESH_GATEWAY:
+            failing = {check.status: check for check in checks if check.status in _FAILING}
+            self.gateways.append(replace(row, checks=list(failing.values())))
+        if name == catalog.CONSUL_SERVICE and any(
+            check.check_id == catalog.SERF_CHECK_ID and check.status == catalog.CRITICAL
+            for check in checks
+        ):
+            self.failed_servers.add(row.node.node)
+
     def entry(self, kind: str, name: str) -> ConfigEntry | None:
         """Returns a config entry, if it exists."""
         return self.entries.get((kind, name.lower()))
@@ -82,11 +103,6 @@ class Datacenter:
             return self.services.get(name, [])
         gateways = self.terminating.get(name) or self.terminating.get(WILDCARD, [])
         return self.proxies.get(name, []) + (gateways if name in self.services else [])
-
-    @property
-    def gateways(self) -> Instances:
-        """The mesh gateways, healthy or not."""
-        return self.kinds.get(catalog.MESH_GATEWAY, [])
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,9 +12,11 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.mesh_rules import first_gateways, health_of
+from proconsul.domain.row_bytes import checks_cost
 from proconsul.server.queries.selection import selector_for
+from proconsul.state.catalog_queries import tags_cost
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps, chosen, chosen_by_cost
 
 
 class Loss(NamedTuple):
@@ -65,13 +67,11 @@ class Situation:
 
     def living_servers(self, datacenter: Datacenter) -> set[str]:
         """Returns the names of Raft's members that remain and have not already failed."""
-        failed = {
-            row.node.node
-            for row in datacenter.instances(catalog.CONSUL_SERVICE, connect=False)
-            for check in row.checks or ()
-            if check.check_id == catalog.SERF_CHECK_ID and check.status == catalog.CRITICAL
-        }
-        names = {server.node for server in datacenter.servers} - failed - {"(unknown)"}
+        names = (
+            {server.node for server in datacenter.servers}
+            - datacenter.failed_servers
+            - {"(unknown)"}
+        )
         return {name for name in names if not self.loss.takes_node(datacenter.name, name)}
 
     def is_exposed(self, name: str) -> bool:
@@ -131,11 +131,19 @@ class Situation:
         rows = datacenter.instances(target.service, connect=connect)
         rows = yield from chosen(rows, lambda row: not self.loss.takes(name, row))
         if query is not None:
-            return len((yield from chosen(rows, (yield from selector_for(query)).selects)))
+            selector = yield from selector_for(query)
+            return len((yield from chosen_by_cost(rows, selector.selects, _selecting_cost)))
         try:
             subset = yield from filter_in_steps(target.subset.filter, catalog.CheckServiceNode)
             rows = yield from subset.rows_in_steps(rows)
         except ProconsulError:  # Consul stores subsets without checking their filters
             return None
         strict = target.subset.only_passing
-        return len((yield from chosen(rows, lambda row: health_of(row, only_passing=strict)[0])))
+        healthy = yield from chosen_by_cost(
+            rows, lambda row: health_of(row, only_passing=strict)[0], checks_cost
+        )
+        return len(healthy)
+
+
+def _selecting_cost(row: catalog.CheckServiceNode) -> int:
+    return checks_cost(row) + tags_cost(row.service.tags)

@@ -5,6 +5,8 @@ This is a pure function of the collected facts. It uses the compiler and the rul
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec.structs import replace
 
 from proconsul.agent.estate.consequences import Consequence, Quorum, changed_quorum, consequences
@@ -17,7 +19,8 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries.kinds import SERVICE_RESOLVER
 from proconsul.domain.errors import DomainError
 from proconsul.domain.intention import DENY
-from proconsul.util.steps import Steps, chosen, mapped, ordered
+from proconsul.domain.row_bytes import checks_cost
+from proconsul.util.steps import Steps, chosen_by_cost, mapped, ordered
 
 OUTCOMES = NOWHERE, UNKNOWN, FAILS_OVER, REDUCED = "nowhere", "unknown", "fails-over", "reduced"
 NAMES_SHOWN_MAX = 20
@@ -231,4 +234,5 @@ class _Comparison:
 
 def _count(situation: Situation, datacenter: Datacenter, service: str) -> Steps[int]:
     rows = datacenter.instances(service, connect=False)
-    return len((yield from chosen(rows, lambda row: situation.is_healthy(datacenter.name, row))))
+    is_healthy = partial(situation.is_healthy, datacenter.name)
+    return len((yield from chosen_by_cost(rows, is_healthy, checks_cost)))

@@ -10,15 +10,25 @@ from proconsul.domain import catalog
 from proconsul.domain.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh_rules import first_gateways, health_of
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
+from proconsul.domain.row_bytes import checks_cost
 from proconsul.util.address import host_port
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps, chosen_by_cost
 
 Rows = Sequence[catalog.CheckServiceNode]
 
 _REPAIR = "Repair what the checks report, or start another instance."
 
 
-def described(row: catalog.CheckServiceNode, *, wan: bool = False) -> str:
+def first_lines(rows: Rows, *, wan: bool = False) -> Steps[list[str]]:
+    """Returns a line for each of the first instances, as many as a hop shows."""
+    lines = []
+    for row in rows[:DETAILS_MAX]:
+        lines.append(_described(row, wan=wan))
+        yield
+    return lines
+
+
+def _described(row: catalog.CheckServiceNode, *, wan: bool) -> str:
     """Returns one line about an instance, with the checks that do not pass."""
     failing = [check for check in row.checks or () if check.status != catalog.PASSING]
     checks = "; ".join(
@@ -172,8 +182,12 @@ def _counted(
     hop: Hop, rows: Rows, kind: str, *, wan: bool = False, only_passing: bool = False
 ) -> Steps[tuple[Hop, Rows]]:
     """Returns the hop with its instances, failing ones first, and the healthy instances."""
-    healthy = yield from chosen(rows, lambda row: health_of(row, only_passing=only_passing)[0])
-    failing = yield from chosen(rows, lambda row: not health_of(row, only_passing=only_passing)[0])
-    lines = [described(row, wan=wan) for row in (*failing[:DETAILS_MAX], *healthy[:DETAILS_MAX])]
+
+    def is_healthy(row: catalog.CheckServiceNode) -> bool:
+        return health_of(row, only_passing=only_passing)[0]
+
+    healthy = yield from chosen_by_cost(rows, is_healthy, checks_cost)
+    failing = yield from chosen_by_cost(rows, lambda row: not is_healthy(row), checks_cost)
+    lines = yield from first_lines([*failing[:DETAILS_MAX], *healthy[:DETAILS_MAX]], wan=wan)
     hop = hop.works(f"{len(healthy)} of {len(rows)} {kind} are healthy.")
     return hop.with_details(lines, len(rows)), healthy

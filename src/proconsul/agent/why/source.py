@@ -7,13 +7,14 @@ from typing import NamedTuple
 
 from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
 from proconsul.agent.why.facts import Facts
-from proconsul.agent.why.instances import Rows, described
+from proconsul.agent.why.instances import Rows, first_lines
 from proconsul.agent.why.report import DETAILS_MAX, Hop, shortened
 from proconsul.domain import catalog
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.domain.row_bytes import checks_cost
 from proconsul.envoy.settings import Settings
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps, chosen, chosen_by_cost
 
 
 class Entrance(NamedTuple):
@@ -77,7 +78,8 @@ def _of_sidecars(facts: Facts, hop: Hop, sidecars: Rows) -> Steps[list[Entrance]
         wanted = " in ".join(filter(None, (call.destination, call.upstream_datacenter)))
         reason = f"{len(lacking)} of {len(sidecars)} sidecars have no upstream for {wanted}."
         remedy = "Add it to proxy.upstreams of the sidecar, with a local_bind_port."
-        found.append(Entrance(_listed(hop, lacking).fails("no-upstream", reason, remedy)))
+        hop = yield from _listed(hop, lacking)
+        found.append(Entrance(hop.fails("no-upstream", reason, remedy)))
     return found
 
 
@@ -125,7 +127,7 @@ def _running(facts: Facts, hop: Hop, rows: Rows) -> Steps[Hop]:
     of_all = f"of {len(rows)} proxies of {facts.call.source}"
     down = yield from _failing(rows, lambda check: check.type == "tcp" and bool(check.service_id))
     if down:
-        hop = _listed(hop, down)
+        hop = yield from _listed(hop, down)
         judged = hop.fails if len(down) == len(rows) else hop.depends
         remedy = (
             "Start `proconsul connect envoy`. If it runs, the agent's log says what it waits for."
@@ -135,18 +137,20 @@ def _running(facts: Facts, hop: Hop, rows: Rows) -> Steps[Hop]:
         reason = (
             f"{len(alone)} {of_all} have lost their agent. If they run, their settings are old."
         )
-        return _listed(hop, alone).unknown("agent-down", reason, "Start the agent.")
-    return _listed(hop, rows)
+        hop = yield from _listed(hop, alone)
+        return hop.unknown("agent-down", reason, "Start the agent.")
+    return (yield from _listed(hop, rows))
 
 
 def _failing(rows: Rows, counts: Callable[[catalog.HealthCheck], bool]) -> Steps[Rows]:
-    return chosen(
+    return chosen_by_cost(
         rows,
         lambda row: any(
             check.status == catalog.CRITICAL and counts(check) for check in row.checks or ()
         ),
+        checks_cost,
     )
 
 
-def _listed(hop: Hop, rows: Rows) -> Hop:
-    return hop.with_details([described(row) for row in rows[:DETAILS_MAX]], len(rows))
+def _listed(hop: Hop, rows: Rows) -> Steps[Hop]:
+    return hop.with_details((yield from first_lines(rows)), len(rows))

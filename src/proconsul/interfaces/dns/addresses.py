@@ -20,7 +20,6 @@ _ADDRESSES_KEPT = 4096
 _IP_CHARS_MAX = 45
 _IPV4 = re.compile(r"(?:(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])(?:\.(?!$)|$)){4}")
 """Recognises an IPv4 address, the usual case, ten times as fast as `ipaddress`."""
-_CHECK_UNITS = 8
 _NODE_MAINTENANCE = "_node_maintenance"
 _SERVICE_MAINTENANCE = "_service_maintenance:"
 
@@ -83,11 +82,6 @@ def service_port(settings: DnsSettings, dc: str, service: NodeService) -> int:
         if wan is not None and wan.port:
             return wan.port
     return service.port
-
-
-def checks_cost(instance: CheckServiceNode) -> int:
-    """Returns the cost of `is_healthy` or `weight`, in the units of `Effort`."""
-    return _CHECK_UNITS * len(instance.checks or ())
 
 
 def is_healthy(instance: CheckServiceNode, *, only_passing: bool) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Hashable, Iterable
 from typing import NamedTuple
 
 from proconsul.domain.catalog import CheckServiceNode, Node
+from proconsul.domain.row_bytes import checks_cost
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.util.errors import WireError
@@ -92,7 +93,7 @@ def _cost(shape: Shape, row: CheckServiceNode, instance: Instance | None) -> int
     is_address = instance is not None and instance.alias is None
     units = _ROW_UNITS if is_address else _HOST_UNITS
     if shape.qtype == dns.SRV:
-        units += addresses.checks_cost(row) + len(row.node.meta or ())
+        units += checks_cost(row) + len(row.node.meta or ())
         units += len(row.node.node) * _NAME_CHAR_UNITS
     return units
 

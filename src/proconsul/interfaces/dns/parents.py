@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import partial
-from itertools import chain
+from itertools import chain, repeat
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -44,12 +44,14 @@ ELSEWHERE_S = 1.0
 """How long names from other servers and names of prepared queries are remembered."""
 NAMES_MAX = 100_000
 """The most names in one index. Further names are treated as missing."""
+_CHECKS_PER_NAME = 8
+"""So many checks of an instance count as one name in a step."""
 
 
 class _Index(NamedTuple):
     rows: object
     """The rows from which it was built. While the state does not change, queries return this object."""
-    names: Joint[frozenset[str]]
+    names: Joint[set[str]]
     until: float
     """The time, in seconds of the clock, until which the rows are not requested again."""
 
@@ -114,7 +116,7 @@ class Parents:
         ask: Callable[[], Any],
         names_of: Callable[[Any], Iterator[Iterable[str]]],
         lookups: Lookups,
-    ) -> frozenset[str]:
+    ) -> set[str]:
         known = self._indexes.get(key)
         if known is not None and self._clock() < known.until:
             lookups.is_own = False
@@ -123,7 +125,7 @@ class Parents:
         if (
             not rows and names_of == self._tags
         ):  # clients may invent names, which must not displace others
-            return frozenset()
+            return set()
         if known is None or known.rows is not rows:
             until = 0.0 if lookups.is_own else self._clock() + ELSEWHERE_S
             names = Joint(self._turns(), partial(_parents, names_of, rows or ()))
@@ -136,6 +138,8 @@ class Parents:
         for row in rows:
             is_shown = addresses.is_healthy(row, only_passing=self._settings.only_passing)
             yield (is_shown and row.service.tags) or ("",)  # each row counts as at least one name
+            if more := len(row.checks or ()) // _CHECKS_PER_NAME:
+                yield repeat("", more)
 
 
 def _node_names(rows: list[Node]) -> Iterator[Iterable[str]]:
@@ -146,9 +150,7 @@ def _query_names(rows: list[PreparedQuery]) -> Iterator[Iterable[str]]:
     return ((row.name,) for row in rows)
 
 
-def _parents(
-    names_of: Callable[[Any], Iterator[Iterable[str]]], rows: object
-) -> Steps[frozenset[str]]:
+def _parents(names_of: Callable[[Any], Iterator[Iterable[str]]], rows: object) -> Steps[set[str]]:
     """Returns the part after each dot of each name, in lower case.
 
     Tags may have any length, but names that are too long for a DNS message are left out.
@@ -164,4 +166,4 @@ def _parents(
             break
         if count % ROWS_PER_STEP == 0:
             yield
-    return frozenset(found)
+    return found

@@ -10,6 +10,7 @@ from functools import partial
 from typing import NamedTuple
 
 from proconsul.domain.catalog import CheckServiceNode
+from proconsul.domain.row_bytes import checks_cost
 from proconsul.drivers.joint import Joint
 from proconsul.drivers.turns import Turns, unlimited
 from proconsul.interfaces.dns import addresses
@@ -83,7 +84,7 @@ class Preparation:
     ) -> Steps[Prepared]:
         if not healthy:
             is_healthy = partial(addresses.is_healthy, only_passing=self._only_passing)
-            rows = yield from chosen_by_cost(rows, is_healthy, addresses.checks_cost)
+            rows = yield from chosen_by_cost(rows, is_healthy, checks_cost)
         instances = yield from instances_of(shape, rows)
         plain = not ordered and shape.qtype != dns.SRV
         plain = plain and all(instance.alias is None for instance in instances)

@@ -14,6 +14,7 @@ from typing import NamedTuple, TypeVar
 from proconsul.agent.agent import Agent
 from proconsul.domain import catalog as c
 from proconsul.domain.prepared_query import InAnyOrder
+from proconsul.domain.row_bytes import checks_cost
 from proconsul.drivers.turns import budget_s
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.instances import (
@@ -387,9 +388,7 @@ class Resolver:
             return [], []
         servers = out.nodes or ()
         is_healthy = partial(addresses.is_healthy, only_passing=settings.only_passing)
-        rows = await self._agent.turns.run(
-            chosen_by_cost(servers, is_healthy, addresses.checks_cost)
-        )
+        rows = await self._agent.turns.run(chosen_by_cost(servers, is_healthy, checks_cost))
         if not rows:
             self._log.warning("no servers found")
         reply.is_repeatable = len(rows) == 1

@@ -17,6 +17,7 @@ from proconsul.domain.options import (
     QueryOptions,
     ServiceSpecificRequest,
 )
+from proconsul.domain.row_bytes import checks_cost
 from proconsul.drivers.http import Response
 from proconsul.interfaces.http import catalog_rows
 from proconsul.interfaces.http.api import Answer, HttpApi, complete
@@ -25,7 +26,7 @@ from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.long_json import FEW_ROWS
 from proconsul.interfaces.http.options import meta_filters, query_options, query_source
 from proconsul.interfaces.http.query import Ask, parse_bool
-from proconsul.util.steps import chosen
+from proconsul.util.steps import UNITS_PER_STEP, chosen_by_cost
 
 
 def node(api: HttpApi, ask: Ask) -> Answer:
@@ -91,14 +92,14 @@ def _instances(api: HttpApi, ask: Ask, request: ServiceSpecificRequest) -> Answe
         return api.shared_rows(ask, out, catalog_rows.instances(found), api.meta(out, request))
 
     async def passing_of_many(out: IndexedCheckServiceNodes) -> Response:
-        found = await api.agent.turns.run(chosen(out.nodes or (), _is_passing))
+        found = await api.agent.turns.run(chosen_by_cost(out.nodes or (), _is_passing, checks_cost))
         return await complete(shown(out, found))
 
     def render(out: IndexedCheckServiceNodes) -> Answer:
         found = out.nodes or []
         if not only_passing:
             return shown(out, found)
-        if len(found) > FEW_ROWS:
+        if len(found) > FEW_ROWS or sum(map(checks_cost, found)) > UNITS_PER_STEP:
             return passing_of_many(out)
         return shown(out, [instance for instance in found if _is_passing(instance)])
 
