@@ -12,10 +12,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from proconsul.domain.bounds import ITEMS_MAX, size_of
 from proconsul.domain.catalog import (
     CheckServiceNode,
     ConnectProxyConfig,
     HealthCheck,
+    HealthCheckDefinition,
     NodeService,
     ServiceNode,
 )
@@ -29,12 +31,17 @@ _ORDINARY_ADDRESSES_MAX = 8
 """An instance with more tagged addresses is measured instead of estimated."""
 _UPSTREAMS_MAX = 64
 """A proxy with more upstreams counts as `HEAVY`, and its upstreams are shown in steps."""
+_WEIGHED_BYTES_MAX = 256 * 1024
+"""An instance counts as `HEAVY` as soon as it has reached this weight."""
+_PAIR_BYTES = 64
+"""The weight of an item of a map in addition to its texts, because maps are sorted before they are shown."""
+_NO_DEFINITION = HealthCheckDefinition()
 
 
 def checks(rows: Sequence[HealthCheck], *, nulls: bool = False) -> Rows[HealthCheck]:
     """Returns a list of checks. With `nulls`, missing tags are null."""
     view = each(partial(views.check, nulls=True)) if nulls else views.checks
-    return Rows(rows, view, weigh=check_bytes)
+    return Rows(rows, view, weigh=_shown_check_bytes)
 
 
 def instances(rows: Sequence[CheckServiceNode], *, nulls: bool = False) -> Rows[CheckServiceNode]:
@@ -109,14 +116,37 @@ def _tags_bytes(tags: list[str] | None) -> int:
     return HEAVY if tags and len(tags) > _WEIGHED_MAX else tags_bytes(tags)
 
 
+def _shown_check_bytes(check: HealthCheck) -> int:
+    return check_bytes(check) + _unusual_bytes(check)
+
+
+def _unusual_bytes(check: HealthCheck) -> int:
+    """Returns the weight of the parts of a check that are usually short, but have no limit of their own."""
+    total = len(check.name) + len(check.type) + len(check.status)
+    if check.definition != _NO_DEFINITION:
+        size = size_of(check.definition, ITEMS_MAX)  # more values fill a step anyway
+        total += size.chars + size.values * _PAIR_BYTES
+    return total
+
+
+def _maps_bytes(row: CheckServiceNode) -> int:
+    """Returns the weight of the metadata and the tagged addresses of an instance and its node."""
+    meta, addresses = row.node.meta or (), row.node.tagged_addresses or ()
+    maps = meta, addresses, row.service.meta, row.service.tagged_addresses
+    return packed_bytes(maps) + (len(meta) + len(addresses)) * _PAIR_BYTES
+
+
 def instance_bytes(row: CheckServiceNode) -> int:
     """Returns the weight of an instance with its checks."""
     service, proxy, found = row.service, row.service.proxy, row.checks or ()
     if len(found) > _WEIGHED_MAX:
         return HEAVY
     total = repeated_bytes(service) * (len(found) + 1)
+    total += _maps_bytes(row)
     for check in found:
-        total += len(check.output) + len(check.notes)
+        total += len(check.output) + len(check.notes) + _unusual_bytes(check)
+        if total > _WEIGHED_BYTES_MAX:
+            return HEAVY
     has_settings = proxy.upstreams or proxy.config or proxy.expose.paths
     if (
         has_settings
