@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from heapq import merge
+from itertools import groupby
+from operator import itemgetter
 
 from proconsul.domain import catalog
 from proconsul.domain.base import GoStruct
@@ -48,8 +51,20 @@ def summarised(
             in_mesh |= key in sidecars or row.service.connect.native or bool(row.service.kind)
             yield
         kind = group[0].service.kind
-        rows[name] = ServiceRow(name, kind, in_mesh, (*sorted(tags),), {datacenter: (*counts,)})
+        rows[name] = ServiceRow(
+            name, kind, in_mesh, (yield from _sorted(tags)), {datacenter: (*counts,)}
+        )
     return rows
+
+
+def _sorted(tags: set[str]) -> Steps[tuple[str, ...]]:
+    """Sorts and empties the set. Merely copying or freeing 300,000 tags takes a whole step."""
+    listed = yield from mapped(tags, str)
+    tags.clear()
+    yield
+    listed = yield from ordered(listed)
+    yield
+    return tuple(listed)
 
 
 def differ(old: Mapping[str, ServiceRow], new: Mapping[str, ServiceRow]) -> Steps[bool]:
@@ -64,8 +79,15 @@ def merged(datacenters: Sequence[Mapping[str, ServiceRow]]) -> Steps[list[Servic
     for services in datacenters:
         for name, row in services.items():
             if (known := rows.setdefault(name, row)) is not row:
-                tags = tuple(sorted({*known.tags, *row.tags}))
+                tags = yield from _united(known.tags, row.tags)
                 in_mesh, instances = known.in_mesh or row.in_mesh, known.instances | row.instances
                 rows[name] = ServiceRow(name, known.kind, in_mesh, tags, instances)
             yield
     return (yield from ordered(list(rows.values()), lambda row: row.name))
+
+
+def _united(left: tuple[str, ...], right: tuple[str, ...]) -> Steps[tuple[str, ...]]:
+    """Merges two sorted lists of tags, without duplicates. Each instance may add a thousand tags."""
+    if left == right:
+        return left
+    return tuple((yield from mapped(groupby(merge(left, right)), itemgetter(0))))

@@ -13,6 +13,7 @@ from typing import Any
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from proconsul.domain.bounds import ITEMS_MAX
 from proconsul.domain.catalog import (
     CONNECT_PROXY,
     CheckServiceNode,
@@ -33,12 +34,12 @@ from proconsul.drivers.loading import load
 from proconsul.interfaces.http import catalog_rows, views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.long_json import Rows, trees
+from proconsul.interfaces.http.long_json import HEAVY, Rows, packed_bytes, trees
 from proconsul.interfaces.http.options import query_options, wait_options
 from proconsul.interfaces.http.query import Ask
 from proconsul.rpc.blocking import BlockingLimits, wait_s
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
+from proconsul.util.steps import Steps, ordered
 
 EXTERNAL_SOURCE = "external-source"
 """The key of an instance's metadata that tells from which system it was synchronised."""
@@ -90,7 +91,13 @@ async def services_everywhere(api: HttpApi, ask: Ask) -> Response:
     # The token may have lost rights during the wait.
     if (present := await api.agent.access.authorizer(token)) is not authorizer:
         listing = await api.agent.service_lists.get(token, present, 0, 0)
-    tree = {"Datacenters": listing.datacenters, "Services": Rows(listing.services, list)}
+    rows = Rows(
+        listing.services,
+        list,
+        weigh=lambda row: HEAVY if len(row.tags) > ITEMS_MAX else packed_bytes(row),
+        split=lambda row: views.plain(row, tags=Rows(row.tags, list, weigh=len)),
+    )
+    tree = {"Datacenters": listing.datacenters, "Services": rows}
     return await api.long_json(ask, tree, b"X-Consul-Index: %d\r\n" % listing.version)
 
 
@@ -113,7 +120,7 @@ def _behind_gateway(
 ) -> Steps[Rows[dict[str, Any]]]:
     summaries: dict[str, _Summary] = {}
     instances: list[CheckServiceNode] = []
-    for at, row in enumerate(dump, 1):
+    for row in dump:
         if (behind := row.gateway_service) is not None:
             summary = summaries.setdefault(behind.service.name, _Summary())
             summary.addresses.update(dict.fromkeys(_addresses(api, behind, datacenter)))
@@ -121,8 +128,7 @@ def _behind_gateway(
             instances.append(
                 CheckServiceNode(node=row.node, service=row.service, checks=row.checks)
             )
-        if at % ROWS_PER_STEP == 0:
-            yield
+        yield  # a row may have a thousand hosts
     return (yield from _summarised(instances, summaries))
 
 
