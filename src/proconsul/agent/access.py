@@ -6,7 +6,8 @@ service from changing another service on the same machine.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from typing import TypeVar
 
 from proconsul.agent.services.local import LocalState
 from proconsul.agent.tokens import AgentTokens
@@ -20,9 +21,13 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.definitions import CheckType
 from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.drivers.turns import Turns
 from proconsul.server.acl.resolver import ENTRIES_MAX, ROOTS, RootDeniedError, TokenResolver
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
+from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
+
+T = TypeVar("T")
 
 TOKEN_CHARS_MAX = 1024
 """Far more than a UUID has. The limit exists because agents also cache tokens that do not exist."""
@@ -32,9 +37,15 @@ class Access:
     """Rights on one agent."""
 
     def __init__(
-        self, node: str, resolver: TokenResolver, tokens: AgentTokens, local: LocalState
+        self,
+        node: str,
+        resolver: TokenResolver,
+        tokens: AgentTokens,
+        local: LocalState,
+        turns: Turns,
     ) -> None:
         self._node, self._resolver, self._tokens, self._local = node, resolver, tokens, local
+        self._turns = turns
         self._master = agent_master(node)
         self._valid: set[str] = set()
 
@@ -120,14 +131,15 @@ class Access:
     async def services(self, token: str) -> dict[str, NodeService]:
         """The services of this agent that the caller may read, by ID."""
         authorizer = await self.authorizer(token)
-        found = self._local.services().items()
-        return {id_: service for id_, service in found if authorizer.service_read(service.service)}
+        return await self._turns.run(
+            _kept(self._local.services(), lambda service: authorizer.service_read(service.service))
+        )
 
     async def services_named(self, token: str, name: str) -> list[NodeService]:
         """All instances of a service on this agent, sorted by ID."""
         _require((await self.authorizer(token)).service_read(name))
-        found = sorted(self._local.services().items())
-        return [service for _, service in found if service.service == name]
+        found = [service for service in self._local.services().values() if service.service == name]
+        return await self._turns.run(ordered(found, lambda service: service.id))
 
     async def reads_node(self, token: str) -> bool:
         """Returns True if the caller may read this node and its own checks."""
@@ -137,11 +149,11 @@ class Access:
         """The checks of this agent that the caller may read, by ID."""
         authorizer = await self.authorizer(token)
         reads_node = authorizer.node_read(self._node)
-        return {
-            id_: check
-            for id_, check in self._local.checks().items()
-            if (authorizer.service_read(check.service_name) if check.service_name else reads_node)
-        }
+
+        def is_visible(check: HealthCheck) -> bool:
+            return authorizer.service_read(check.service_name) if check.service_name else reads_node
+
+        return await self._turns.run(_kept(self._local.checks(), is_visible))
 
     # -- registrations ---------------------------------------------------------------------
 
@@ -251,6 +263,17 @@ class Access:
             )
         if not service and not authorizer.node_write(self._node):
             raise _missing("node", self._node)
+
+
+def _kept(rows: dict[str, T], wanted: Callable[[T], bool]) -> Steps[dict[str, T]]:
+    """Returns the rows that are `wanted`, in steps. An agent may have 30,000."""
+    kept = {}
+    for count, (row_id, row) in enumerate(rows.items(), 1):
+        if wanted(row):
+            kept[row_id] = row
+        if count % ROWS_PER_STEP == 0:
+            yield
+    return kept
 
 
 def _require(allowed: bool) -> None:

@@ -107,7 +107,7 @@ class Agent:
         self.local = LocalState(
             node, settings.check_update_interval_s, discard_output=settings.discard_check_output
         )
-        self.access = Access(node, core.acl, tokens, self.local)
+        self.access = Access(node, core.acl, tokens, self.local, self.turns)
         self.anti_entropy = AntiEntropy(
             NodeIdentity.of(settings),
             self.local,

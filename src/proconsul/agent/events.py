@@ -20,6 +20,7 @@ from proconsul.domain.catalog import NodeService
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import USER_EVENT_PREFIX
 from proconsul.domain.regexps.regexps import (
+    SMALL_EFFORT_MAX,
     SMALL_PROGRAM_MAX,
     RegexpError,
     matching_in_steps,
@@ -195,5 +196,16 @@ class UserEvents:
         services = [service for service in services if service.service in names]
         if not event.tag_filter:
             return bool(services)
-        tags = {tag for service in services for tag in service.tags or ()}
+        tags = yield from _tags_of(services)
         return bool((yield from matching_in_steps(event.tag_filter, tags)))
+
+
+def _tags_of(services: Iterable[NodeService]) -> Steps[set[str]]:
+    """Returns the tags of the services. It stops once there are too many for any filter to be applied."""
+    tags: set[str] = set()
+    for service in services:
+        tags.update(service.tags or ())
+        if len(tags) > SMALL_EFFORT_MAX:  # each text costs at least one unit
+            break
+        yield
+    return tags

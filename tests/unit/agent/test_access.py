@@ -79,7 +79,7 @@ def world(*, enabled: bool = True) -> Access:
             time.monotonic, time.time_ns, Metrics(), Turns(),
         ),
     )  # fmt: skip
-    return Access("me", resolver, tokens, local)
+    return Access("me", resolver, tokens, local, Turns())
 
 
 def service(name: str, **fields: Any) -> c.NodeService:

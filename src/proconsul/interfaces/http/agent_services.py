@@ -6,7 +6,7 @@ import hashlib
 import logging
 import time
 from operator import attrgetter
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
@@ -42,12 +42,15 @@ from proconsul.interfaces.http.catalog_rows import instance_bytes
 from proconsul.interfaces.http.errors import HttpError, bad_request, undecodable
 from proconsul.interfaces.http.long_json import Rows, each, each_by_name, trees
 from proconsul.interfaces.http.query import Ask
-from proconsul.util.steps import Steps, mapped
+from proconsul.util.steps import Steps, mapped, ordered
 
 log = logging.getLogger("proconsul.http")
 T = TypeVar("T", bound=GoStruct)
 
 HASH_WAIT_S_MAX = 10 * 60.0
+_CHECKS_PER_STEP = 256
+_WORST_FIRST = ("", "maintenance", CRITICAL, WARNING, PASSING)
+"""The results of `aggregated_status`."""
 
 
 async def services(api: HttpApi, ask: Ask) -> Response:
@@ -227,11 +230,11 @@ async def health_by_id(api: HttpApi, ask: Ask) -> Response:
             return Response(404, b"", _reason_head(reason) + JSON_HEAD)
         missing = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
         return api.json(ask, missing, _reason_head(reason), 404)
-    instance = _instance(api, found, await _node_checks(api, ask))
-    code, status = _health(instance)
+    health = await api.agent.turns.run(_health(api, found, await _node_checks(api, ask)))
+    code, status = health.code, health.status
     if _wants_text(ask):
         return _status_text(code, status)
-    return await api.long_json(ask, _health_view(instance), _reason_head(status), code)
+    return await api.long_json(ask, _health_view(health), _reason_head(status), code)
 
 
 async def health_by_name(api: HttpApi, ask: Ask) -> Response:
@@ -240,22 +243,22 @@ async def health_by_name(api: HttpApi, ask: Ask) -> Response:
         raise HttpError(500, "Bad request: Missing service Name")
     named = await api.agent.access.services_named(api.token(ask), ask.rest)
     node_checks = await _node_checks(api, ask)
-    instances: list[CheckServiceNode] = []
+    instances: list[_Health] = []
 
     def worst() -> Steps[tuple[int, str]]:
         code, status = 404, f"ServiceName {ask.rest} Not Found"
         for found in named:
-            instances.append(_instance(api, found, node_checks))
-            instance_code, instance_status = _health(instances[-1])
-            if code == 404 or instance_code > code:
-                code, status = instance_code, instance_status
+            health = yield from _health(api, found, node_checks)
+            instances.append(health)
+            if code == 404 or health.code > code:
+                code, status = health.code, health.status
             yield
         return code, status
 
     code, status = await api.agent.turns.run(worst())
     if _wants_text(ask):
         return _status_text(code, status)
-    rows = trees(instances, _health_view, instance_bytes)
+    rows = trees(instances, _health_view, lambda health: instance_bytes(health.instance))
     return await api.long_json(ask, rows, _reason_head(status), code)
 
 
@@ -269,22 +272,32 @@ async def _node_checks(api: HttpApi, ask: Ask) -> list[HealthCheck]:
     )
 
 
-def _instance(api: HttpApi, found: NodeService, node_checks: list[HealthCheck]) -> CheckServiceNode:
-    checks = sorted(node_checks + api.agent.local.checks_of(found.id), key=attrgetter("check_id"))
-    return CheckServiceNode(service=found, checks=checks)
+class _Health(NamedTuple):
+    """An instance with its checks, its state, and the status code for that state."""
+
+    instance: CheckServiceNode
+    status: str
+    code: int
 
 
-def _health(instance: CheckServiceNode) -> tuple[int, str]:
-    """Returns the status code for an instance, and its state."""
-    status = aggregated_status([(check.check_id, check.status) for check in instance.checks or ()])
-    return {WARNING: 429, PASSING: 200}.get(status, 503), status
+def _health(api: HttpApi, found: NodeService, node_checks: list[HealthCheck]) -> Steps[_Health]:
+    checks = node_checks + api.agent.local.checks_of(found.id)
+    checks = yield from ordered(checks, attrgetter("check_id"))
+    states = set()
+    for at in range(0, len(checks), _CHECKS_PER_STEP):
+        part = checks[at : at + _CHECKS_PER_STEP]
+        states.add(aggregated_status([(check.check_id, check.status) for check in part]))
+        yield
+    status = min(states, key=_WORST_FIRST.index, default=PASSING)
+    code = {WARNING: 429, PASSING: 200}.get(status, 503)
+    return _Health(CheckServiceNode(service=found, checks=checks), status, code)
 
 
-def _health_view(instance: CheckServiceNode) -> dict[str, object]:
+def _health_view(health: _Health) -> dict[str, object]:
     return {
-        "AggregatedStatus": _health(instance)[1],
-        "Service": views.agent_service(instance.service),
-        "Checks": Rows(instance.checks or (), each(views.agent_health_check)),
+        "AggregatedStatus": health.status,
+        "Service": views.agent_service(health.instance.service),
+        "Checks": Rows(health.instance.checks or (), each(views.agent_health_check)),
     }
 
 
