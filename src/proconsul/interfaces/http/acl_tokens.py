@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 from msgspec.structs import replace
@@ -98,28 +99,43 @@ async def _read_expanded(api: HttpApi, ask: Ask, accessor: str) -> Response:
     if out.token is None:
         return found_or_403(api, ask, None, views.token, out)
     options |= {"min_query_index": 0}
-    roles: list[t.ACLRole] = []
-    for link in out.token.roles or ():
-        wanted = r.ACLRoleGetRequest(role_id=link.id, **options)
-        if role := (await asked(api, "ACL.RoleRead", wanted)).role:
-            roles.append(role)
-    policies: dict[str, t.ACLPolicy] = {}
-    for link in (
-        *(out.token.policies or ()),
-        *(policy_link for role in roles for policy_link in role.policies or ()),
-    ):
-        if link.id not in policies:
-            needed = r.ACLPolicyGetRequest(policy_id=link.id, **options)
-            if policy := (await asked(api, "ACL.PolicyRead", needed)).policy:
-                policies[link.id] = policy
+    roles = await _linked_roles(api, out.token, options)
+    policies = await _linked_policies(api, [out.token, *roles], options)
     view = views.token(out.token) | {
-        "ExpandedPolicies": [views.policy(row) for row in policies.values()],
-        "ExpandedRoles": [views.role(row) for row in roles],
+        "ExpandedPolicies": Rows(policies, each(views.policy)),
+        "ExpandedRoles": Rows(roles, each(views.role)),
         "AgentACLDefaultPolicy": "allow" if api.config.default_policy_allows else "deny",
         "AgentACLDownPolicy": api.config.down_policy,
         "ResolvedByAgent": api.config.node_name,
     }
-    return api.json(ask, view, api.meta(out))
+    return await api.long_json(ask, view, api.meta(out))
+
+
+async def _linked_roles(api: HttpApi, row: t.ACLToken, options: dict[str, Any]) -> list[t.ACLRole]:
+    roles = []
+    for link in row.roles or ():
+        wanted = r.ACLRoleGetRequest(role_id=link.id, **options)
+        if role := (await asked(api, "ACL.RoleRead", wanted)).role:
+            roles.append(role)
+        await asyncio.sleep(0)  # a server answers its own agent without a pause
+    return roles
+
+
+async def _linked_policies(
+    api: HttpApi, owners: list[t.ACLToken | t.ACLRole], options: dict[str, Any]
+) -> list[t.ACLPolicy]:
+    """Returns each policy of the owners once, in the order of their links."""
+    policies, seen = [], set[str]()
+    for owner in owners:
+        for link in owner.policies or ():
+            if link.id not in seen:
+                seen.add(link.id)
+                wanted = r.ACLPolicyGetRequest(policy_id=link.id, **options)
+                if policy := (await asked(api, "ACL.PolicyRead", wanted)).policy:
+                    policies.append(policy)
+                await asyncio.sleep(0)
+        await asyncio.sleep(0)
+    return policies
 
 
 async def _set_token(api: HttpApi, ask: Ask, row: t.ACLToken, *, create: bool) -> Response:
