@@ -36,6 +36,7 @@ from bench.hold.http_reads import HTTP_READS
 from bench.hold.http_writes import HTTP_WRITES
 from bench.hold.large_commands import LARGE_COMMANDS
 from bench.hold.large_rights import LARGE_RIGHTS
+from bench.hold.large_views import LARGE_VIEWS
 from bench.hold.many_connections import MANY_CONNECTIONS
 from bench.hold.rpc_calls import RPC_CALLS
 from bench.hold.rpc_endpoints import RPC_ENDPOINTS
@@ -58,7 +59,8 @@ answers: what the hostile client got. It may be refused, and gets 404 for keys t
 SCENARIOS = (
     *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *RPC_ENDPOINTS, *DNS_QUESTIONS,
     *LARGE_COMMANDS, *AGENT_REQUESTS, *TLS_HANDSHAKES, *XDS_REQUESTS, *HOSTILE_PEERS, *GOSSIP_MESSAGES,
-    *CROWDS, *LARGE_RIGHTS, *HELD_MEMORY, *MANY_CONNECTIONS, *SMALL_REQUESTS, *INVENTED_MEMBERS,
+    *CROWDS, *LARGE_RIGHTS, *LARGE_VIEWS, *HELD_MEMORY, *MANY_CONNECTIONS, *SMALL_REQUESTS,
+    *INVENTED_MEMBERS,
 )  # fmt: skip
 
 
