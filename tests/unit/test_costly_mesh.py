@@ -13,6 +13,7 @@ from envoy.config.route.v3.route_pb2 import RouteConfiguration
 
 from proconsul.domain import catalog
 from proconsul.domain.bounds import excess_in_entry, excess_in_service
+from proconsul.domain.catalog import CheckServiceNode, HealthCheck, Node, NodeService
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.normal import normalize
 from proconsul.domain.config_entries.validation import (
@@ -29,8 +30,9 @@ from proconsul.envoy import tls
 from proconsul.envoy.assembly import Assembly
 from proconsul.envoy.encoding import RESOURCE_BYTES_MAX, encoded, spliced
 from proconsul.envoy.endpoints import Endpoint
-from proconsul.envoy.listeners import Bind
+from proconsul.envoy.listeners import Bind, gateway_listeners
 from proconsul.envoy.rbac import Access, allowed_identities, rules
+from proconsul.envoy.registrations import endpoints_of
 from proconsul.envoy.resources import LISTENER, ROUTE, Resource, ResourceSet, large_resource
 from proconsul.envoy.sidecar import SidecarSnapshot, sidecar_resources
 from proconsul.envoy.terminating_gateway import (
@@ -195,3 +197,14 @@ def test_a_gateway_leaves_out_its_largest_service_and_keeps_the_others() -> None
     assembly = Assembly()
     assert finished(assembly.fitting(pieces)) == [b"a", b"w"]
     assert assembly.finish().problems[0].startswith("huge is left out")
+
+
+def test_a_gateway_cannot_repeat_large_chains_for_many_addresses() -> None:
+    binds = [Bind(f"b{port}", "10.0.0.1", port) for port in range(1, 100)]
+    with pytest.raises(ValueError, match="bind fewer addresses"):
+        next(gateway_listeners(binds, "terminating_gateway", [bytes(1 << 20)]))
+
+
+def test_an_instance_with_many_checks_is_a_step_of_its_own() -> None:
+    row = CheckServiceNode(Node(address="10.0.0.1"), NodeService(), [HealthCheck()] * 1000)
+    assert sum(1 for _ in endpoints_of([row] * 10, wan=False)) == 10

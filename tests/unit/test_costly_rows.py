@@ -11,6 +11,7 @@ from proconsul.domain import catalog as c
 from proconsul.domain.acl.names import Names
 from proconsul.domain.answer_steps import encode_steps
 from proconsul.domain.base import encode
+from proconsul.domain.bounds import excess_in_node
 from proconsul.domain.config_entries import kinds
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.kv import KV_GET_TREE, DirEntry
@@ -20,7 +21,7 @@ from proconsul.server.reads import RequestError
 from proconsul.state import catalog, gateways, txn
 from proconsul.state.store import Store
 from proconsul.state.transaction import Transaction
-from proconsul.util.steps import Steps, finished, ordered_texts
+from proconsul.util.steps import SORTED_AT_ONCE, Steps, finished, ordered, ordered_texts
 
 
 def _counted(steps: Steps[Any]) -> tuple[int, Any]:
@@ -197,3 +198,23 @@ def _get_check(node: str) -> TxnOp:
 def test_huge_names_that_are_not_ascii_are_not_looked_up(method: str, body: object) -> None:
     with pytest.raises(RequestError, match="not ASCII"):
         filled().call(method, body, may(""))
+
+
+def test_an_order_that_misleads_the_sample_is_still_sorted_in_short_steps() -> None:
+    rows, keys_read = list(range(10_000, 0, -1)), list[int]()
+    rows[::64] = [-1] * len(rows[::64])
+
+    def key(row: int) -> int:
+        keys_read.append(row)
+        return row
+
+    most, steps = 0, ordered(rows, key)
+    for _ in steps:
+        most = max(most, len(keys_read))
+        keys_read.clear()
+    assert most <= 2 * SORTED_AT_ONCE
+    assert finished(ordered(rows)) == sorted(rows)
+
+
+def test_the_datacenter_of_a_node_is_limited_like_its_name() -> None:
+    assert "Datacenter" in (excess_in_node(c.Node(node="n", datacenter="d" * 2000)) or "")

@@ -96,9 +96,10 @@ def excess_in_node(node: c.Node, meta_field: str = "Meta") -> str | None:
     ):
         return too_many
     texts = (*meta, *meta.values(), *addresses, *addresses.values())
-    if len(texts) + len(node.node) + len(node.address) + sum(map(len, texts)) <= _WITHIN_ALL_LIMITS:
+    names = len(node.node) + len(node.address) + len(node.datacenter)
+    if len(texts) + names + sum(map(len, texts)) <= _WITHIN_ALL_LIMITS:
         return None
-    return long_name(Node=node.node, Address=node.address) or too_long(
+    return long_name(Node=node.node, Address=node.address, Datacenter=node.datacenter) or too_long(
         f"{meta_field} and TaggedAddresses", sum(map(len, texts))
     )
 

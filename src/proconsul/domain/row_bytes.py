@@ -9,7 +9,12 @@ from itertools import chain
 
 from msgspec.structs import astuple
 
-from proconsul.domain.catalog import CheckServiceNode, HealthCheck, HealthCheckDefinition, NodeService
+from proconsul.domain.catalog import (
+    CheckServiceNode,
+    HealthCheck,
+    HealthCheckDefinition,
+    NodeService,
+)
 
 _ROW_BYTES, _TAG_BYTES = 256, 16
 """The bytes that a row and a tag count in addition to their texts."""

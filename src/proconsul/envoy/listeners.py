@@ -23,6 +23,8 @@ from proconsul.envoy.names import entry_cluster, stat_prefix
 from proconsul.envoy.resources import large_resource, packed
 from proconsul.util.address import is_ip
 
+REPEATED_BYTES_MAX = 16 << 20
+"""The limit for the filter chains that the further addresses of a gateway repeat."""
 SERVICE_ATTEMPTS_MAX = 4
 FAILOVER_ATTEMPTS_MAX = 8
 """Attempts go to a dead target until Envoy's main thread has ejected it, and that thread may be busy."""
@@ -85,6 +87,11 @@ def _inspection() -> bytes:
 def gateway_listeners(binds: Iterable[Bind], kind: str, chains: Sequence[bytes]) -> Part:
     """Yields one listener for each address. They close connections for names that no chain has."""
     by_address = {(bind.host, bind.port): bind for bind in sorted(binds, reverse=True)}
+    if (len(by_address) - 1) * sum(map(len, chains)) > REPEATED_BYTES_MAX:
+        raise ValueError(
+            f"each of {len(by_address)} addresses repeats all filter chains, which makes more than "
+            f"{REPEATED_BYTES_MAX >> 20} MiB, so bind fewer addresses"
+        )
     for bind in sorted(by_address.values()):
         listener = inspecting_listener(bind)
         listener.stat_prefix = f"{kind}.{bind.name}"

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Generator, Iterable, Sequence
-from heapq import heappop, heappush
+from heapq import heappop, heappush, merge
 from itertools import islice
 from typing import Any, TypeAlias, TypeVar
 
@@ -151,10 +151,23 @@ def ordered(rows: list[T], key: Callable[[T], Any] = lambda row: row) -> Steps[l
         yield
     result: list[T] = untracked([])
     for bucket in buckets:
-        bucket.sort(key=key)
-        result += bucket
+        if (
+            len(bucket) > 2 * SORTED_AT_ONCE
+        ):  # a client can choose an order that misleads the sample
+            result += yield from _merge_sorted(bucket, key)
+        else:
+            result += sorted(bucket, key=key)
         yield
     return result
+
+
+def _merge_sorted(rows: list[T], key: Callable[[T], Any]) -> Steps[list[T]]:
+    """Sorts more slowly than `ordered`, but in short steps for any order of the rows."""
+    runs = []
+    for first in range(0, len(rows), SORTED_AT_ONCE):
+        runs.append(untracked(sorted(rows[first : first + SORTED_AT_ONCE], key=key)))
+        yield
+    return (yield from mapped(merge(*runs, key=key), lambda row: row))
 
 
 def ordered_texts(texts: list[str]) -> Steps[list[str]]:
