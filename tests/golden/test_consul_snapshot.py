@@ -18,15 +18,16 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog import NodeInfo, RegisterRequest
 from proconsul.domain.connect import CAConfiguration, CARoot
 from proconsul.domain.coordinate import NodeCoordinate
-from proconsul.domain.federation import FederationStateRequest
+from proconsul.domain.federation import FederationState, FederationStateRequest
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
 from proconsul.interfaces.http import views
+from proconsul.interfaces.http.federation import state_tree
 from proconsul.interfaces.http.kv import entries_view
-from proconsul.interfaces.http.long_json import each
+from proconsul.interfaces.http.long_json import each, long_json
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
 from proconsul.util.steps import finished
@@ -122,7 +123,7 @@ def _answer(store: Store, path: str) -> tuple[int, object]:
             finished(catalog.check_service_nodes(name)),
             views.check_service_nodes,
         ),
-        "internal/federation-states": lambda: (store.federation.all(), views.federation_states),
+        "internal/federation-states": lambda: (store.federation.all(), _each(_federation_state)),
         "internal/ui": lambda: (finished(catalog.node_dump()), _each(_node_with_all)),
         "kv/?recurse": lambda: (finished(store.kv.entries("")), entries_view),
         "kv/?keys": lambda: (finished(store.kv.keys("")), list),
@@ -150,6 +151,10 @@ def _answer(store: Store, path: str) -> tuple[int, object]:
         return _node_answer(store, name, listed=group == "catalog/node-services")
     (index, rows, _), view = many[group]()
     return index, view(rows)
+
+
+def _federation_state(row: FederationState) -> object:
+    return json.loads(b"".join(finished(long_json(state_tree(row)))))
 
 
 def _node_with_all(one: NodeInfo) -> dict[str, Any]:

@@ -39,7 +39,7 @@ def state(api: HttpApi, ask: Ask) -> Answer:
         if out.state is None:
             return Response(404)
         view = {
-            "State": _tree(out.state),
+            "State": state_tree(out.state),
             "Index": out.index,
             "LastContact": out.last_contact_ns,
             "KnownLeader": out.known_leader,
@@ -50,7 +50,7 @@ def state(api: HttpApi, ask: Ask) -> Answer:
     return api.query("FederationState.Get", request, render, heed_max_stale=False)
 
 
-def _tree(row: FederationState) -> dict[str, Any]:
+def state_tree(row: FederationState) -> dict[str, Any]:
     """Returns the mesh gateways of one datacenter."""
     tree: dict[str, Any] = {"Datacenter": row.datacenter}
     if row.mesh_gateways:
@@ -72,7 +72,9 @@ def states(api: HttpApi, ask: Ask) -> Answer:
 
     def render(out: IndexedFederationStates) -> Answer:
         rows = trees(
-            out.states or [], _tree, lambda row: catalog_rows.instances_bytes(row.mesh_gateways)
+            out.states or [],
+            state_tree,
+            lambda row: catalog_rows.instances_bytes(row.mesh_gateways),
         )
         return api.shared_rows(ask, out, rows, api.meta(out))
 
