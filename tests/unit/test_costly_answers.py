@@ -62,7 +62,7 @@ TRANSACTION: Any = SimpleNamespace(results=[RESULT] * 5, errors=None)
         catalog_rows.instances([INSTANCE] * 5),
         catalog_rows.service_nodes([c.ServiceNode(service_proxy=PROXY.proxy)] * 5),
         txn._view(TRANSACTION),
-        federation._tree(FederationState(mesh_gateways=[INSTANCE] * 5)),
+        federation.state_tree(FederationState(mesh_gateways=[INSTANCE] * 5)),
         free_form_tree({"b": [NESTED] * 5, "a": 1.0}),
     ],
 )

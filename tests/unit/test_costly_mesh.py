@@ -188,7 +188,9 @@ def test_many_subsets_behind_a_gateway_have_one_chain_each() -> None:
     service = ExternalService(GatewayService(), LEAF, "tcp", _allowing(20), subsets)
     snapshot = TerminatingGatewaySnapshot("dc1", TRUST, (BIND,), (service,))
     resources = finished(terminating_gateway_resources(snapshot, Assembly()))
-    assert not resources.problems
+    assert [text.partition(" is left out")[0] for text in resources.problems] == [
+        "the filter chain of each caller of web"
+    ]
     assert len(_listener(resources).filter_chains) == 300
 
 

@@ -47,9 +47,8 @@ class _Reader:
                 self.long_values += 1
                 if first in "[{":
                     return (yield from self._list() if self.takes("[") else self._map())
-            self._read(
-                unparsed
-            )  # doubles the text, so that a long string is parsed only a few times
+            # This doubles the text, so that a long string is parsed only a few times.
+            self._read(unparsed)
         return found[0]
 
     def _list(self) -> Steps[list[Any]]:

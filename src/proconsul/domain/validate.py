@@ -30,7 +30,8 @@ _PORT_MAX = 65535
 _PROBLEMS_MAX = 16
 """How many wrong upstreams or paths an error names."""
 _QUOTED_CHARS_MAX = 64 * 1024
-"""How much of a wrong key or value an error quotes. Logs show far less, so they never show this cut."""
+"""The most characters of a wrong key or value that an error quotes. Logs cut errors much earlier, so this cut
+cannot expose a part of a secret there."""
 _UUID_LENGTH = 36
 _UUID_HYPHENS = (8, 13, 18, 23)
 _HEX_DIGITS = frozenset("0123456789abcdefABCDEF")

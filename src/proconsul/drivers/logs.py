@@ -27,7 +27,7 @@ _LEVELS = {"TRACE": TRACE, "DEBUG": 10, "INFO": 20, "WARN": 30, "ERR": 40, "ERRO
 _NAMES = {TRACE: "TRACE", 10: "DEBUG", 20: "INFO", 30: "WARN", 40: "ERROR", 50: "ERROR"}
 MONITOR_LINES_MAX = 512
 TAKEN_CHARS = 32 * 1024
-"""A monitor's reader gets about this much at once, since its backlog may have megabytes."""
+"""`Monitor.take` returns about this many characters, because the backlog may have megabytes."""
 LINES_MAX = 50
 LINE_CHARS_MAX = 8192
 REPEAT_S = 30.0

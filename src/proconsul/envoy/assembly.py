@@ -168,6 +168,6 @@ class Assembly:
 
     def finish(self) -> ResourceSet:
         """Returns everything that was added since the last call."""
-        resources = ResourceSet(self._by_type, tuple(self._problems))
+        resources = ResourceSet(self._by_type, tuple(dict.fromkeys(self._problems)))
         self._previous, self._parts, self._by_type, self._problems = self._parts, {}, {}, []
         return resources

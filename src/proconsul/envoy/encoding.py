@@ -85,6 +85,11 @@ def spliced_any(message: Any, **fields: Sequence[bytes]) -> Steps[bytes]:
     return (yield from spliced(wrapper, value=[value]))
 
 
+def field_head(message: Any, name: str, size: int) -> bytes:
+    """Returns the bytes that precede a value of `size` bytes in a field of `message`."""
+    return _tags(message.DESCRIPTOR, name)[0][2] + _varint(size)
+
+
 @cache
 def _tags(descriptor: Any, *names: str) -> list[tuple[int, str, bytes]]:
     """Returns the number, name and encoded tag of each field, in the order of their numbers."""

@@ -68,7 +68,7 @@ def add_inbound(assembly: Assembly, inbound: Inbound) -> Steps[list[bytes]]:
     """Returns the encoded filter chains of a service, and adds its routes if it speaks HTTP.
 
     The first chain enforces all intentions even without the others. If the rules cannot be built, all
-    callers are denied, because Envoy might otherwise keep earlier rules.
+    callers are denied, because Envoy keeps routes that are removed, and with them the earlier rules.
     """
     if chains := (yield from _add_chains(assembly, f"the access to {inbound.cluster}", inbound)):
         return chains
@@ -82,7 +82,10 @@ def _add_chains(assembly: Assembly, name: str, inbound: Inbound) -> Steps[list[b
     if found is None:
         return []
     key = (inbound.service, name)
-    return (yield from assembly.share(name, key, _chains, inbound, *found)) or []
+    chains = (yield from assembly.share(name, key, _chains, inbound, *found)) or []
+    if 0 < len(chains) < len(found[1]):
+        assembly.leave_out(f"the filter chain of each caller of {inbound.service}", TooLargeError())
+    return chains
 
 
 def connection_guard(access: Access) -> Steps[bytes]:

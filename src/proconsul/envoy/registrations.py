@@ -19,7 +19,7 @@ from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.settings import Settings
 from proconsul.util.address import is_ip
-from proconsul.util.steps import ROWS_PER_STEP, UNITS_PER_STEP, Steps, ordered
+from proconsul.util.steps import UNITS_PER_ROW, UNITS_PER_STEP, Steps, ordered
 
 ANY_ADDRESS = "0.0.0.0"  # an address to listen on, as in the reference
 
@@ -31,7 +31,7 @@ def endpoints_of(
     found, units = dict[Endpoint, None](), 0
     for node in nodes:
         found[endpoint_of(node, wan=wan, only_passing=only_passing)] = None
-        units += UNITS_PER_STEP // ROWS_PER_STEP + checks_cost(node)
+        units += UNITS_PER_ROW + checks_cost(node)
         if units >= UNITS_PER_STEP:
             units = 0
             yield

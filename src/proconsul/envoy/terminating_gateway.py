@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from proconsul.domain.gateways import GatewayService
 from proconsul.envoy import clusters, tls
 from proconsul.envoy.assembly import Assembly, Part
-from proconsul.envoy.encoding import RESOURCE_BYTES_MAX
+from proconsul.envoy.encoding import RESOURCE_BYTES_MAX, TooLargeError
 from proconsul.envoy.endpoints import Endpoint, Priority
 from proconsul.envoy.inbound import Inbound, add_inbound
 from proconsul.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
@@ -81,7 +81,7 @@ def terminating_gateway_resources(
 
 
 def _add_inbounds(assembly: Assembly, inbounds: Iterable[Inbound]) -> Steps[list[bytes]]:
-    """Returns the filter chains. If they are too large, callers lose the chains of their own first."""
+    """Returns the filter chains. If they are too large, the chains for single callers are dropped first."""
     every: dict[str, list[bytes]] = {}
     needed: dict[str, list[bytes]] = {}
     size = 0
@@ -90,7 +90,10 @@ def _add_inbounds(assembly: Assembly, inbounds: Iterable[Inbound]) -> Steps[list
         every.setdefault(inbound.service, []).extend(chains)
         needed.setdefault(inbound.service, []).extend(chains[:1])
         size += sum(map(len, chains))
-    return (yield from assembly.fitting(every if size <= RESOURCE_BYTES_MAX else needed))
+    if size <= RESOURCE_BYTES_MAX:
+        return (yield from assembly.fitting(every))
+    assembly.leave_out("the filter chain of each caller", TooLargeError())
+    return (yield from assembly.fitting(needed))
 
 
 def _cluster(name: str, service: ExternalService, subset: str, is_dns_logical: bool) -> Part:

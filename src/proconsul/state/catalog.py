@@ -238,7 +238,7 @@ def _tagged(service: NodeService) -> set[tuple[str, str]]:
 
 
 def _unlinking_effort(service: NodeService) -> int:
-    """Returns the microseconds for finding an instance's keys. Lowering is slow unless a text is ASCII."""
+    """Returns the microseconds needed to find an instance's keys. `str.lower` is fast only for ASCII."""
     tags = service.tags or ()
     return len(tags) + len(service.tagged_addresses or ()) + sum(map(len, tags)) // 32
 

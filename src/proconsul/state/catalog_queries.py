@@ -35,7 +35,7 @@ from proconsul.state.watch import Answer, Watch, WatchRegistry
 from proconsul.util.steps import (
     ROWS_PER_STEP,
     SORTED_AT_ONCE,
-    UNITS_PER_STEP,
+    UNITS_PER_ROW,
     Steps,
     chosen,
     chosen_by_cost,
@@ -55,7 +55,6 @@ _MERGED_WATCHES_MAX = 64
 
 TAGS_PER_ROW = 16
 """Tags that cost as much as an instance. A service's instances can have a million together."""
-_UNITS_PER_ROW = UNITS_PER_STEP // ROWS_PER_STEP
 
 
 def _any_name(_name: str) -> bool:
@@ -232,7 +231,7 @@ class CatalogQueries:
         found: dict[str, list[str]] = {}
         for name in (yield from ordered(list(unique))):
             found[name] = yield from ordered_texts(list(unique[name]))
-            seen += 1 + tags_cost(found[name][:SORTED_AT_ONCE]) // _UNITS_PER_ROW
+            seen += 1 + tags_cost(found[name][:SORTED_AT_ONCE]) // UNITS_PER_ROW
             if seen >= ROWS_PER_STEP:
                 seen = 0
                 yield

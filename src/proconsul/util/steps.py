@@ -31,6 +31,8 @@ SORTED_CHARS_MAX = 128
 """The longest texts that are sorted together. A comparison may have to read both texts to their ends."""
 UNITS_PER_STEP = 4000
 """The `Effort` of one step, a fraction of a millisecond."""
+UNITS_PER_ROW = UNITS_PER_STEP // ROWS_PER_STEP
+"""The `Effort` of an ordinary row."""
 
 
 class TooCostlyError(ProconsulError):
@@ -99,7 +101,7 @@ def chosen_by_cost(
     for row in rows:
         if wanted(row):
             kept.append(row)
-        units += UNITS_PER_STEP // ROWS_PER_STEP + cost(row)
+        units += UNITS_PER_ROW + cost(row)
         if units >= UNITS_PER_STEP:
             units = 0
             yield
@@ -151,9 +153,8 @@ def ordered(rows: list[T], key: Callable[[T], Any] = lambda row: row) -> Steps[l
         yield
     result: list[T] = untracked([])
     for bucket in buckets:
-        if (
-            len(bucket) > 2 * SORTED_AT_ONCE
-        ):  # a client can choose an order that misleads the sample
+        # A client can choose an order that misleads the sample.
+        if len(bucket) > 2 * SORTED_AT_ONCE:
             result += yield from _merge_sorted(bucket, key)
         else:
             result += sorted(bucket, key=key)
@@ -171,7 +172,7 @@ def _merge_sorted(rows: list[T], key: Callable[[T], Any]) -> Steps[list[T]]:
 
 
 def ordered_texts(texts: list[str]) -> Steps[list[str]]:
-    """Does the same as `ordered` for texts that may be long. Then each text is a step of a heapsort."""
+    """Returns `sorted(texts)`, in steps. If some are long, it uses a heapsort with a step for each text."""
     if len(texts) <= SORTED_AT_ONCE:
         if sum(map(len, texts)) <= SORTED_AT_ONCE * SORTED_CHARS_MAX:
             return sorted(texts)

@@ -22,7 +22,7 @@ FRAMES_MAX = 500
 NEW_STREAM_FRAMES = 50
 """A new stream costs as much time as this many other frames."""
 STREAMS_PER_FRAME = 512
-"""If a peer chooses colliding IDs, looking through this many streams costs as much time as a frame."""
+"""A lookup among this many streams costs as much time as a frame, if the peer chooses IDs that collide."""
 DATA_FRAMES = 8
 """A data frame costs as much time as this many other frames, because it wakes the reader of its stream."""
 

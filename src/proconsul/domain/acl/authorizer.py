@@ -38,7 +38,7 @@ class Authorizer(Protocol):
     def key_read(self, key: str) -> bool: ...
 
     def key_read_any(self, prefix: str) -> bool:
-        """Returns True if there are `key_scopes`, without listing them."""
+        """Returns True if any key below `prefix` may be readable."""
         ...
 
     def key_scopes(self, prefix: str) -> list[Scope]:

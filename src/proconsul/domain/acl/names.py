@@ -71,7 +71,7 @@ class Names:
         covering: list[str] = []
         for prefix in chain(prefixes, [None]):
             while covering and (prefix is None or not prefix.startswith(covering[-1])):
-                # No name comes after a prefix that is empty, or has only the last character.
+                # A prefix has no end if it is empty or consists only of the highest code point.
                 if stem := covering.pop().rstrip(chr(sys.maxunicode)):
                     outer = self._prefix[covering[-1]] if covering else NO_RULE
                     yield stem[:-1] + chr(ord(stem[-1]) + 1), outer
@@ -117,20 +117,23 @@ class Names:
         return first < len(self._unwritable) and self._unwritable[first].startswith(prefix)
 
     def has_scopes(self, prefix: str, *, default_allow: bool) -> bool:
-        """Returns True if `scopes` would return any. There may be thousands."""
-        if (self.longest_prefix(prefix) or default_allow * MAY_WRITE) >= MAY_READ:
+        """Returns True if any name below `prefix` may be readable, without listing thousands of scopes."""
+        if self._is_readable(prefix, default_allow):
             return True
         first = bisect_left(self._readable, prefix, key=lambda row: row[0].name)
         return first < len(self._readable) and self._readable[first][0].name.startswith(prefix)
 
     def scopes(self, prefix: str, *, default_allow: bool) -> list[Scope]:
         """Returns the parts below `prefix` that may be read, except names with stricter rules."""
-        if (self.longest_prefix(prefix) or default_allow * MAY_WRITE) >= MAY_READ:
+        if self._is_readable(prefix, default_allow):
             return [Scope(prefix, is_prefix=True)]
         rows, length = self._readable, len(prefix)
         start = bisect_left(rows, prefix, key=lambda row: row[0].name)
         end = bisect_left(rows, True, start, key=lambda row: not row[0].name.startswith(prefix))
         return [scope for scope, covered_from in rows[start:end] if covered_from < length]
+
+    def _is_readable(self, prefix: str, default_allow: bool) -> bool:
+        return (self.longest_prefix(prefix) or default_allow * MAY_WRITE) >= MAY_READ
 
     def any_from(self, wanted: int, *, default_allow: bool) -> bool:
         """Returns True if there may be a name that is allowed `wanted`."""

@@ -11,16 +11,14 @@ from proconsul.domain.row_bytes import checks_cost
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.util.errors import WireError
-from proconsul.util.steps import ROWS_PER_STEP, UNITS_PER_STEP, Steps, mapped
+from proconsul.util.steps import ROWS_PER_STEP, UNITS_PER_ROW, UNITS_PER_STEP, Steps, mapped
 from proconsul.wire import dns
 from proconsul.wire.dns import Name, Record
 
 _EITHER = frozenset({dns.SRV, dns.ANY, dns.NS, dns.TXT})
 _SRV = struct.Struct("!HHH")
 PRIORITY = 1
-_ROW_UNITS = UNITS_PER_STEP // ROWS_PER_STEP
-"""The cost of an ordinary instance, in the units of `Effort`."""
-_HOST_UNITS, _NAME_CHAR_UNITS = 8 * _ROW_UNITS, 2
+_HOST_UNITS, _NAME_CHAR_UNITS = 8 * UNITS_PER_ROW, 2
 """Names with escapes are parsed character by character."""
 
 
@@ -89,9 +87,9 @@ def instances_of(shape: Shape, rows: Iterable[CheckServiceNode]) -> Steps[list[I
 
 
 def _cost(shape: Shape, row: CheckServiceNode, instance: Instance | None) -> int:
-    """Returns what it took to make an instance, in the units of `Effort`."""
+    """Returns the cost of making an instance, in the units of `Effort`."""
     is_address = instance is not None and instance.alias is None
-    units = _ROW_UNITS if is_address else _HOST_UNITS
+    units = UNITS_PER_ROW if is_address else _HOST_UNITS
     if shape.qtype == dns.SRV:
         units += checks_cost(row) + len(row.node.meta or ())
         units += len(row.node.node) * _NAME_CHAR_UNITS

@@ -25,9 +25,8 @@ from proconsul.wire import dns
 
 STALE_NS = 5_000_000_000
 """Answers that are older than this are counted in a metric."""
-
-
 ALIASES_AT_ONCE = 4
+"""A question lets other clients go first after this many aliases."""
 
 
 class MustWait(Exception):

@@ -45,7 +45,7 @@ ELSEWHERE_S = 1.0
 NAMES_MAX = 100_000
 """The most names in one index. Further names are treated as missing."""
 _CHECKS_PER_NAME = 8
-"""So many checks of an instance count as one name in a step."""
+"""This many checks of an instance cost as much as one name."""
 
 
 class _Index(NamedTuple):

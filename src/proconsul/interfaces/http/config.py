@@ -68,26 +68,26 @@ def config(api: HttpApi, ask: Ask) -> Answer:
         if out.entry is None:
             wanted = f"{go_quote(kind)} / {go_quote(name)}"
             raise HttpError(404, f"Config entry not found for {wanted}", api.meta(out))
-        return api.shared_tree(ask, out, out.entry, tree(out.entry), api.meta(out))
+        return api.shared_tree(ask, out, out.entry, entry_tree(out.entry), api.meta(out))
 
     request = ConfigEntryQuery(kind=kind, name=name, **query_options(ask, api.config))
     return api.query("ConfigEntry.Get", request, render)
 
 
-def tree(value: Any) -> Any:
+def entry_tree(value: Any) -> Any:
     """Returns the JSON of an entry or of a part of it, with `Rows` for its lists and maps of structs."""
     if isinstance(value, Struct):
-        return view(value, tree)
+        return view(value, entry_tree)
     if isinstance(value, list) or (
         isinstance(value, dict) and isinstance(next(iter(value.values()), None), Struct)
     ):
-        return Rows(value, value_view, weigh=costly_bytes, split=tree)
+        return Rows(value, value_view, weigh=costly_bytes, split=entry_tree)
     return free_form_tree(value) if isinstance(value, dict) else value_view(value)
 
 
 def _list(api: HttpApi, ask: Ask, kind: str) -> Answer:
     def render(out: IndexedConfigEntries) -> Answer:
-        rows = Rows(out.entries, each(view), weigh=costly_bytes, split=tree)
+        rows = Rows(out.entries, each(view), weigh=costly_bytes, split=entry_tree)
         return api.shared_rows(ask, out, rows, api.meta(out))
 
     request = ConfigEntryQuery(kind=kind, **query_options(ask, api.config))

@@ -16,7 +16,7 @@ from proconsul.domain.golang.weak_decode import WeakDecodeError, kind_name, weak
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.drivers.http import Response
 from proconsul.interfaces.http.api import Answer, HttpApi
-from proconsul.interfaces.http.config import tree
+from proconsul.interfaces.http.config import entry_tree
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.long_json import LIGHT_BYTES, costly_bytes
 from proconsul.interfaces.http.options import query_options
@@ -64,7 +64,7 @@ def _read(api: HttpApi, ask: Ask, options: dict[str, Any]) -> Answer:
     def render(out: DiscoveryChainResponse) -> Answer:
         head = api.meta(out, request)
         if costly_bytes(out.chain) > LIGHT_BYTES:
-            return api.long_json(ask, {"Chain": tree(out.chain)}, head)
+            return api.long_json(ask, {"Chain": entry_tree(out.chain)}, head)
         if ask.request.method == "POST":
             return api.json(ask, _view(out.chain), head)
         return api.shared(ask, out, out.chain, _view, head)

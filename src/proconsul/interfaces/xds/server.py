@@ -13,7 +13,6 @@ from typing import Any
 
 import grpc
 import grpc.aio
-from envoy.service.discovery.v3 import discovery_pb2
 
 from proconsul.drivers.turns import BUSY, Turns
 from proconsul.interfaces.xds.ports import Certificate, Ports
@@ -106,7 +105,7 @@ class XdsServer:
         handler: Any = grpc.stream_stream_rpc_method_handler(
             self._serve,
             request_deserializer=None,  # by `request_steps`
-            response_serializer=discovery_pb2.DeltaDiscoveryResponse.SerializeToString,
+            response_serializer=None,  # streams write bytes
         )
         return grpc.method_handlers_generic_handler(SERVICE, {"DeltaAggregatedResources": handler})
 

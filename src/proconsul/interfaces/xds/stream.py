@@ -17,11 +17,14 @@ from typing import Any
 import grpc
 import grpc.aio
 from envoy.service.discovery.v3 import discovery_pb2
+from google.protobuf import any_pb2
 
+from proconsul.drivers.buffer import joined
 from proconsul.drivers.fair_slots import FairSlots
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.slices import in_slices
 from proconsul.drivers.turns import Turns, budget_s, client
+from proconsul.envoy.encoding import encoded, field_head
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.resources import ResourceSet
 from proconsul.interfaces.xds.requests import request_steps
@@ -237,7 +240,7 @@ class Stream:
                     self._proxy_id, len(response.resources), len(response.removed),
                     response.type_url,
                 )  # fmt: skip
-                await self._context.write(await in_slices(_message(response)))
+                await self._context.write(await joined(await in_slices(_message(response))))
             if (deadline := self._subscriptions.get_timer()) is None:
                 await self._wake.wait()
                 continue
@@ -252,14 +255,18 @@ class Stream:
         return ""
 
 
-def _message(response: Response) -> Steps[Any]:
+def _message(response: Response) -> Steps[list[bytes]]:
+    """Returns the encoded response in parts. The resources are not copied, since they may have megabytes."""
     message = discovery_pb2.DeltaDiscoveryResponse(
         type_url=response.type_url, nonce=response.nonce, removed_resources=response.removed
     )
-
+    parts, wrapper = [encoded(message)], any_pb2.Any(type_url=response.type_url)
+    typed = encoded(wrapper)
     for resource in response.resources:
-        entry = message.resources.add(name=resource.name, version=resource.version)
-        entry.resource.type_url = response.type_url
-        entry.resource.value = resource.body
-        yield  # one resource may have megabytes
-    return message
+        size = len(resource.body)
+        entry = discovery_pb2.Resource(name=resource.name, version=resource.version)
+        head = typed + field_head(wrapper, "value", size)
+        head = encoded(entry) + field_head(entry, "resource", len(head) + size) + head
+        parts += (field_head(message, "resources", len(head) + size) + head, resource.body)
+        yield
+    return parts

@@ -42,9 +42,8 @@ def nearest_first(
         return distance
 
     if len(rows) > ROWS_PER_STEP:
-        yield from mapped(
-            rows, distance_s
-        )  # `ordered` would compute a thousand of them in one step
+        # `ordered` would compute a thousand distances in one step.
+        yield from mapped(rows, distance_s)
     return (yield from ordered(rows, key=distance_s))
 
 
