@@ -100,5 +100,5 @@ class ServerCore:
         return [*agent_certificate(self.tls), *mesh_certificates(identity, connect)]
 
     async def federation_status(self) -> dict[str, Any]:
-        """Ask all datacenters how they are, for at most `federation.status.STATUS_S`."""
+        """Ask all datacenters how they are, for at most `STATUS_S`."""
         return await self.server.federation_port.report()

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import socket
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from proconsul.config.model import Telemetry
-from proconsul.drivers.metrics_push import MetricsPush, Style
 from proconsul.util.metric_names import MetricNames
 from proconsul.util.metrics import Metrics
+
+if TYPE_CHECKING:
+    from proconsul.drivers.metrics_push import MetricsPush
 
 _RECEIVERS = ("statsd_address", "dogstatsd_addr", "statsite_address")
 
@@ -28,6 +31,13 @@ def metric_names(telemetry: Telemetry) -> MetricNames:
 
 def pushes(telemetry: Telemetry, metrics: Metrics) -> dict[str, MetricsPush]:
     """The configured senders, by setting."""
+    if not any(getattr(telemetry, setting) for setting in _RECEIVERS):
+        return {}
+    from proconsul.drivers.metrics_push import (
+        MetricsPush,
+        Style,
+    )  # only agents that push pay its memory
+
     names = metric_names(telemetry)
     style = Style(names)
     # DogStatsD adds the host's name by itself.

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from proconsul.config import sockaddr, sockaddr_functions
+from proconsul.config import sockaddr
 from proconsul.config.errors import SettingError
 from proconsul.config.merge import Merged
 from proconsul.config.model import Addresses, ListenAddress, Ports
@@ -40,6 +40,10 @@ class AddressBuilder(Struct, frozen=True):
         return tuple(item for item in out if item)
 
     def _expand(self, key: str, text: str) -> str:
+        if "{{" not in text:
+            return text
+        from proconsul.config import sockaddr_functions  # it costs memory, and few agents need it
+
         try:
             return sockaddr_functions.expand(text, self.interfaces)
         except (ValueError, OSError) as error:

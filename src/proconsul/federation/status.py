@@ -59,10 +59,9 @@ from proconsul.federation.status_judge import Judge
 from proconsul.federation.status_probe import Outcome, Prober, TlsConnect
 from proconsul.federation.status_rows import replication_json, state_json, unusable_json
 from proconsul.rpc.dialer import Destination, Dialer
+from proconsul.util.defaults import STATUS_S
 from proconsul.util.steps import Steps, chosen, ordered
 
-STATUS_S = 8.0
-"""Time limit of a whole report."""
 SERVERS_MAX = 16
 GATEWAYS_MAX = 16
 """Limits for one datacenter in a report."""

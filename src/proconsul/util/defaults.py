@@ -61,3 +61,5 @@ RAFT_LEADER_LEASE_S = 0.5
 RAFT_SNAPSHOT_INTERVAL_S = 30.0
 RAFT_SNAPSHOT_THRESHOLD = 16384
 RAFT_TRAILING_LOGS = 10240
+STATUS_S = 8.0
+"""The time limit of a whole report about the federation."""

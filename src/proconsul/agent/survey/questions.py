@@ -16,8 +16,9 @@ from proconsul.domain.federation import CANNOT_REPORT, UNKNOWN_SERVER, ServerRep
 from proconsul.domain.operator import RaftServer
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.federation.reports import ServerDetails, Survey
-from proconsul.federation.status import SERVERS_MAX, STATUS_S
+from proconsul.federation.status import SERVERS_MAX
 from proconsul.federation.status_causes import is_denial
+from proconsul.util.defaults import STATUS_S
 from proconsul.util.errors import ProconsulError
 
 T = TypeVar("T")

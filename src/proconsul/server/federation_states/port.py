@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -20,21 +20,26 @@ from proconsul.domain.federation import (
 )
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.drivers.loading import load
 from proconsul.drivers.shared_result import SharedResult
 from proconsul.drivers.slices import in_slices
 from proconsul.drivers.tls_config import TlsContexts
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.replication import federation_state_replicator
 from proconsul.federation.replicator import ReplicationStatus
-from proconsul.federation.status import STATUS_S, WanServer, gather
-from proconsul.federation.status_probe import TlsConnect
 from proconsul.rpc.blocking import next_change
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
 from proconsul.server.routes import ServerRoutes
+from proconsul.util.defaults import STATUS_S
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, finished
+
+if TYPE_CHECKING:
+    from proconsul.federation.status import WanServer
+    from proconsul.federation.status_probe import TlsConnect
+    from proconsul.rpc.dialer import Dialer
 
 
 class FederationPort:
@@ -58,7 +63,7 @@ class FederationPort:
             # has its own counters, so that a diagnosis does not change the metrics
             self.connect = GatewayConnect(tls, GatewayTraffic())
         self.publishing_error = ""
-        self._report = SharedResult("federation-status", self._probe, context.spawn, fresh_s=0.0)
+        self._report = SharedResult("federation-status", self._gather, context.spawn, fresh_s=0.0)
         self.replicator = (
             None
             if identity.is_primary
@@ -137,6 +142,8 @@ class FederationPort:
 
     def wan_servers(self) -> Steps[Sequence[WanServer]]:
         """Returns the servers of all datacenters, those of this one with their addresses in the LAN."""
+        from proconsul.federation.status import WanServer
+
         wan = self._gossip.wan
         found = []
         for member in (*self._gossip.lan.members(), *(wan.members() if wan is not None else ())):
@@ -170,10 +177,14 @@ class FederationPort:
         """
         return await self._report.get()
 
-    async def _probe(self) -> dict[str, Any]:
-        return await gather(self, asyncio.get_running_loop().time() + STATUS_S)
+    async def _gather(self, dialer: Dialer | None = None) -> dict[str, Any]:
+        deadline = asyncio.get_running_loop().time() + STATUS_S
+        await load("proconsul.federation.status")  # it costs memory, and is needed only for reports
+        from proconsul.federation.status import gather
+
+        return await gather(self, deadline, dialer)
 
     async def quiet_report(self) -> dict[str, Any]:
         """Returns a report without effects on routes and their log, so that it can be repeated for hours."""
         dialer = self._federation.dialer.for_probes() if self._federation else None
-        return await gather(self, asyncio.get_running_loop().time() + STATUS_S, dialer)
+        return await self._gather(dialer)

@@ -22,7 +22,6 @@ from proconsul.domain.federation import (
 from proconsul.drivers.raft.node import RaftNode
 from proconsul.drivers.shared_result import SharedResult
 from proconsul.federation.replicator import Replicator
-from proconsul.federation.status import STATUS_S
 from proconsul.rpc.cross_dc import CROSS_DC_SERVERS_MAX
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.methods import METHODS
@@ -32,6 +31,7 @@ from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.subject import Subject
+from proconsul.util.defaults import STATUS_S
 
 FRESH_S = 1.0
 PROBES_PER_S_MAX = 25
