@@ -46,6 +46,7 @@ from bench.hold.rpc_endpoints import RPC_ENDPOINTS
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Target
 from bench.hold.small_requests import SMALL_REQUESTS
+from bench.hold.snapshots import SNAPSHOTS
 from bench.hold.state import READER, fill
 from bench.hold.tls_handshakes import TLS_HANDSHAKES
 from bench.hold.witness import Waited, witness
@@ -63,7 +64,7 @@ SCENARIOS = (
     *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *RPC_ENDPOINTS, *DNS_QUESTIONS,
     *LARGE_COMMANDS, *AGENT_REQUESTS, *TLS_HANDSHAKES, *XDS_REQUESTS, *HOSTILE_PEERS, *GOSSIP_MESSAGES,
     *CROWDS, *LARGE_RIGHTS, *HELD_MEMORY, *MANY_CONNECTIONS, *SMALL_REQUESTS,
-    *LARGE_ANSWERS, *LARGE_MESH, *LARGE_ROWS, *LARGE_VIEWS, *INVENTED_MEMBERS,
+    *LARGE_ANSWERS, *LARGE_MESH, *LARGE_ROWS, *LARGE_VIEWS, *SNAPSHOTS, *INVENTED_MEMBERS,
 )  # fmt: skip
 
 

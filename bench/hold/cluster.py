@@ -59,6 +59,13 @@ class Cluster:
         self, method: str, path: str, body: object = None, *, host: str = "", token: str = MASTER
     ) -> Any:
         """The decoded answer, None for an empty one. Raises OSError unless the status is 200."""
+        text = self.fetch(method, path, body, host=host, token=token)
+        return json.loads(text) if text else None
+
+    def fetch(
+        self, method: str, path: str, body: object = None, *, host: str = "", token: str = MASTER
+    ) -> bytes:
+        """The body of the answer. Raises OSError unless the status is 200."""
         data = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body)
         connection = http.client.HTTPConnection(host or self.servers[0], HTTP_PORT, timeout=60)
         try:
@@ -71,7 +78,7 @@ class Cluster:
             connection.close()
         if answer.status != 200:
             raise OSError(f"{method} {path}: {answer.status} {text[:200]!r}")
-        return json.loads(text) if text else None
+        return text
 
     def standing(self) -> Standing:
         """Like `agreed`, but raises SystemExit if the servers do not agree."""

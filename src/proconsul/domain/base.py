@@ -87,7 +87,7 @@ def non_optional(type_: Any) -> Any:
     return type_
 
 
-def raw_bytes(data: bytes | None) -> Raw:
+def raw_bytes(data: bytes | memoryview | None) -> Raw:
     """Returns a byte field in the raw form that Go writes. None becomes nil."""
     return NIL if data is None else Raw(raw_head(len(data)) + data)
 

@@ -163,6 +163,8 @@ def excess_in_checks(checks: Sequence[c.HealthCheck]) -> str | None:
     for check in checks:
         if problem := long_check_id(check.check_id):
             return problem
+        if len(check.service_name) > NAME_CHARS_MAX:
+            return long_name(ServiceName=check.service_name)
         if not check.service_id.isascii() and (problem := excess_in_lookups((check.service_id,))):
             return problem
         definition = check.definition
@@ -185,7 +187,7 @@ def excess_in_entry(entry: ConfigEntry) -> str | None:
     problem = excess(**lists) or _first_long_name(_repeated_names(entry))
     if problem is None and holds_more(entry, SETTINGS_MAX):
         return f"the config entry holds more than {SETTINGS_MAX} values"
-    return problem or _first_long_name(_linked_names(entry))
+    return problem or _first_long_name(linked_names(entry))
 
 
 def _repeated_names(entry: ConfigEntry) -> Iterator[tuple[str, str]]:
@@ -198,7 +200,7 @@ def _repeated_names(entry: ConfigEntry) -> Iterator[tuple[str, str]]:
         yield "Mode", entry.mesh_gateway.mode
 
 
-def _linked_names(entry: ConfigEntry) -> Iterator[tuple[str, str]]:
+def linked_names(entry: ConfigEntry) -> Iterator[tuple[str, str]]:
     """Yields the services, datacenters and paths from which Envoy's names are made."""
     for target in _targets(entry):
         yield "Service", target.service

@@ -7,6 +7,8 @@ texts, lists and maps of requests have limits, so that no endpoint has to expect
 
 from __future__ import annotations
 
+import codecs
+import sys
 from collections.abc import Iterator
 from functools import cache
 from typing import Any, TypeVar, get_args, get_origin
@@ -20,7 +22,7 @@ from proconsul.util.errors import WireError
 from proconsul.util.nesting import nesting_of
 from proconsul.util.steps import Steps, Tally
 from proconsul.util.untracked import untracked
-from proconsul.wire.msgpack import LENGTH_BYTES, size_of_first, unpack
+from proconsul.wire.msgpack import LENGTH_BYTES, size_of_first, unpack, unpack_large
 
 T = TypeVar("T")
 
@@ -28,6 +30,8 @@ PIECE_BYTES = 2048
 """How much of a request is decoded in one call: half a millisecond, and up to 256 KiB of structs."""
 ANSWER_PIECE_BYTES = 32 * 1024
 """Answers have no empty structs, so the same time suffices for more bytes."""
+RECORD_PIECE_BYTES = 4096
+"""How much of a snapshot's record is decoded in one call. It may be forged. Most real ones are shorter."""
 AT_ONCE_BYTES_MAX = 2 * ANSWER_PIECE_BYTES
 """An answer or a committed command of up to this size is decoded in one call."""
 ITEMS_MAX = 8192
@@ -45,6 +49,8 @@ _LONG_LISTS = frozenset({"AccessorIDs", "PolicyIDs", "RoleIDs"})
 """These lists have no limit, since replication sends the IDs of all changed rows."""
 _FIELDS_MAX = 256
 """The limit for the fields of a struct. Real ones have a few dozen."""
+_ESCAPED_BYTES = 32 * 1024
+"""How much of a text that is not UTF-8 is decoded in one step: half a millisecond."""
 _NESTING_MAX = 48
 """Levels of lists and maps. This allows the levels that JSON may have (`go_parse`), and those around them."""
 
@@ -52,7 +58,41 @@ _LISTS = {**dict.fromkeys(range(0x90, 0xA0), 0), 0xDC: 2, 0xDD: 4}
 _MAPS = {**dict.fromkeys(range(0x80, 0x90), 0), 0xDE: 2, 0xDF: 4}
 """These map the first byte of a value to the number of bytes that hold its length."""
 _HEADS = bytes((*_LISTS, *_MAPS))
+_TEXTS = range(0xD9, 0xDC)
+"""The first bytes of long texts, as opposed to binary data."""
 _TRUNCATED = "malformed msgpack: truncated"
+
+
+class Limits(msgspec.Struct, frozen=True):
+    """What a message from an untrusted sender may contain."""
+
+    items_max: int
+    """For each list and map."""
+    items_by_field: dict[str, int]
+    """The fields whose lists and maps have another limit."""
+    values_max: int
+    """For all lists, maps and structs together."""
+    levels_max: int
+    text_bytes_max: int
+    texts_by_field: dict[str, int]
+    """The fields whose texts have another limit, in bytes."""
+    free_text_bytes_max: int
+    """For texts in free-form data."""
+    allows_any_keys: bool = False
+    """True if maps may have keys other than texts. Long free-form maps never may, as hashes can collide."""
+
+
+REQUESTS = Limits(
+    items_max=ITEMS_MAX,
+    items_by_field=dict.fromkeys(_LONG_LISTS, sys.maxsize),
+    values_max=VALUES_MAX,
+    levels_max=_NESTING_MAX,
+    text_bytes_max=TEXT_BYTES_MAX,
+    texts_by_field=dict.fromkeys(_LONG_TEXTS, LONG_TEXT_BYTES_MAX),
+    free_text_bytes_max=LONG_TEXT_BYTES_MAX,
+)
+STORED_LEVELS_MAX = 128
+"""Up to this many levels of trusted data are decoded in steps. Each needs two frames of Python's stack."""
 
 
 def is_plain(data: bytes | memoryview) -> bool:
@@ -75,11 +115,11 @@ def decode_steps(data: bytes | memoryview, type_: type[T], tally: Tally | None =
         return (yield from type_.wire_steps(data))
     if len(data) <= PIECE_BYTES:
         if tally is not None:
-            tally.size += _checked_items(data, 0) * ITEM_BYTES
+            tally.size += _checked_items(data, _NESTING_MAX) * ITEM_BYTES
         elif not is_plain(data):
-            _checked_items(data, 0)
+            _checked_items(data, _NESTING_MAX)
         return decode(data, type_)
-    return (yield from Reader(data, trusted=False, tally=tally).last(type_))
+    return (yield from Reader(data, PIECE_BYTES, REQUESTS, tally).last(type_))
 
 
 class _WithToken(GoStruct, frozen=True):
@@ -104,9 +144,7 @@ def token_in(data: bytes) -> str:
 
 def token_in_steps(data: bytes) -> Steps[str]:
     """Returns the token of a request that is a struct, in steps. Raises `WireError`."""
-    reader = Reader(data, trusted=True)
-    reader.piece_bytes = PIECE_BYTES
-    return (yield from reader.last(_WithToken)).text()
+    return (yield from Reader(data, PIECE_BYTES).last(_WithToken)).text()
 
 
 def decode_answer(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
@@ -115,25 +153,43 @@ def decode_answer(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
         return decode(data, type_)
     if isinstance(type_, type) and issubclass(type_, SelfMarshalled):
         return (yield from type_.wire_steps(data))
+    return (yield from _decode_trusted(data, type_, ANSWER_PIECE_BYTES))
+
+
+def decode_record(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
+    """Decodes a snapshot's record, whatever its size. Raises `WireError`."""
+    if len(data) <= RECORD_PIECE_BYTES:
+        return decode(
+            bytes(data), type_
+        )  # a row would keep a memoryview, which needs 300 bytes more
+    return (yield from _decode_trusted(data, type_, RECORD_PIECE_BYTES))
+
+
+def _decode_trusted(data: bytes | memoryview, type_: type[T], piece_bytes: int) -> Steps[T]:
     try:
-        return (yield from Reader(data, trusted=True).last(type_))
+        return (yield from Reader(data, piece_bytes).last(type_))
     except WireError:
         # A Consul server may have stored more levels of lists and maps than `Reader` allows.
         return decode(data, type_)
 
 
 class Reader:
-    """Decodes the values of a message one after the other. Limits apply unless it is `trusted`.
+    """Decodes the values of a message one after the other. Without `limits`, its sender is trusted.
 
     It looks at one piece of the message at a time. Values that end within the piece are decoded together,
     and a larger one is taken apart.
     """
 
     def __init__(
-        self, data: bytes | memoryview, *, trusted: bool, tally: Tally | None = None
+        self,
+        data: bytes | memoryview,
+        piece_bytes: int,
+        limits: Limits | None = None,
+        tally: Tally | None = None,
     ) -> None:
-        self._data, self._at, self._trusted = memoryview(data), 0, trusted
-        self.piece_bytes = ANSWER_PIECE_BYTES if trusted else PIECE_BYTES
+        self._data, self._at = memoryview(data), 0
+        self._piece_bytes, self._limits = piece_bytes, limits
+        self._levels_max = limits.levels_max if limits else STORED_LEVELS_MAX
         self._values, self._tally = 0, tally or Tally()
 
     def last(self, type_: type[T]) -> Steps[T]:
@@ -148,12 +204,14 @@ class Reader:
         count, run = self._run(1, is_map=False)
         if count:
             return self._piece(run, type_, field, depth)
-        if depth > _NESTING_MAX:
+        if depth > self._levels_max:
             raise WireError("value nested too deeply")
         start, wanted = self._at, non_optional(type_)
         first, size = self._head()
         if first in LENGTH_BYTES:
             self._skip_text(size, wanted, field)
+            if first in _TEXTS and wanted in {str, Any}:
+                return (yield from _text(self._data[self._at - size : self._at]))
         elif first in _MAPS and isinstance(wanted, type) and issubclass(wanted, msgspec.Struct):
             return (yield from self._struct(size, wanted, depth))
         elif wanted is Any or get_origin(wanted) is (dict if first in _MAPS else list):
@@ -166,7 +224,7 @@ class Reader:
         return found
 
     def _struct(self, size: int, type_: type[msgspec.Struct], depth: int) -> Steps[Any]:
-        if size > _FIELDS_MAX:
+        if size > _FIELDS_MAX and self._limits:
             raise WireError(f"a struct of {size} fields, at most {_FIELDS_MAX} are allowed")
         fields, found = _fields(type_), dict[str, Any]()
         for run in self._runs(size, is_map=True):
@@ -188,7 +246,15 @@ class Reader:
         found: Any = {} if is_map else untracked([])
         for run in self._runs(size, is_map=is_map):
             if run is not None:
-                (found.update if is_map else found.extend)(self._piece(run, type_, field, depth))
+                items = self._piece(run, type_, field, depth)
+                if (
+                    type_ is Any
+                    and is_map
+                    and self._limits
+                    and set(map(type, items)) - {str, bytes}
+                ):
+                    raise WireError(f"{field}: the keys of a long map must be texts")
+                (found.update if is_map else found.extend)(items)
             elif is_map:
                 key = yield from self.value(keys[0], field, depth + 1)
                 if isinstance(key, (dict, list)):
@@ -209,29 +275,34 @@ class Reader:
             yield
 
     def _skip_text(self, size: int, type_: Any, field: str) -> None:
-        limit = LONG_TEXT_BYTES_MAX if type_ is Any or field in _LONG_TEXTS else TEXT_BYTES_MAX
-        if size > limit and type_ is not Raw and not self._trusted:
-            raise WireError(
-                f"{field or 'a key'}: a text of {size} bytes, at most {limit} are allowed"
-            )
+        if (limits := self._limits) and type_ is not Raw:
+            limit = limits.texts_by_field.get(field, limits.text_bytes_max)
+            limit = limits.free_text_bytes_max if type_ is Any else limit
+            if size > limit:
+                raise WireError(
+                    f"{field or 'a key'}: a text of {size} bytes, at most {limit} are allowed"
+                )
         self._at += size
         if self._at > len(self._data):
             raise WireError(_TRUNCATED)
 
     def _check_length(self, size: int, field: str) -> None:
-        if size > ITEMS_MAX and field not in _LONG_LISTS and not self._trusted:
-            problem = f"a list or map of {size} items, at most {ITEMS_MAX} are allowed"
+        limits = self._limits
+        if limits and size > (limit := limits.items_by_field.get(field, limits.items_max)):
+            problem = f"a list or map of {size} items, at most {limit} are allowed"
             raise WireError(f"{field}: {problem}" if field else problem)
 
     def _piece(self, data: bytes | memoryview, type_: Any, field: str, depth: int) -> Any:
         """Decodes a small value at level `depth`, and counts its items."""
-        if not self._trusted:
-            items = _checked_items(data, depth)
+        if limits := self._limits:
+            items = _checked_items(data, limits.levels_max - depth, any_keys=limits.allows_any_keys)
             self._tally.size += items * ITEM_BYTES
             if not (field in _LONG_LISTS and type_ == list[str]):
                 self._values += items
-                if self._values > VALUES_MAX:
-                    raise WireError(f"the lists and maps have more than {VALUES_MAX} items in all")
+                if self._values > limits.values_max:
+                    raise WireError(
+                        f"the lists and maps have more than {limits.values_max} items in all"
+                    )
         return decode(data, type_)
 
     def _head(self) -> tuple[int, int]:
@@ -257,8 +328,8 @@ class Reader:
 
     def _run(self, count_max: int, *, is_map: bool) -> tuple[int, memoryview]:
         """Reads the items that end within the next piece. Returns their number and their bytes."""
-        piece = self._data[self._at : self._at + self.piece_bytes]
-        unpacker = msgpack.Unpacker(max_buffer_size=self.piece_bytes)
+        piece = self._data[self._at : self._at + self._piece_bytes]
+        unpacker = msgpack.Unpacker(max_buffer_size=self._piece_bytes)
         unpacker.feed(piece)
         skip, tell, count, end = unpacker.skip, unpacker.tell, 0, 0
         try:
@@ -276,10 +347,24 @@ class Reader:
         return count, piece[:end]
 
 
-def _checked_items(data: bytes | memoryview, depth: int) -> int:
-    """Returns the items of a small value at level `depth`. Raises `WireError` if it is nested too deeply."""
-    nesting = nesting_of(unpack(data, items_max=len(data)))
-    if depth + nesting.levels > _NESTING_MAX:
+def _text(data: memoryview) -> Steps[str]:
+    """Decodes a long text. Bytes that are not UTF-8 become surrogate escapes, which is slow."""
+    try:
+        parts = [str(data, "utf-8")]
+    except UnicodeDecodeError:
+        parts, decoder = [], codecs.getincrementaldecoder("utf-8")("surrogateescape")
+        for at in range(0, len(data), _ESCAPED_BYTES):
+            end = at + _ESCAPED_BYTES
+            parts.append(decoder.decode(data[at:end], final=end >= len(data)))
+            yield
+    yield
+    return "".join(parts)
+
+
+def _checked_items(data: bytes | memoryview, levels_max: int, *, any_keys: bool = False) -> int:
+    """Returns the items of a small value. Raises `WireError` if it has more than `levels_max` levels."""
+    nesting = nesting_of(unpack_large(data) if any_keys else unpack(data, items_max=len(data)))
+    if nesting.levels > levels_max:
         raise WireError("value nested too deeply")
     return nesting.items
 

@@ -34,8 +34,10 @@ from typing import (
 import msgpack
 import msgspec
 
-from proconsul.domain.base import GoStruct, decode, encode
-from proconsul.wire.msgpack import pack, unpack, unpack_text
+from proconsul.domain.base import GoStruct, decode, encode, non_optional
+from proconsul.domain.decode_steps import RECORD_PIECE_BYTES, decode_record
+from proconsul.util.steps import Steps
+from proconsul.wire.msgpack import pack, unpack_large, unpack_text
 
 T = TypeVar("T")
 
@@ -52,8 +54,16 @@ def decode_whole(data: bytes | memoryview, type_: type[T]) -> tuple[T, Unknown]:
         except UnicodeDecodeError:
             strict.decode(_readable(data))
     except (msgspec.ValidationError, ValueError):
-        return value, _missing(_tree(data), _tree(encode(value))) or {}
+        return value, _missing(unpack_large(data), type_) or {}
     return value, {}
+
+
+def decode_whole_record(data: bytes | memoryview, type_: type[T]) -> Steps[tuple[T, Unknown]]:
+    """Does the same as `decode_whole` for a snapshot's record. A step may be long, but no call into C is."""
+    if len(data) <= RECORD_PIECE_BYTES:
+        return decode_whole(bytes(data), type_)
+    value = yield from decode_record(data, type_)
+    return value, _missing(unpack_large(data), type_) or {}
 
 
 def _readable(data: bytes | memoryview) -> bytes:
@@ -65,7 +75,7 @@ def _readable(data: bytes | memoryview) -> bytes:
 def encode_whole(value: GoStruct, unknown: Unknown | None) -> bytes:
     """Encodes a struct together with the fields that it lacks."""
     encoded = encode(value)
-    return pack(_merged(_tree(encoded), unknown)) if unknown else encoded
+    return pack(_merged(unpack_large(encoded), unknown)) if unknown else encoded
 
 
 def each_with_unknown(
@@ -75,25 +85,32 @@ def each_with_unknown(
     return zip(rows or (), unknown.get(field) or repeat(None), strict=False)
 
 
-def _tree(data: bytes | memoryview) -> Any:
-    """Returns data as maps, lists and bytes, however many there are: Consul's servers accept them."""
-    return unpack(data, items_max=len(data))
-
-
-def _missing(whole: Any, known: Any) -> Any:
-    """Returns the parts of `whole` that `known` lacks; None if there are none."""
-    if isinstance(whole, dict) and isinstance(known, dict):
-        found = {}
-        for key, value in whole.items():
-            if key not in known:
-                found[key] = value
-            elif isinstance(value, (dict, list)):
-                found[key] = _missing(value, known[key])
-        return {key: value for key, value in found.items() if value is not None} or None
-    if isinstance(whole, list) and isinstance(known, list):
-        items = [_missing(*pair) for pair in zip(whole, known, strict=True)]
+def _missing(tree: Any, type_: Any) -> Any:
+    """Returns the parts of `tree` for which `type_` has no field; None if there are none."""
+    if not tree or not isinstance(tree, (dict, list)):
+        return None
+    if (fields := _field_types(type_)) is not None:
+        found = {
+            key: _missing(value, fields[key]) if key in fields else value
+            for key, value in tree.items()  # type: ignore[union-attr]  # it was decoded as this struct
+        }
+    elif not (arguments := get_args(non_optional(type_))):
+        return None
+    elif isinstance(tree, list):
+        items = [_missing(item, arguments[0]) for item in tree]
         return items if any(items) else None
-    return None
+    else:
+        found = {key: _missing(value, arguments[1]) for key, value in tree.items()}
+    return {key: value for key, value in found.items() if value is not None} or None
+
+
+@cache
+def _field_types(type_: Any) -> dict[bytes, Any] | None:
+    """Returns the types of a struct's fields by their names on the wire; None if `type_` is not a struct."""
+    wanted = non_optional(type_)
+    if not (isinstance(wanted, type) and issubclass(wanted, GoStruct)):
+        return None
+    return {field.encode_name.encode(): field.type for field in msgspec.structs.fields(wanted)}
 
 
 def _merged(known: Any, unknown: Any) -> Any:

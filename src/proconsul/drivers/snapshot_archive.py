@@ -34,7 +34,7 @@ META, STATE, SUMS = "meta.json", "state.bin", "SHA256SUMS"
 _UNSOUND = "failed checking integrity of snapshot"
 _BLOCK = 512
 _COPY_BYTES = 1 << 20
-_SMALL_BYTES_MAX = 1 << 20
+_SMALL_BYTES_MAX = 128 << 10
 """The limit for `meta.json` and `SHA256SUMS`, which have a few hundred bytes."""
 _GZIP_LEVEL = 6
 _SERVERS_MAX = 1024

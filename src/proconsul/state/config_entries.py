@@ -13,10 +13,11 @@ from msgspec.structs import replace
 
 from proconsul.domain.base import decode
 from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.messages import open_request, snapshot_record
+from proconsul.domain.config_entries.messages import open_record, open_request, snapshot_record
 from proconsul.domain.config_entries.services import related_services
+from proconsul.domain.decode_steps import decode_record
 from proconsul.domain.messages import MessageType
-from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole
+from proconsul.domain.unknown_fields import Unknown, decode_whole, decode_whole_record, encode_whole
 from proconsul.state import config_graph, gateways
 from proconsul.state.errors import StateError
 from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, entry_key
@@ -100,17 +101,17 @@ def _clear(tx: Transaction, key: tuple[str, str]) -> None:
         tx.remove(tx.t.unknown, (_RECORD, key))
 
 
-def restore(tx: Transaction, body: bytes) -> Steps[None]:
+def restore(tx: Transaction, body: memoryview) -> Steps[None]:
     """Inserts the entry of a snapshot's record.
 
     Entries of kinds that only later versions have are kept for the next snapshot, but nobody can read them.
     """
-    _, kind, struct = open_request(body)
+    kind, struct = yield from open_record(body)
     if kind not in c.ENTRY_TYPES:
-        key = entry_key(kind, decode(struct, c.AnyConfigEntry).name)
-        tx.put(tx.t.unknown, (_RECORD, key), msgpack.unpack(struct))
+        key = entry_key(kind, (yield from decode_record(struct, c.AnyConfigEntry)).name)
+        tx.put(tx.t.unknown, (_RECORD, key), msgpack.unpack_large(struct))
         return
-    entry, unknown = decode_whole(struct, c.ENTRY_TYPES[kind])
+    entry, unknown = yield from decode_whole_record(struct, c.ENTRY_TYPES[kind])
     yield from gateways.entry_written(tx, None, entry, entry.modify_index)
     _insert(tx, entry, unknown)
 

@@ -1,7 +1,9 @@
 """Restores snapshots, ours and Consul's (`agent/consul/fsm/snapshot_oss.go`).
 
-The new tables are filled in short steps beside the old ones, because the server has to answer in the
-meantime. A million keys must take no more than a second or two, so keys have a faster path than other rows.
+The new tables are filled in steps beside the old ones, because the server has to answer in the meantime.
+Inserting a huge row is one long step, so the steps are meant for a worker thread. Large records are decoded
+in pieces, since a long call into C would stop the other threads, too. A million keys must take no more than a
+second or two, so keys have a faster path than other rows.
 """
 
 from __future__ import annotations
@@ -14,10 +16,9 @@ import msgspec
 
 from proconsul.domain.acl.legacy import ACL, ACLBootstrap, token_of
 from proconsul.domain.catalog import RegisterRequest
-from proconsul.domain.config_entries.messages import open_request
 from proconsul.domain.connect import CAConfiguration, CAConsulProviderState, CARoot
 from proconsul.domain.coordinate import NodeCoordinate
-from proconsul.domain.decode_steps import AT_ONCE_BYTES_MAX, decode_answer
+from proconsul.domain.decode_steps import AT_ONCE_BYTES_MAX, decode_record
 from proconsul.domain.federation import FederationStateRequest
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
@@ -25,7 +26,7 @@ from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
 from proconsul.state import catalog, config_entries, connect, coordinates, federation, kv, sessions
 from proconsul.state.acl import BOOTSTRAP
-from proconsul.state.chunking import Chunker
+from proconsul.state.chunking import Chunker, ChunkState
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.snapshot import Header, IndexEntry
 from proconsul.state.table import TABLES, TOKENS
@@ -40,7 +41,7 @@ from proconsul.state.tables import (
 )
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
-from proconsul.util.steps import ROWS_PER_STEP, Steps
+from proconsul.util.steps import Steps
 
 STEP_RECORDS = 1024
 """Keys that a step takes up: 1 to 3 ms. Other rows cost more each."""
@@ -48,13 +49,13 @@ _VALUE_BYTES_MAX = 32 << 20
 
 
 def load(pieces: Iterable[bytes]) -> Generator[None, None, tuple[Tables, Chunker]]:
-    """Read a snapshot into new tables, which the generator returns after many short steps.
+    """Read a snapshot into new tables, which the generator returns after many steps.
 
     Raises `FsmError` if it is damaged, truncated or has a record of unknown type.
     """
     tables, chunker = Tables(), Chunker()
     try:
-        yield from _load(Transaction(tables, 0, preserve=True), chunker, _records(pieces))
+        yield from _load(Transaction(tables, 0, preserve=True), chunker, split_records(pieces))
     except (WireError, StateError, FsmError) as error:
         yield from tables.release()  # the traceback would keep the rows, and then free them at once
         if isinstance(error, FsmError):
@@ -66,39 +67,25 @@ def load(pieces: Iterable[bytes]) -> Generator[None, None, tuple[Tables, Chunker
 def _load(tx: Transaction, chunker: Chunker, groups: Iterator[list[bytes]]) -> Steps[None]:
     while not (first := next(groups)):
         yield
-    tx.index = (yield from decode_answer(first[0], Header)).last_index
+    tx.index = (yield from decode_record(first[0], Header)).last_index
     for records in groups:
         yield from _keys(tx, [record for record in records if record[0] == MessageType.KVS])
-        others = [record for record in records if record[0] != MessageType.KVS]
-        for done, record in enumerate(others, 1):
-            if record[0] == MessageType.CHUNKING_STATE:
-                chunker.load(record[1:])
-            else:
-                yield from _restore(tx, record[0], record[1:])
-            if done % ROWS_PER_STEP == 0:
-                yield
+        for record in [record for record in records if record[0] != MessageType.KVS]:
+            yield from _restore(tx, chunker, record[0], memoryview(record)[1:])
+            yield
         yield from tx.forget()
         tx.touched.clear()
         yield
 
 
-def entry_kinds(pieces: Iterable[bytes]) -> set[str]:
-    """Returns the kinds of the config entries in a snapshot. Raises `FsmError` or `WireError`."""
-    return {
-        open_request(record[1:])[1]
-        for records in _records(pieces)
-        for record in records
-        if record[0] == MessageType.CONFIG_ENTRY
-    }
-
-
-def _records(pieces: Iterable[bytes]) -> Iterator[list[bytes]]:
+def split_records(pieces: Iterable[bytes]) -> Iterator[list[bytes]]:
     """Yields the header alone, and then groups of records, each a type byte and a value.
 
     A type byte is also a msgpack number, so a snapshot is a sequence of values that one pass can split. While
     a record spans several pieces, it yields an empty group for each, so that the caller can pause.
     """
-    unpacker = msgpack.Unpacker(max_buffer_size=0)
+    # Enlarging its buffer would copy megabytes in one call. Pages that are never used cost no memory.
+    unpacker = msgpack.Unpacker(read_size=_VALUE_BYTES_MAX + (1 << 20), max_buffer_size=0)
     skip, tell = unpacker.skip, unpacker.tell
     begun: list[bytes] = []  # the parts of the next record that were in earlier pieces
     offset = record_offset = 0  # where the piece and the next record begin in the snapshot
@@ -142,13 +129,13 @@ def _keys(tx: Transaction, records: list[bytes]) -> Steps[None]:
     """Inserts rows of the key-value store together, which is much faster than one by one."""
     rows: dict[str, DirEntry] = {}
     for record in records:
-        body = record[1:]
         try:
-            row = _decode_entry(body) if len(body) <= AT_ONCE_BYTES_MAX else None
+            row = _decode_entry(record[1:]) if len(record) <= AT_ONCE_BYTES_MAX else None
         except (msgspec.MsgspecError, UnicodeDecodeError):
             row = None
         if row is None:
-            row = yield from decode_answer(body, DirEntry)
+            row = yield from decode_record(memoryview(record)[1:], DirEntry)
+            yield
         rows[row.key] = row
     if rows:
         tx.raise_to(KVS, max(row.modify_index for row in rows.values()))
@@ -158,19 +145,19 @@ def _keys(tx: Transaction, records: list[bytes]) -> Steps[None]:
     tx.t.kvs.extend(rows)
 
 
-def _restore(tx: Transaction, number: int, body: bytes) -> Steps[None]:
+def _restore(tx: Transaction, chunker: Chunker, number: int, body: memoryview) -> Steps[None]:
     try:
         type_ = MessageType(number)
     except ValueError:
         raise FsmError(f"Unrecognized msg type {number}") from None
     if type_ in _ROWS:
         row_type, insert = _ROWS[type_]
-        insert(tx, (yield from decode_answer(body, row_type)))
+        insert(tx, (yield from decode_record(body, row_type)))
     elif type_ is MessageType.REGISTER:
-        request = yield from decode_answer(body, RegisterRequest)
+        request = yield from decode_record(body, RegisterRequest)
         yield from catalog.ensure_registration(tx, request)
     elif type_ is MessageType.COORDINATE_BATCH_UPDATE:
-        rows = yield from decode_answer(body, list[NodeCoordinate])
+        rows = yield from decode_record(body, list[NodeCoordinate])
         for row in rows:
             coordinates.insert(tx, row)
             if tx.is_due(1):
@@ -179,7 +166,9 @@ def _restore(tx: Transaction, number: int, body: bytes) -> Steps[None]:
     elif type_ is MessageType.CONFIG_ENTRY:
         yield from config_entries.restore(tx, body)
     elif type_ in TABLES:
-        TABLES[type_].restore(tx, body)
+        yield from TABLES[type_].restore(tx, body)
+    elif type_ is MessageType.CHUNKING_STATE:
+        yield from chunker.load(body)
     else:
         raise FsmError(f"snapshot has a record of type {type_.name}, which cannot be restored")
 
@@ -239,3 +228,12 @@ _ROWS: dict[MessageType, tuple[type, Callable[[Transaction, Any], None]]] = {
     MessageType.ACL_BOOTSTRAP: (ACLBootstrap, _legacy_bootstrap),
 }
 """Maps each record type that holds one row to the row's class and its insert function."""
+RECORD_TYPES: dict[int, Any] = {
+    MessageType.KVS: DirEntry,
+    MessageType.REGISTER: RegisterRequest,
+    MessageType.COORDINATE_BATCH_UPDATE: list[NodeCoordinate],
+    MessageType.CHUNKING_STATE: ChunkState,
+    **{record: row_type for record, (row_type, _) in _ROWS.items()},
+    **{record: table.type for record, table in TABLES.items()},
+}
+"""What each record is decoded to. Config entries are missing, since their type depends on their kind."""

@@ -30,10 +30,11 @@ from proconsul.domain.acl.types import (
 from proconsul.domain.intention import Intention
 from proconsul.domain.messages import MessageType
 from proconsul.domain.prepared_query import PreparedQuery
-from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole
+from proconsul.domain.unknown_fields import Unknown, decode_whole_record, encode_whole
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
+from proconsul.util.steps import Steps
 
 Row = TypeVar(
     "Row", ACLToken, ACLPolicy, ACLRole, ACLBindingRule, ACLAuthMethod, Intention, PreparedQuery
@@ -99,9 +100,9 @@ class Table(Struct, Generic[Row], frozen=True):
         if (self.record, key) in tx.t.unknown:
             tx.remove(tx.t.unknown, (self.record, key))
 
-    def restore(self, tx: Transaction, body: bytes) -> None:
+    def restore(self, tx: Transaction, body: memoryview) -> Steps[None]:
         """Insert the row of a snapshot's record. Raises `WireError`."""
-        self.insert(tx, *decode_whole(body, self.type))
+        self.insert(tx, *(yield from decode_whole_record(body, self.type)))
 
 
 TOKENS = Table(

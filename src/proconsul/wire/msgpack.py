@@ -60,6 +60,27 @@ def unpack(data: bytes | memoryview, *, items_max: int = _ITEMS_MAX) -> Any:
     return _unpack_whole(data, items_max)
 
 
+def unpack_large(data: bytes | memoryview) -> Any:
+    """Does the same as `unpack` for stored data, without a limit for items, and lets other threads run.
+
+    The keys of maps need not be texts. Entries whose key is a list or map are left out.
+    """
+    if _end_of_first(data) != len(data):
+        raise WireError("malformed msgpack: trailing bytes")
+    # The interpreter can switch threads in the hooks, because they are Python.
+    return _unpack_whole(
+        data,
+        len(data),
+        strict_map_key=False,
+        list_hook=lambda items: items,
+        object_pairs_hook=_as_map,
+    )
+
+
+def _as_map(pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
+    return {key: value for key, value in pairs if not isinstance(key, (list, dict))}
+
+
 def unpack_text(data: bytes | memoryview) -> Any:
     """Decodes a single value like `unpack`, but texts are `str`, with surrogate escapes.
 

@@ -95,7 +95,7 @@ LONG: dict[str, tuple[Callable[[World], None], bytes]] = {
 
 def _snapshot(fsm: Fsm) -> list[bytes]:
     """Returns the records sorted, because a rollback may change their order."""
-    return sorted(chain.from_iterable(restore._records(fsm.snapshot())))
+    return sorted(chain.from_iterable(restore.split_records(fsm.snapshot())))
 
 
 @pytest.mark.parametrize("name", LONG)

@@ -27,7 +27,16 @@ from proconsul.domain.base import (
 from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.forms import ConfigEntryError, make
-from proconsul.domain.decode_steps import Reader, decode_answer, decode_steps
+from proconsul.domain.decode_steps import (
+    ANSWER_PIECE_BYTES,
+    PIECE_BYTES,
+    RECORD_PIECE_BYTES,
+    REQUESTS,
+    Limits,
+    Reader,
+    decode_answer,
+    decode_steps,
+)
 from proconsul.domain.mesh_requests import ServiceId
 from proconsul.domain.options import QueryMeta
 from proconsul.util.errors import WireError
@@ -108,7 +117,7 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
     @classmethod
     @override
     def wire_steps(cls, data: bytes | memoryview) -> Steps[Self]:
-        values = Reader(view_of(data), trusted=False)
+        values = Reader(view_of(data), PIECE_BYTES, REQUESTS)
         kind = yield from values.value(str, "Kind")
         body = yield from values.value(_RequestBody)
         entry = yield from decode_steps(*_packed(kind, body.Entry))
@@ -119,7 +128,7 @@ def _message(kind: str, body: _RequestBody) -> bytes:
     return bytes(raw_bytes(encode(kind) + encode(body)))
 
 
-def open_request(data: bytes) -> tuple[str, str, bytes]:
+def open_request(data: bytes | memoryview) -> tuple[str, str, bytes]:
     """Returns a request's operation, the kind of its entry, and the encoded entry.
 
     The kind may be one that only later versions know. Raises `WireError`.
@@ -127,6 +136,18 @@ def open_request(data: bytes) -> tuple[str, str, bytes]:
     values = _Values(data)
     kind, body = values.text(), decode(values.raw(), _RequestBody)
     return body.Op, kind, _struct(body.Entry)
+
+
+def open_record(data: memoryview, limits: Limits | None = None) -> Steps[tuple[str, bytes]]:
+    """Returns the kind and the encoded entry in a snapshot's record, in steps. Raises `WireError`."""
+    values = Reader(view_of(data), RECORD_PIECE_BYTES, limits)
+    try:
+        kind = yield from values.value(str, "Kind")
+        return kind, _struct((yield from values.value(_RequestBody)).Entry)
+    except WireError:
+        if limits:
+            raise
+        return open_request(data)[1:]  # it may have more levels than `Reader` allows
 
 
 def snapshot_record(kind: str, struct: bytes) -> bytes:
@@ -205,7 +226,7 @@ class IndexedConfigEntries(_Answer, frozen=True, gc=False):
     @classmethod
     @override
     def wire_steps(cls, data: bytes | memoryview) -> Steps[Self]:
-        values, entries = Reader(view_of(data), trusted=True), list[c.ConfigEntry]()
+        values, entries = Reader(view_of(data), ANSWER_PIECE_BYTES), list[c.ConfigEntry]()
         yield from values.value(int)
         kind = yield from values.value(str)
         body = yield from values.value(_ListBody)
@@ -248,7 +269,7 @@ class IndexedGenericConfigEntries(_Answer, frozen=True, gc=False):
     @classmethod
     @override
     def wire_steps(cls, data: bytes | memoryview) -> Steps[Self]:
-        values, entries = Reader(view_of(data), trusted=True), list[c.ConfigEntry]()
+        values, entries = Reader(view_of(data), ANSWER_PIECE_BYTES), list[c.ConfigEntry]()
         for _ in range((yield from values.value(int))):
             kind = yield from values.value(str)
             entries += [(yield from _unpacked(kind, (yield from values.value(Raw))))]

@@ -17,6 +17,7 @@ from msgspec import Struct
 from proconsul.core.raft.membership import of_entry
 from proconsul.core.raft.types import SnapshotMeta
 from proconsul.drivers.loops import settle
+from proconsul.drivers.worker_steps import finished_on_worker
 from proconsul.util.steps import Steps
 from proconsul.wire.raft import Configuration, LogType
 
@@ -63,7 +64,7 @@ class Fsm(Protocol):
         ...
 
     def restore(self, reader: BinaryIO) -> Generator[None, None, Replace]:
-        """Reads a snapshot in steps of a few milliseconds on the event loop, without changing the state.
+        """Reads a snapshot in steps. They run on worker threads, so they must not use the present state.
 
         Returns the function that puts it in place. After an exception, the state is unchanged.
         """
@@ -193,15 +194,9 @@ class StateMachine:
         """Reads a snapshot while the event loop continues. The state changes only with `Restored`."""
         clock = asyncio.get_running_loop().time
         started = clock()
-        steps = self._fsm.restore(reader)
-        while True:
-            try:
-                next(steps)
-            except StopIteration as done:
-                self._metrics.sample("consul.raft.fsm.restore", (clock() - started) * 1000)
-                replace: Replace = done.value
-                return replace
-            await asyncio.sleep(0)
+        replace = await finished_on_worker(self._fsm.restore(reader))
+        self._metrics.sample("consul.raft.fsm.restore", (clock() - started) * 1000)
+        return replace
 
     async def frozen(self) -> FrozenState:
         """Returns the present state, to be written as a snapshot. A long entry is finished first."""

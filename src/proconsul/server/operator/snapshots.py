@@ -28,10 +28,12 @@ from proconsul.drivers.snapshot_archive import (
     write_archive,
 )
 from proconsul.drivers.stream import PushStream
+from proconsul.drivers.worker_steps import finished_on_worker
 from proconsul.rpc.dialer import Dialer, HopError
 from proconsul.rpc.snapshot_stream import Answer, SnapshotRelay, serve
 from proconsul.server.intentions.entries import refuse_beside_consul
-from proconsul.state.restore import entry_kinds
+from proconsul.state.errors import FsmError
+from proconsul.state.uploads import check_upload
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import SNAPSHOT_VERSION
 
@@ -175,11 +177,7 @@ class Snapshots:
                 )
             if meta.version > SNAPSHOT_VERSION:
                 raise _failed(f"unsupported snapshot version {meta.version}")
-            if self._context.has_consul_servers():
-                state.seek(0)
-                pieces = iter(lambda: state.read(READ_BYTES), b"")
-                if SERVICE_INTENTIONS in await asyncio.to_thread(entry_kinds, pieces):
-                    refuse_beside_consul(self._context)
+            await self._check(state)
             state.seek(0)
             stack.pop_all()  # the restore continues even if the caller disconnects
             spool.close()
@@ -187,6 +185,18 @@ class Snapshots:
             failure = await asyncio.shield(work)
         if failure is not None:
             raise failure
+
+    async def _check(self, state: BinaryIO) -> None:
+        """Refuses a state with an oversized record, or with entries that a server of the quorum lacks."""
+        state.seek(0)
+        try:
+            kinds = await finished_on_worker(
+                check_upload(iter(lambda: state.read(READ_BYTES), b""))
+            )
+        except FsmError as error:
+            raise _failed(f"failed to restore snapshot: {error}") from error
+        if SERVICE_INTENTIONS in kinds and self._context.has_consul_servers():
+            refuse_beside_consul(self._context)
 
     async def _replace(self, meta: ArchiveMeta, state: BinaryIO) -> DomainError | None:
         """Replaces the state, and begins the leader's duties again.
