@@ -178,6 +178,7 @@ def _until_damaged(
             yield outcome
             if outcome.lost or not cluster.calms_down():
                 print(f"{name}: the agents have not recovered", file=sys.stderr)
+                print(*cluster.last_log_lines(), sep="\n", file=sys.stderr)
                 return
 
 

@@ -27,7 +27,7 @@ HTTPS_PORT, GRPC_PORT = 8501, 8502
 SERVER_NAME = "server.dc1.consul"
 """Which the certificate of all agents is for."""
 START_S = 90.0
-CALM_S, BUSY_S = 15.0, 0.3
+CALM_S, BUSY_S, SNAPSHOTS_S = 15.0, 0.3, 90.0
 MASTER = "5f8d1c3e-6f3a-4a55-9f0e-0d2a8f1f7c01"
 """This token may do everything."""
 _ACL = {"enabled": True, "default_policy": "deny", "tokens": {"master": MASTER, "agent": MASTER}}
@@ -118,12 +118,27 @@ class Cluster:
         return self.directory / host / "log"
 
     def calms_down(self) -> bool:
-        """Waits until the agents are idle. Returns False if one has ended, or after `CALM_S`."""
+        """Waits until the agents are idle. Returns False if one has ended, or after `CALM_S`.
+
+        The time in which a server writes a snapshot does not count, up to `SNAPSHOTS_S`. Snapshots begin at
+        random moments, long after the requests that filled the log.
+        """
         deadline = time.monotonic() + CALM_S
+        latest = deadline + SNAPSHOTS_S
         while self._busy():
+            if any(self.directory.glob("*/data/raft/snapshots/*.tmp")):
+                deadline = min(time.monotonic() + CALM_S, latest)
             if time.monotonic() > deadline:
                 return False
         return all(process.poll() is None for process in self.processes.values())
+
+    def last_log_lines(self) -> list[str]:
+        """Returns the end of each agent's log, which may explain why the agents are busy."""
+        return [
+            f"{host}: {line[:200]}"
+            for host in self.processes
+            for line in self._log(host).read_text(errors="replace").splitlines()[-3:]
+        ]
 
     @property
     def ca_file(self) -> Path:
