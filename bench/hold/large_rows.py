@@ -14,7 +14,7 @@ from bench.hold.cluster import RPC_PORT
 from bench.hold.http_writes import in_turn
 from bench.hold.scenario import Scenario
 from bench.hold.senders import RPC_ANSWER, Target, exchange, http
-from bench.hold.state import MANAGER, READER
+from bench.hold.state import MANAGER, READER, WRITER
 
 from proconsul.wire.netrpc import encode_request
 
@@ -60,6 +60,16 @@ def _long_names(target: Target) -> str:
         return exchange({target.leader: [packet]}, RPC_PORT, RPC_ANSWER, 1)
 
 
+def _foreign_check_ids(target: Target) -> str:
+    checks = [{"CheckID": f"{'İ' * 470}{number}", "ServiceID": "web-0"} for number in range(1024)]
+    registration = {"Node": "node-0", "SkipNodeUpdate": True, "Checks": checks}
+    # The last check is refused in any case, so that nothing is stored.
+    checks[-1]["ServiceID"] = "unknown"
+    body = json.dumps(registration, ensure_ascii=False, separators=(",", ":")).encode()
+    request = http("PUT", "/v1/catalog/register", body, token=target.token(WRITER), close=True)
+    return exchange({target.leader: [request]})
+
+
 def _long_tags(target: Target) -> str:
     # Python compares texts character by character unless they are Latin-1.
     tags = (f"ā{'x' * 60_000}{number}" for number in range(150))
@@ -71,4 +81,5 @@ LARGE_ROWS = (
     Scenario("rows: a filter for 128 instances that share 6,000 checks", READER, _shared_checks),
     Scenario("rows: 16 instances that share 16 checks with long names", READER, _long_names),
     Scenario("rows: 150 tags of 60 KB that differ at the end", READER, _long_tags),
+    Scenario("rows: 1,024 checks with long IDs that are not ASCII", WRITER, _foreign_check_ids),
 )

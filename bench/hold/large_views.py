@@ -40,6 +40,23 @@ def _check(check_id: str, **fields: object) -> dict[str, object]:
     return {"CheckID": check_id, "Name": "check", "Status": "passing", **fields}
 
 
+def _large_proxy(target: Target) -> str:
+    """Registers a proxy with the leader's own agent, and reads it in all forms."""
+    ask = partial(target.cluster.ask, "PUT", host=target.leader)
+    upstreams = [
+        {"DestinationName": f"{'<' * 800}{n}", "LocalBindPort": n + 1} for n in range(1000)
+    ]
+    proxy = {"DestinationServiceName": "web", "Upstreams": upstreams}
+    paths = "/v1/agent/services", "/v1/agent/service/costly", "/v1/agent/health/service/id/costly"
+    try:
+        service = {"Kind": "connect-proxy", "Name": "costly", "Port": 2000, "Proxy": proxy}
+        ask("/v1/agent/service/register", service)
+        requests = [http("GET", path, token=target.token(READER), close=True) for path in paths]
+        return exchange({target.leader: requests})
+    finally:
+        ask("/v1/agent/service/deregister/costly")
+
+
 _HEADER = {"Header": {f"h{number * 7 % 1000}": ["a", "b"] for number in range(1000)}}
 _HEADERS = [_instance(0), *({"Check": _check(str(n), Definition=_HEADER)} for n in range(60))]
 _META = {f"key-{number}": "<" * 512 for number in range(64)}
@@ -49,4 +66,5 @@ LARGE_VIEWS = (
              _read(_HEADERS, _HEALTH, "/v1/health/node/costly")),
     Scenario("views: 64 instances with 32 KB of metadata", READER,
              _read([_instance(n, Meta=_META) for n in range(64)], _HEALTH)),
+    Scenario("views: an agent's proxy with 1,000 long upstreams", READER, _large_proxy),
 )  # fmt: skip

@@ -39,6 +39,8 @@ _ROWS = frozenset({Node, NodeService, ServiceNode, HealthCheck})
 """These are not taken apart, since `domain.bounds` limits their size."""
 _UPSTREAM_BYTES = 1024
 """An upstream takes as long to encode as this much text."""
+_ADDRESS_BYTES = 128
+"""A tagged address of a service takes as long to encode as this much text."""
 _PROXIES: dict[type, str] = {NodeService: "proxy", ServiceNode: "service_proxy"}
 _UPSTREAMS_MAX = VALUES_BYTES_MAX // _UPSTREAM_BYTES
 """A service with more upstreams is encoded in parts, although its type is in `_ROWS`."""
@@ -46,21 +48,38 @@ _CONTAINERS = (list, dict, tuple)
 
 
 def _settings_bytes(proxy: ConnectProxyConfig, connect: ServiceConnect) -> int:
-    """Estimates the settings of a proxy. Free-form ones count as large, since measuring them is slow."""
+    """Estimates the settings of a proxy. Free-form ones count as large, since measuring them is slow.
+
+    Texts are counted unless `domain.bounds` limits their length.
+    """
     upstreams = proxy.upstreams or ()
     size = _UPSTREAM_BYTES * (len(upstreams) + len(proxy.expose.paths or ()))
     if size >= VALUES_BYTES_MAX // 2:
         return size
-    is_free_form = proxy.config or connect.sidecar_service or any(row.config for row in upstreams)
-    return VALUES_BYTES_MAX // 2 if is_free_form else size
+    if proxy.config or connect.sidecar_service:
+        return VALUES_BYTES_MAX // 2
+    size += len(proxy.destination_service_id) + len(proxy.local_service_address)
+    for row in upstreams:
+        if row.config or row.ingress_hosts:
+            return VALUES_BYTES_MAX // 2
+        size += len(row.local_bind_address) + len(row.destination_type) + len(row.mesh_gateway.mode)
+    for path in proxy.expose.paths or ():
+        size += len(path.protocol)
+    return size + len(proxy.mesh_gateway.mode)
 
 
 _WEIGHTS: dict[type, Callable[[Any], int]] = {
     DirEntry: lambda row: len(row.raw_value),
     HealthCheck: encoded_check_bytes,
-    NodeService: lambda row: tags_bytes(row.tags) + _settings_bytes(row.proxy, row.connect),
+    NodeService: lambda row: (
+        tags_bytes(row.tags)
+        + _ADDRESS_BYTES * len(row.tagged_addresses or ())
+        + _settings_bytes(row.proxy, row.connect)
+    ),
     ServiceNode: lambda row: (
-        tags_bytes(row.service_tags) + _settings_bytes(row.service_proxy, row.service_connect)
+        tags_bytes(row.service_tags)
+        + _ADDRESS_BYTES * len(row.service_tagged_addresses or ())
+        + _settings_bytes(row.service_proxy, row.service_connect)
     ),
     ACLPolicy: lambda row: len(row.rules) + len(row.description),
     ACLToken: lambda row: len(row.rules) + len(row.description),

@@ -159,12 +159,12 @@ def _names_in_proxy(proxy: c.ConnectProxyConfig) -> Iterator[tuple[str, str]]:
 
 def excess_in_checks(checks: Sequence[c.HealthCheck]) -> str | None:
     """Returns what is too large in the checks of one registration, or None."""
-    values = 0
+    values, foreign_names = 0, list[str]()
     for check in checks:
         if problem := long_check_id(check.check_id):
             return problem
-        if not check.service_id.isascii() and (problem := excess_in_lookups((check.service_id,))):
-            return problem
+        if not (check.check_id.isascii() and check.service_id.isascii() and check.node.isascii()):
+            foreign_names += check.check_id, check.service_id, check.node
         definition = check.definition
         if check.service_tags or definition.header or definition.script_args:
             values += size_of(
@@ -172,7 +172,7 @@ def excess_in_checks(checks: Sequence[c.HealthCheck]) -> str | None:
             ).values
         if values > SETTINGS_MAX:
             return f"Checks: their headers, arguments and tags hold more than {SETTINGS_MAX} values"
-    return None
+    return excess_in_lookups(foreign_names) if foreign_names else None
 
 
 def excess_in_entry(entry: ConfigEntry) -> str | None:

@@ -40,6 +40,7 @@ def repeated_bytes(service: NodeService) -> int:
 def check_bytes(row: HealthCheck) -> int:
     """Returns the estimated bytes of a check."""
     texts = len(row.output) + len(row.notes) + len(row.service_id) + len(row.service_name)
+    texts += len(row.node) + len(row.check_id)
     size = _ROW_BYTES + texts + len(row.name) + len(row.status) + len(row.type)
     return size + tags_bytes(row.service_tags) if row.service_tags else size
 

@@ -464,6 +464,14 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> Steps[None]:
     tx.bump(CHECKS)
     if modified:
         tx.touch(CHECKS, ("node-checks", node), ("check-service", check.service_name.lower()))
+    if (effort := _extra_effort(check)) and tx.is_due(effort):
+        yield
+
+
+def _extra_effort(check: HealthCheck) -> int:
+    """Returns the microseconds needed to compare many tags, and to look up names that are not ASCII."""
+    names = f"{check.node}{check.check_id}{check.service_id}{check.service_name}"
+    return len(check.service_tags or ()) // 8 + (0 if names.isascii() else len(names) // 8)
 
 
 def _unlink_check(tx: Transaction, check: HealthCheck) -> None:
@@ -492,6 +500,8 @@ def delete_check(tx: Transaction, node: str, check_id: str) -> Steps[None]:
     tx.bump(CHECKS)
     tx.touch(CHECKS, ("node-checks", key))
     yield from sessions.delete_of_check(tx, key, check_id)
+    if (effort := _extra_effort(existing)) and tx.is_due(effort):
+        yield
 
 
 def _delete_checks_of(tx: Transaction, key: str) -> Steps[None]:
@@ -507,7 +517,7 @@ def _delete_checks_of(tx: Transaction, key: str) -> Steps[None]:
             of_services[check.service_name.lower()].append((key, check_id))
         if not check.service_id:
             has_node_check = True
-        if tx.is_due(1):
+        if tx.is_due(1 + len(check.service_name) // 32):
             yield
     tx.touched.update(("check-service", name) for name in of_services)
     t.node_changes(key)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-import gzip
+import zlib
 from collections.abc import Iterable, Mapping
+from itertools import chain
 from typing import NamedTuple
 
-from proconsul.util.steps import ROWS_PER_STEP, Steps
+from proconsul.util.steps import Steps
+
+_GZIP_FORM = 16 + zlib.MAX_WBITS
 
 
 class Frame(NamedTuple):
@@ -35,19 +38,19 @@ def profile_steps(
     """
     tables = _Tables()
     types = [_value_type(tables, *kind) for kind in kinds]
-    body = [_message(1, value_type) for value_type in types]
-    for count, (stack, values) in enumerate(samples.items()):
-        if not count % ROWS_PER_STEP:
-            yield
+    packer, packed = zlib.compressobj(1, zlib.DEFLATED, _GZIP_FORM), bytearray()
+    packed += packer.compress(b"".join(_message(1, value_type) for value_type in types))
+    for stack, values in samples.items():
         locations = b"".join(_varint(tables.location(frame)) for frame in stack)
         numbers = b"".join(map(_varint, values))
-        body.append(_message(2, _message(1, locations) + _message(2, numbers)))
-    body += tables.encoded
-    body += [_message(6, text.encode("utf-8", "replace")) for text in tables.texts]
-    body += [_number(9, unix_ns), _number(10, duration_ns), _message(11, types[-1])]
-    body.append(_number(12, period))
-    yield
-    return gzip.compress(b"".join(body), 1, mtime=0)
+        packed += packer.compress(_message(2, _message(1, locations) + _message(2, numbers)))
+        yield
+    texts = (_message(6, text.encode("utf-8", "replace")) for text in tables.texts)
+    ending = _number(9, unix_ns), _number(10, duration_ns), _message(11, types[-1])
+    for field in chain(tables.encoded, texts, ending, (_number(12, period),)):
+        packed += packer.compress(field)
+        yield
+    return bytes(packed + packer.flush())
 
 
 class _Tables:

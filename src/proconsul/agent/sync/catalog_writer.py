@@ -23,7 +23,8 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.anti_entropy")
 
 CHECKS_BYTES_MAX = 64 * 1024
-"""The limit for the checks in one request, which is encoded in one step. At most 256 checks fit."""
+"""The limit for the checks in one request, which is encoded in one step. At most 256 checks fit, and their
+names stay within the servers' limit for names that are not ASCII."""
 _WORST_FIRST = {WARNING: 1, PASSING: 2}
 """The keys for sorting checks by status. Critical ones get 0."""
 

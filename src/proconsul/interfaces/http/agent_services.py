@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import logging
 import time
+from functools import partial
 from operator import attrgetter
 from typing import NamedTuple, TypeVar
 
@@ -38,11 +39,16 @@ from proconsul.interfaces.http.agent import set_maintenance
 from proconsul.interfaces.http.answers import JSON_HEAD
 from proconsul.interfaces.http.api import Answer, HttpApi
 from proconsul.interfaces.http.catalog import decode_body
-from proconsul.interfaces.http.catalog_rows import instance_bytes, service_bytes
+from proconsul.interfaces.http.catalog_rows import (
+    agent_service_tree,
+    has_heavy_proxy,
+    instance_bytes,
+    service_bytes,
+)
 from proconsul.interfaces.http.errors import HttpError, bad_request, undecodable
-from proconsul.interfaces.http.long_json import Rows, each, each_by_name, trees
+from proconsul.interfaces.http.long_json import Portions, Rows, each, each_by_name, long_json, trees
 from proconsul.interfaces.http.query import Ask
-from proconsul.util.steps import Steps, mapped, ordered
+from proconsul.util.steps import Steps, Tally, mapped, ordered
 
 log = logging.getLogger("proconsul.http")
 T = TypeVar("T", bound=GoStruct)
@@ -57,7 +63,9 @@ async def services(api: HttpApi, ask: Ask) -> Response:
     """GET /v1/agent/services"""
     found = await api.agent.access.services(api.token(ask))
     found = await _filtered(api, ask, dict(found), NodeService)
-    rows = Rows(found, each_by_name(views.agent_service), weigh=service_bytes)
+    rows = Rows(
+        found, each_by_name(views.agent_service), weigh=service_bytes, split=agent_service_tree
+    )
     return await api.long_json(ask, rows)
 
 
@@ -90,17 +98,32 @@ async def service(api: HttpApi, ask: Ask) -> Response:
         found = await api.agent.access.visible_service(token, ask.rest)
         if found is None:
             raise HttpError(404, f"unknown service ID: {ask.rest}")
-        view = views.agent_service(found)
-        content_hash = hashlib.sha256(to_json(view)).hexdigest()[:16]
+        view = agent_service_tree(found)
+        if has_heavy_proxy(found):
+            (digest,) = await api.encodings.long(partial(_long_digest, view))
+        else:
+            digest = hashlib.sha256(to_json(view)).digest()
+        content_hash = digest[:8].hex()
         left_s = deadline - time.monotonic()
         if hash_ != content_hash or left_s <= 0:
             break
-        await api.agent.local.service_changed(ask.rest, left_s)
+        if api.agent.local.service(ask.rest) is found:  # it may have changed while it was hashed
+            await api.agent.local.service_changed(ask.rest, left_s)
         await api.agent.turns.one_by_one()
     # Go's struct has the hash before Proxy and Connect.
     tail = {key: view.pop(key) for key in ("Proxy", "Connect") if key in view}
     view = view | {"ContentHash": content_hash} | tail
-    return api.json(ask, view, b"X-Consul-Contenthash: " + content_hash.encode() + b"\r\n")
+    head = b"X-Consul-Contenthash: " + content_hash.encode() + b"\r\n"
+    return await api.long_json(ask, view, head)
+
+
+def _long_digest(tree: dict[str, object], tally: Tally) -> Steps[Portions]:
+    """Returns the digest of a tree's JSON as the only portion. The JSON counts as a long answer meanwhile."""
+    digest = hashlib.sha256()
+    for portion in (yield from long_json(tree, tally)):
+        digest.update(portion)
+        yield
+    return (digest.digest(),)
 
 
 async def register_service(api: HttpApi, ask: Ask) -> Response:
@@ -297,7 +320,7 @@ def _health(api: HttpApi, found: NodeService, node_checks: list[HealthCheck]) ->
 def _health_view(health: _Health) -> dict[str, object]:
     return {
         "AggregatedStatus": health.status,
-        "Service": views.agent_service(health.instance.service),
+        "Service": agent_service_tree(health.instance.service),
         "Checks": Rows(health.instance.checks or (), each(views.agent_health_check)),
     }
 

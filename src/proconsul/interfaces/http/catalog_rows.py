@@ -6,7 +6,7 @@ Checks and the instances of health answers are read most often. Their weight is 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -28,6 +28,7 @@ from proconsul.interfaces.http import views
 from proconsul.interfaces.http.long_json import (
     HEAVY,
     LIGHT_BYTES,
+    STEP_BYTES,
     VALUE_BYTES,
     Rows,
     each,
@@ -48,6 +49,7 @@ _WEIGHED_BYTES_MAX = 256 * 1024
 _PAIR_BYTES = 64
 """The weight of an item of a map in addition to its texts, because maps are sorted before they are shown."""
 _NO_DEFINITION = HealthCheckDefinition()
+_NO_PROXY = ConnectProxyConfig()
 
 
 def checks(rows: Sequence[HealthCheck], *, nulls: bool = False) -> Rows[HealthCheck]:
@@ -106,26 +108,48 @@ def service_tree(row: NodeService, *, nulls: bool) -> dict[str, Any]:
     return tree | {"Proxy": _proxy_tree(row.proxy)}
 
 
-def _proxy_tree(proxy: ConnectProxyConfig) -> dict[str, Any]:
+def has_heavy_proxy(row: NodeService) -> bool:
+    """Returns True if the instance has the settings of a proxy, and is too heavy for one step."""
+    return row.proxy != _NO_PROXY and service_bytes(row) > STEP_BYTES
+
+
+def agent_service_tree(row: NodeService) -> dict[str, Any]:
+    """Returns `views.agent_service(row)`, with `Rows` in it if the proxy is too heavy for one step."""
+    if not has_heavy_proxy(row):
+        return views.agent_service(row)
+    tree = views.agent_service(replace(row, proxy=_NO_PROXY))
+    if "Proxy" in tree:
+        tree["Proxy"] = _proxy_tree(row.proxy, views.api_upstream)
+    return tree
+
+
+def _proxy_tree(
+    proxy: ConnectProxyConfig, show: Callable[[Upstream], dict[str, Any]] = views.upstream
+) -> dict[str, Any]:
     # Short stand-ins give the fields their places among the others.
     config = {"": None} if proxy.config else None
-    tree = views.proxy(
-        replace(proxy, config=config, upstreams=[Upstream()] if proxy.upstreams else None)
-    )
+    upstreams = [Upstream()] if proxy.upstreams else None
+    expose = replace(proxy.expose, paths=None)
+    tree = views.proxy(replace(proxy, config=config, upstreams=upstreams, expose=expose))
+    if proxy.expose.paths:
+        paths = Rows(proxy.expose.paths, each(views.exposed_path))
+        tree = tree | {"Expose": tree["Expose"] | {"Paths": paths}}
     if proxy.config:
         tree["Config"] = free_form_tree(proxy.config)
     if proxy.upstreams:
         tree["Upstreams"] = Rows(
             proxy.upstreams,
-            each(views.upstream),
+            each(show),
             weigh=lambda row: packed_bytes(row) + (values_bytes(row.config) if row.config else 0),
-            split=_upstream_tree,
+            split=partial(_upstream_tree, show),
         )
     return tree
 
 
-def _upstream_tree(row: Upstream) -> dict[str, Any]:
-    return views.upstream(replace(row, config=None)) | {"Config": free_form_tree(row.config)}
+def _upstream_tree(show: Callable[[Upstream], dict[str, Any]], row: Upstream) -> dict[str, Any]:
+    if not row.config:
+        return show(row)
+    return show(replace(row, config={"": None})) | {"Config": free_form_tree(row.config)}
 
 
 def service_bytes(row: NodeService) -> int:

@@ -89,9 +89,9 @@ def ca_roots(api: HttpApi, ask: Ask) -> Answer:
     if pem is None:
         raise bad_request("Bad request: The 'pem' query parameter must be a boolean value")
 
-    def render(out: IndexedCARoots) -> Response:
+    def render(out: IndexedCARoots) -> Answer:
         if not pem:
-            return api.json(ask, _roots(out), api.meta(out))
+            return _roots(api, ask, out)
         chain = "".join(
             text for root in out.roots or () for text in (root.root_cert, *_others(root))
         )
@@ -108,10 +108,7 @@ def agent_ca_roots(api: HttpApi, ask: Ask) -> Answer:
     """
     request = replace(DCSpecificRequest(**query_options(ask, api.config)), token="", filter="")
 
-    def render(out: IndexedCARoots) -> Response:
-        return api.json(ask, _roots(out), api.meta(out))
-
-    return api.cached(CA_ROOTS, request, render)
+    return api.cached(CA_ROOTS, request, lambda out: _roots(api, ask, out))
 
 
 def _time(raw: Raw) -> str:
@@ -122,24 +119,27 @@ def _others(root: CARoot) -> list[str]:
     return root.intermediate_certs or []
 
 
-def _roots(out: IndexedCARoots) -> dict[str, Any]:
-    roots = [
-        {
-            "ID": root.id,
-            "Name": root.name,
-            "SerialNumber": root.serial_number,
-            "SigningKeyID": root.signing_key_id,
-            "ExternalTrustDomain": root.external_trust_domain,
-            "NotBefore": _time(root.raw_not_before),
-            "NotAfter": _time(root.raw_not_after),
-            "RootCert": root.root_cert,
-            "IntermediateCerts": root.intermediate_certs,
-            "Active": root.active,
-            "PrivateKeyType": root.private_key_type,
-            "PrivateKeyBits": root.private_key_bits,
-            "CreateIndex": root.create_index,
-            "ModifyIndex": root.modify_index,
-        }
-        for root in out.roots or ()
-    ]
-    return {"ActiveRootID": out.active_root_id, "TrustDomain": out.trust_domain, "Roots": roots}
+def _roots(api: HttpApi, ask: Ask, out: IndexedCARoots) -> Answer:
+    roots = Rows(out.roots or (), each(_root))
+    tree = {"ActiveRootID": out.active_root_id, "TrustDomain": out.trust_domain, "Roots": roots}
+    content = out.active_root_id, out.trust_domain, out.roots
+    return api.shared_tree(ask, out, content, tree, api.meta(out))
+
+
+def _root(root: CARoot) -> dict[str, Any]:
+    return {
+        "ID": root.id,
+        "Name": root.name,
+        "SerialNumber": root.serial_number,
+        "SigningKeyID": root.signing_key_id,
+        "ExternalTrustDomain": root.external_trust_domain,
+        "NotBefore": _time(root.raw_not_before),
+        "NotAfter": _time(root.raw_not_after),
+        "RootCert": root.root_cert,
+        "IntermediateCerts": root.intermediate_certs,
+        "Active": root.active,
+        "PrivateKeyType": root.private_key_type,
+        "PrivateKeyBits": root.private_key_bits,
+        "CreateIndex": root.create_index,
+        "ModifyIndex": root.modify_index,
+    }

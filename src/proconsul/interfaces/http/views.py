@@ -14,6 +14,7 @@ from proconsul.domain.catalog import (
     CheckServiceNode,
     ConnectProxyConfig,
     ExposeConfig,
+    ExposePath,
     HealthCheck,
     HealthCheckDefinition,
     Node,
@@ -22,6 +23,7 @@ from proconsul.domain.catalog import (
     ServiceAddress,
     ServiceConnect,
     ServiceNode,
+    Upstream,
     Weights,
 )
 from proconsul.domain.coordinate import DatacenterMap, NodeCoordinate
@@ -123,19 +125,19 @@ def upstream(up: Any) -> dict[str, Any]:
 
 
 def _expose(row: ExposeConfig) -> dict[str, Any]:
-    paths = [
-        _filled(
-            (
-                ("ListenerPort", path.listener_port),
-                ("Path", path.path),
-                ("LocalPathPort", path.local_path_port),
-                ("Protocol", path.protocol),
-            )
-        )
-        | {"ParsedFromCheck": path.parsed_from_check}
-        for path in row.paths or ()
-    ]
+    paths = [exposed_path(path) for path in row.paths or ()]
     return _filled((("Checks", row.checks), ("Paths", paths)))
+
+
+def exposed_path(path: ExposePath) -> dict[str, Any]:
+    """Returns one path that a proxy exposes."""
+    fields = (
+        ("ListenerPort", path.listener_port),
+        ("Path", path.path),
+        ("LocalPathPort", path.local_path_port),
+        ("Protocol", path.protocol),
+    )
+    return _filled(fields) | {"ParsedFromCheck": path.parsed_from_check}
 
 
 def _connect(row: ServiceConnect) -> dict[str, Any]:
@@ -331,12 +333,17 @@ def _api_proxy(row: ConnectProxyConfig) -> dict[str, Any]:
     """Returns a proxy's configuration as in Consul's API client, where upstreams omit empty fields."""
     view = proxy(row)
     if row.upstreams:
-        upstreams = [
-            {key: value for key, value in upstream.items() if value or key in _API_UPSTREAM_ALWAYS}
-            for upstream in view["Upstreams"]
-        ]
-        view = {**view, "Upstreams": upstreams}
+        view = {**view, "Upstreams": [_without_empty(shown) for shown in view["Upstreams"]]}
     return view
+
+
+def api_upstream(row: Upstream) -> dict[str, Any]:
+    """Returns one upstream as in Consul's API client."""
+    return _without_empty(upstream(row))
+
+
+def _without_empty(shown: dict[str, Any]) -> dict[str, Any]:
+    return {key: value for key, value in shown.items() if value or key in _API_UPSTREAM_ALWAYS}
 
 
 def agent_health_check(row: HealthCheck) -> dict[str, Any]:
