@@ -10,6 +10,7 @@ import math
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
+from proconsul.domain.bounds import ITEMS_MAX, size_of, too_long
 from proconsul.domain.errors import DomainError
 from proconsul.util.goduration import format_duration_ns, parse_duration_ns
 from proconsul.util.section import Section
@@ -28,6 +29,10 @@ DEFAULTS: dict[str, Any] = {
     "IntermediateCertTTL": "8760h",
 }
 """The settings of a new configuration."""
+KEY_BITS_MAX = 8192
+"""The largest RSA key that Go's TLS accepts. Larger ones take seconds to sign with, and hours to create."""
+SETTINGS_CHARS_MAX = 192 * 1024
+"""The limit for all texts in the settings, which are parsed for every certificate that is signed."""
 _EC_BITS, _RSA_BITS = (224, 256, 384, 521), (2048, 4096)
 
 
@@ -56,11 +61,18 @@ class AuthorityConfig(Section, frozen=True):
 
 def parse(raw: Mapping[str, Any] | None) -> AuthorityConfig:
     """Parses and checks the settings in `raw`. Raises `CaConfigError` with Consul's text."""
+    size = size_of(raw, ITEMS_MAX)
+    if size.values > ITEMS_MAX:
+        raise CaConfigError(f"Config: the settings hold more than {ITEMS_MAX} values")
+    if problem := too_long("Config", size.chars, SETTINGS_CHARS_MAX):
+        raise CaConfigError(problem)
     found = _decoded(raw or {})
     if found.root_cert and not found.private_key:
         raise CaConfigError("must provide a private key when providing a root cert")
     if not found.skip_validate:
         _validate(found)
+    if found.private_key_bits > KEY_BITS_MAX:
+        raise CaConfigError(f"PrivateKeyBits: at most {KEY_BITS_MAX} are allowed")
     return found
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import Raw
 
 from proconsul.domain.base import GoStruct, Uint64, bytes_of, raw_bytes
-from proconsul.domain.catalog import CheckServiceNode
+from proconsul.domain.catalog import CheckServiceNode, HealthCheck
 from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
 from proconsul.util.steps import Steps, all_alike
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
@@ -41,7 +41,18 @@ class FederationState(GoStruct, frozen=True, gc=False):
         mine, theirs = self.mesh_gateways or [], other.mesh_gateways or []
         if self.datacenter != other.datacenter:
             return False
-        return (yield from all_alike(mine, theirs, CheckServiceNode.is_same))
+        if not (yield from all_alike(mine, theirs, _is_same_instance)):
+            return False
+        for gateway, twin in zip(mine, theirs, strict=True):
+            if not (
+                yield from all_alike(gateway.checks or (), twin.checks or (), HealthCheck.is_same)
+            ):
+                return False
+        return True
+
+
+def _is_same_instance(gateway: CheckServiceNode, other: CheckServiceNode) -> bool:
+    return gateway.node.is_same(other.node) and gateway.service.is_same(other.service)
 
 
 class FederationStateRequest(WriteRequest, frozen=True, gc=False):

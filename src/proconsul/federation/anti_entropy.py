@@ -12,7 +12,9 @@ import logging
 from collections.abc import Callable, Sequence
 
 from proconsul.cluster.rate import Backoff
-from proconsul.domain.catalog import CheckServiceNode
+from proconsul.domain.answer_steps import encode_steps
+from proconsul.domain.catalog import CheckServiceNode, HealthCheck
+from proconsul.domain.errors import DomainError
 from proconsul.domain.federation import (
     FEDERATION_DELETE,
     FEDERATION_UPSERT,
@@ -23,9 +25,10 @@ from proconsul.domain.federation import (
 from proconsul.drivers.slices import in_slices
 from proconsul.federation.ports import FederationServer
 from proconsul.federation.replicator import token_hint
+from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
 from proconsul.util import steps
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, Tally
 
 log = logging.getLogger("proconsul.federation_state_anti_entropy")
 
@@ -50,18 +53,50 @@ def are_same(
 ) -> Steps[bool]:
     """Returns True if other datacenters would use both lists in the same way."""
     gateways, others = (yield from ordered(gateways)), (yield from ordered(others))
-    return (yield from steps.all_alike(gateways, others, lambda a, b: _used(a) == _used(b)))
+    if not (yield from steps.all_alike(gateways, others, lambda a, b: _used(a) == _used(b))):
+        return False
+    for gateway, other in zip(gateways, others, strict=True):
+        if not (yield from _have_same_states(gateway.checks or (), other.checks or ())):
+            return False
+    return True
+
+
+def _have_same_states(checks: Sequence[HealthCheck], others: Sequence[HealthCheck]) -> Steps[bool]:
+    """Returns True if both have the same checks with the same status, in any order."""
+    if len(checks) != len(others):
+        return False
+    states: dict[str, str] = {}
+    for check in checks:
+        states[check.check_id] = check.status
+        yield
+    return not (
+        yield from steps.chosen(others, lambda row: states.pop(row.check_id, None) != row.status)
+    )
 
 
 def _used(gateway: CheckServiceNode) -> object:
-    """Returns the fields that other datacenters use. Raft indexes and the output of checks are left out."""
+    """Returns the fields of the node and the service that other datacenters use, without Raft indexes."""
     node, service = gateway.node, gateway.service
     return (
         (node.node, node.id, node.address, node.datacenter, node.tagged_addresses or {}),
         (service.id, service.service, service.address, service.port),
         (service.tagged_addresses or {}, service.meta or {}),
-        sorted((check.check_id, check.status) for check in gateway.checks or ()),
     )
+
+
+def _require_room(gateways: list[CheckServiceNode]) -> Steps[None]:
+    """Raises `DomainError` as soon as the gateways are too large for a request.
+
+    Each gateway repeats the checks of its node, so that all of them together may have gigabytes.
+    """
+    tally = Tally()
+    for _ in encode_steps(gateways, tally):
+        if tally.size > LARGE_REQUEST_BYTES_MAX:
+            raise DomainError(
+                f"the mesh gateways and their checks have more than {LARGE_REQUEST_BYTES_MAX} bytes: "
+                "remove checks from their nodes"
+            )
+        yield
 
 
 class FederationStateAntiEntropy:
@@ -114,6 +149,7 @@ class FederationStateAntiEntropy:
         return list(self._server.local_gateways()), published and published.modify_index
 
     async def _publish(self, gateways: list[CheckServiceNode]) -> None:
+        await in_slices(_require_room(gateways))
         server = self._server
         state = FederationState(
             datacenter=server.datacenter,

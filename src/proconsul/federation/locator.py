@@ -143,6 +143,7 @@ class GatewayLocator:
         seen = {}
         for name, nodes in by_datacenter.items():
             seen[name] = yield from _addresses(nodes, exposed, wan=True)
+            yield
         self._registered = seen[self.datacenter] = yield from _addresses(local, exposed, wan=False)
         self._with_gateways = frozenset(name for name, nodes in by_datacenter.items() if nodes)
         self._last_registered |= {name: found for name, found in seen.items() if found}

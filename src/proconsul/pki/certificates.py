@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.x509.oid import ExtensionOID, NameOID, PublicKeyAlgorithmOID
 from msgspec import Struct
 
+from proconsul.domain.ca_config import KEY_BITS_MAX
 from proconsul.domain.spiffe import SigningId
 from proconsul.pki import der
 from proconsul.util.errors import ProconsulError
@@ -126,7 +127,11 @@ def _bounded(pem: str) -> bytes:
 
 
 def check_key(key: PrivateKey) -> None:
-    """Checks that a signature of this key can be verified. Raises `CertificateError`."""
+    """Checks the size of a key, and that its signatures can be verified. Raises `CertificateError`."""
+    if key.key_size > KEY_BITS_MAX:
+        raise CertificateError(
+            f"private key has {key.key_size} bits, at most {KEY_BITS_MAX} are allowed"
+        )
     message, digest = b"proconsul", hashes.SHA256()
     try:
         if isinstance(key, rsa.RSAPrivateKey):

@@ -130,7 +130,7 @@ def _set_first_token(
 def _delete_tokens(tx: Transaction, body: bytes) -> Steps[None]:
     for accessor in decode(body, r.ACLTokenBatchDeleteRequest).token_ids or ():
         _delete_token(tx, TOKENS.named(tx.t, accessor.lower()))
-        if tx.is_due():
+        if tx.is_due(2):
             yield
 
 

@@ -17,19 +17,20 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.base import raw_bytes
+from proconsul.domain.base import encode, raw_bytes
 from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import is_uuid
 from proconsul.drivers.slices import in_slices
 from proconsul.federation.replicator import Replicator
 from proconsul.rpc.blocking import next_change
-from proconsul.server.acl.replication import BATCH_DELETES_MAX
+from proconsul.server.acl.replication import BATCH_DELETES_MAX, batches
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.subject import Work
 from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import mapped
 from proconsul.wire.gotime import encode_time
 
 log = logging.getLogger("proconsul.server")
@@ -160,11 +161,12 @@ async def _upgrade_forever(system: AclSystem) -> None:
         if not found.value:
             await next_change((found.watch,), WATCH_S)
             continue
-        command = r.ACLTokenBatchSetRequest(
-            [upgraded(token, str(uuid.uuid4())) for token in found.value], cas=True
-        )
         try:
-            await system.context.apply(MessageType.ACL_TOKEN_SET, command)
+            # Old tokens contain their rules, so that all of them together may not fit into one command.
+            for batch in batches(found.value, lambda token: len(encode(token))):
+                tokens = [upgraded(token, str(uuid.uuid4())) for token in batch]
+                command = r.ACLTokenBatchSetRequest(tokens, cas=True)
+                await system.context.apply(MessageType.ACL_TOKEN_SET, command)
         except (ProconsulError, TimeoutError) as error:
             log.error("failed to apply acl token upgrade batch: error=%s", error)
 
@@ -207,5 +209,4 @@ async def _reap(system: AclSystem, *, local: bool) -> None:
     )
     command = r.ACLTokenBatchDeleteRequest([token.accessor_id for token in tokens])
     await system.context.apply(MessageType.ACL_TOKEN_DELETE, command)
-    for token in tokens:
-        system.resolver.forget("token", token.secret_id)
+    await in_slices(mapped(tokens, lambda token: system.resolver.forget("token", token.secret_id)))

@@ -6,7 +6,7 @@ Each class reads one kind in the primary and in our own state, and makes the com
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
 from msgspec import Raw
@@ -23,6 +23,9 @@ from proconsul.state.acl_queries import AclQueries
 from proconsul.state.table import POLICIES, ROLES, Table
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, chosen, mapped
+
+READ_IDS_MAX = 4096
+"""How many rows are requested at once. A request is encoded in one call, and its size is limited."""
 
 
 class ReplicationError(ProconsulError):
@@ -74,8 +77,11 @@ class Policies:
         return answer.index, answer.policies or ()
 
     async def whole(self, ids: list[str], _listed: Sequence[Any]) -> Sequence[t.ACLPolicy]:
-        answer = await _ask(self._context, "ACL.PolicyBatchRead", policy_ids=ids)
-        return answer.policies or ()
+        policies: list[t.ACLPolicy] = []
+        for some in _portions(ids):
+            answer = await _ask(self._context, "ACL.PolicyBatchRead", policy_ids=some)
+            policies += answer.policies or ()
+        return policies
 
     def mine(self) -> Steps[list[tuple[str, Raw]]]:
         return _hashes(self._rows, POLICIES)
@@ -143,6 +149,12 @@ class Tokens:
         return answer.index, answer.tokens or ()
 
     async def whole(self, ids: list[str], _listed: Sequence[Any]) -> Sequence[t.ACLToken]:
+        tokens: list[t.ACLToken] = []
+        for some in _portions(ids):
+            tokens += await self._unredacted(some)
+        return tokens
+
+    async def _unredacted(self, ids: list[str]) -> list[t.ACLToken]:
         answer = await _ask(self._context, "ACL.TokenBatchRead", accessor_ids=ids)
         tokens: list[t.ACLToken] = answer.tokens or []
         hidden = await in_slices(chosen(tokens, lambda token: token.secret_id == t.REDACTED))
@@ -184,6 +196,10 @@ async def _ask(context: ServerContext, method: str, **fields: Any) -> Any:
         **fields,
     )
     return await context.call(method, request)
+
+
+def _portions(ids: list[str]) -> Iterator[list[str]]:
+    return (ids[start : start + READ_IDS_MAX] for start in range(0, len(ids), READ_IDS_MAX))
 
 
 def _hashes(local: AclQueries, table: Table[Named]) -> Steps[list[tuple[str, Raw]]]:

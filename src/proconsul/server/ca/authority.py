@@ -30,6 +30,9 @@ from proconsul.wire.gotime import ZERO_TIME_NS, decode_time
 log = logging.getLogger("proconsul.connect.ca")
 
 PRUNE_S = 3600.0
+ROOTS_MAX, ROOTS_CHARS_MAX = 64, 512 * 1024
+"""The limits for all trusted roots together. They are written and loaded in one call, and anybody may read
+them. Each rotation adds one root, which stays for six days by default."""
 STATE_READ_ONLY = "CA Provider State is read-only"
 NO_PROVIDER = "internal error: CA provider is nil"
 NO_ROOT = "internal error: CA root is nil"
@@ -187,6 +190,7 @@ class CertificateAuthority:
             crossed = await before.cross_sign(root.root_cert)
             root = replace(root, intermediate_certs=[crossed])
         rows = [*self.rotated_out(but=root.id), root]  # it may have been active before
+        _refuse_surplus(rows)
         await self.set_roots(rows, replace(config, modify_index=old.modify_index))
         await before.forget()
 
@@ -248,6 +252,20 @@ class CertificateAuthority:
                 if root not in kept:
                     log.info("pruning old unused root CA: id=%s", root.id)
             await self.set_roots(kept)
+
+
+def _refuse_surplus(roots: list[ca.CARoot]) -> None:
+    """Raises `CaError` if there would be too many trusted roots, or too long ones.
+
+    Each certificate in a `RootCert` counts as a root, because agents load all of them as trusted.
+    """
+    pems = [pem for root in roots for pem in (root.root_cert, *(root.intermediate_certs or ()))]
+    certificates = sum(root.root_cert.count("-----BEGIN") for root in roots)
+    if certificates > ROOTS_MAX or sum(map(len, pems)) > ROOTS_CHARS_MAX:
+        raise CaError(
+            f"at most {ROOTS_MAX} roots with {ROOTS_CHARS_MAX} characters in all can be trusted: "
+            "a replaced root is removed after twice the LeafCertTTL, so wait or shorten that"
+        )
 
 
 def _outlived(root: ca.CARoot, before_ns: int) -> bool:

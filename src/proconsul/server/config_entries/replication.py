@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Sequence
 from functools import partial
+from itertools import chain
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
@@ -21,7 +22,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.drivers.slices import in_slices
 from proconsul.federation.replicator import Progress, Replicator
 from proconsul.state.errors import StateError
-from proconsul.util.steps import Steps, ordered
+from proconsul.util.steps import Steps, mapped, ordered
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
@@ -68,8 +69,7 @@ class ConfigEntryReplica:
         local = (await in_slices(self._context.store.config_entries.all())).value
         gone, changed = await in_slices(difference(local, rows))
         progress.begin(len(gone) + len(changed))
-        pending = [(c.DELETE, entry) for entry in reversed(in_order(gone))]
-        pending += [(c.UPSERT, entry) for entry in in_order(changed)]
+        pending = await in_slices(_operations(gone, changed))
         while pending:
             refused = []
             for op, entry in pending:
@@ -110,10 +110,23 @@ def _content(entry: c.ConfigEntry) -> c.ConfigEntry:
 _FIRST = (c.PROXY_DEFAULTS, c.SERVICE_DEFAULTS, c.SERVICE_RESOLVER, c.SERVICE_SPLITTER)
 
 
-def in_order(entries: Sequence[c.ConfigEntry]) -> list[c.ConfigEntry]:
+def _operations(
+    gone: Sequence[c.ConfigEntry], changed: Sequence[c.ConfigEntry]
+) -> Steps[list[tuple[str, c.ConfigEntry]]]:
+    """Returns the deletions and then the writes, in an order that the state accepts."""
+    gone, changed = (yield from in_order(gone)), (yield from in_order(changed))
+    deletions = yield from mapped(reversed(gone), lambda entry: (c.DELETE, entry))
+    return deletions + (yield from mapped(changed, lambda entry: (c.UPSERT, entry)))
+
+
+def in_order(entries: Sequence[c.ConfigEntry]) -> Steps[list[c.ConfigEntry]]:
     """Sorts entries so that each follows those that it needs: a router needs protocols, a splitter subsets.
 
     Deletions need the reverse order. Consul sorts by kind and name, and fails until the entries fit.
     """
-    order = {kind: place for place, kind in enumerate(_FIRST)}
-    return sorted(entries, key=lambda entry: order.get(entry.kind, len(order)))
+    first: dict[str, list[c.ConfigEntry]] = {kind: [] for kind in _FIRST}
+    others: list[c.ConfigEntry] = []
+    for entry in entries:
+        first.get(entry.kind, others).append(entry)
+        yield
+    return [*chain.from_iterable(first.values()), *others]

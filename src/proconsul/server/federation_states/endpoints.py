@@ -11,6 +11,7 @@ from proconsul.domain import federation as f
 from proconsul.domain import options as o
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import is_nil
+from proconsul.domain.bounds import long_name
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.federation.anti_entropy import FederationStateAntiEntropy, prune_forever
@@ -20,10 +21,13 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.vetting import allowed_instances
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
-from proconsul.server.reads import RequestError, Sharing, read, scan
+from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
 from proconsul.server.subject import Subject, Work
 from proconsul.state.watch import Answer
 from proconsul.util.steps import Steps
+
+DATACENTERS_MAX = 1024
+"""The limit for federation states. Every server sorts and reads all of them after each change."""
 
 
 class FederationStates:
@@ -40,6 +44,7 @@ class FederationStates:
         if state is None or not state.datacenter:
             raise RequestError("invalid request: missing federation state datacenter")
         if request.op == f.FEDERATION_UPSERT:
+            self._refuse_surplus(state.datacenter)
             if is_nil(state.raw_updated_at) or state.raw_updated_at == f.ZERO_TIME:
                 state = replace(state, raw_updated_at=f.raw_time(self._context.unix_ns()))
                 request = replace(request, state=state)
@@ -49,6 +54,17 @@ class FederationStates:
         encoded = await self._context.turns.run(encode_joined(request))
         result = await self._context.apply(MessageType.FEDERATION_STATE, request, encoded=encoded)
         return result if isinstance(result, bool) else False
+
+    def _refuse_surplus(self, datacenter: str) -> None:
+        """Raises `RequestError` if the datacenter is new, and has a long name or finds no room."""
+        known = self._context.store.tables.federation_states
+        if datacenter in known:
+            return
+        refuse(long_name(Datacenter=datacenter))
+        if len(known) >= DATACENTERS_MAX:
+            raise RequestError(
+                f"{DATACENTERS_MAX} datacenters have a federation state already: delete unused ones"
+            )
 
     async def get(self, request: f.FederationStateQuery, call: Call) -> f.FederationStateResponse:
         if not call.authorizer.operator_read():

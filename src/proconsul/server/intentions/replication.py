@@ -30,7 +30,7 @@ from proconsul.server.intentions.entries import commit_entry
 from proconsul.state.intentions import Stored
 from proconsul.state.txn import Outcome
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps, chosen, mapped
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
@@ -106,8 +106,8 @@ class IntentionReplica:
         """
         gone, changed = await in_slices(_changed_rows(local, rows))
         progress.begin(len(gone) + len(changed))
-        ops = [(ixn.DELETE, intention) for intention in gone]
-        ops += ((ixn.UPDATE, intention) for intention in changed)
+        ops = await in_slices(mapped(gone, lambda intention: (ixn.DELETE, intention)))
+        ops += await in_slices(mapped(changed, lambda intention: (ixn.UPDATE, intention)))
         for batch in batches(ops, lambda op: len(encode(op[1]))):
             await progress.apply(partial(self._apply, batch), len(batch))
 
@@ -125,16 +125,20 @@ def _changed_rows(
     local: Sequence[Intention], remote: Sequence[Intention]
 ) -> Steps[tuple[list[Intention], list[Intention]]]:
     """Returns the rows to delete and to write."""
-    theirs: dict[tuple[str, ...], str] = {}
+    theirs, ids = dict[tuple[str, ...], str](), set[str]()
     for row in remote:
         theirs[row.sides] = row.id
+        ids.add(row.id)
         yield
-    ids, known, gone = set(theirs.values()), dict[str, bytes](), list[Intention]()
+    known, gone = dict[str, bytes](), list[Intention]()
     for row in local:
         if row.id in ids and theirs.get(row.sides, row.id) == row.id:
             known[row.id] = row.hash
         else:
             gone.append(row)
+        yield
+    while theirs:  # freeing all keys at once would take long
+        theirs.popitem()
         yield
     return gone, (yield from chosen(remote, lambda row: known.get(row.id) != row.hash))
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Callable
 
 from proconsul.domain.kv import TombstoneRequest
@@ -16,8 +17,8 @@ from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
 
 LOCK_DELAY_S_MAX = 60.0
-DELAYS_SWEEP = 1024
-"""If there are more delays, those that are over are removed."""
+_SWEPT_GROUPS = 2
+"""How many ended groups of delays are removed for each new group, so that they cannot pile up."""
 
 
 class LockDelays:
@@ -27,16 +28,20 @@ class LockDelays:
         """`clock` is monotonic, in seconds."""
         self._clock = clock
         self._until: dict[str, float] = {}
-        self._sweep_at = DELAYS_SWEEP
-        """Twice what the last sweep left, so that sweeping costs a constant time for each delay."""
+        self._groups: deque[tuple[float, list[str]]] = deque()
+        """The end and the keys of the delays that began together, the oldest group first."""
 
     def begin(self, keys: list[str], delay_ns: int) -> None:
         """Notes that the session that held the locks on `keys` has ended."""
         now = self._clock()
-        if len(self._until) >= self._sweep_at:
-            self._until = {key: until for key, until in self._until.items() if until > now}
-            self._sweep_at = max(DELAYS_SWEEP, 2 * len(self._until))
-        self._until.update(dict.fromkeys(keys, now + min(delay_ns / 1e9, LOCK_DELAY_S_MAX)))
+        for _ in range(_SWEPT_GROUPS):
+            if self._groups and self._groups[0][0] <= now:
+                for key in self._groups.popleft()[1]:
+                    if self._until.get(key, now) <= now:  # it may have been delayed again
+                        self._until.pop(key, None)
+        until = now + min(delay_ns / 1e9, LOCK_DELAY_S_MAX)
+        self._groups.append((until, keys))
+        self._until.update(dict.fromkeys(keys, until))
 
     def holds(self, key: str) -> bool:
         """Returns True if `key` must not be locked now."""

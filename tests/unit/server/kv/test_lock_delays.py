@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from proconsul.server.kv.leader import DELAYS_SWEEP, LockDelays
+from proconsul.server.kv.leader import LockDelays
 from proconsul.testing.durations import assert_brief
 
 
@@ -20,10 +20,10 @@ def test_locks_rest_for_a_bounded_time() -> None:
     assert delays.holds("b")
     now[0] += 45
     assert not delays.holds("b")  # a minute at the most
-    for i in range(DELAYS_SWEEP + 1):
+    for i in range(1000):
         delays.begin([str(i)], 1)
         now[0] += 1
-    assert len(delays._until) < DELAYS_SWEEP
+    assert len(delays._until) < 10
 
 
 def test_a_delay_costs_no_more_when_thousands_of_others_are_running() -> None:
