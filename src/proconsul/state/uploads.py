@@ -64,7 +64,7 @@ def check_upload(pieces: Iterable[bytes]) -> Steps[set[str]]:
         for records in split_records(pieces):
             for record in records:
                 if not count:
-                    yield from _checked(memoryview(record), Header)
+                    yield from checked_row(memoryview(record), Header)
                 elif len(record) > RECORD_PIECE_BYTES or record[0] == MessageType.CONFIG_ENTRY:
                     found |= yield from _check_record(count, record)
                 count += 1
@@ -83,11 +83,13 @@ def _check_record(number: int, record: bytes) -> Steps[set[str]]:
         if type_ == MessageType.CONFIG_ENTRY:
             kind, struct = yield from open_record(body, _LIMITS)
             _check_names([("Kind", kind)])
-            entry = yield from _checked(struct, kinds.ENTRY_TYPES.get(kind, kinds.AnyConfigEntry))
+            entry = yield from checked_row(
+                struct, kinds.ENTRY_TYPES.get(kind, kinds.AnyConfigEntry)
+            )
             _check_names(linked_names(entry))
             found = {kind} & kinds.ENTRY_TYPES.keys()
         elif type_ in RECORD_TYPES:
-            yield from _checked(body, RECORD_TYPES[type_])
+            yield from checked_row(body, RECORD_TYPES[type_])
     except WireError as error:
         name = MessageType(type_).name if type_ in set(MessageType) else type_
         raise FsmError(
@@ -98,8 +100,8 @@ def _check_record(number: int, record: bytes) -> Steps[set[str]]:
     return found
 
 
-def _checked(data: bytes | memoryview, type_: Any) -> Steps[Any]:
-    """Decodes a value within the limits. Raises `WireError`."""
+def checked_row(data: bytes | memoryview, type_: Any) -> Steps[Any]:
+    """Decodes the value of a record. Raises `WireError` if an upload may not contain it."""
     row = yield from Reader(data, RECORD_PIECE_BYTES, _LIMITS).last(type_)
     _check_names([("Name", getattr(row, "name", ""))])  # other fields of this name are no keys
     return row

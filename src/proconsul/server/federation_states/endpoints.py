@@ -23,7 +23,9 @@ from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
 from proconsul.server.subject import Subject, Work
+from proconsul.state.uploads import checked_row
 from proconsul.state.watch import Answer
+from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps
 
 DATACENTERS_MAX = 1024
@@ -52,6 +54,7 @@ class FederationStates:
         elif request.op != f.FEDERATION_DELETE:
             raise RequestError(f"Invalid federation state operation: {request.op}")
         encoded = await self._context.turns.run(encode_joined(request))
+        await self._context.turns.run(_require_restorable(encoded))
         result = await self._context.apply(MessageType.FEDERATION_STATE, request, encoded=encoded)
         return result if isinstance(result, bool) else False
 
@@ -106,6 +109,19 @@ class FederationStates:
         return await scan(
             self._context, request, sharing, query, c.DatacenterIndexedCheckServiceNodes
         )
+
+
+def _require_restorable(encoded: bytes) -> Steps[None]:
+    """Raises `RequestError` if a backup with this state would be refused.
+
+    The primary's own state is made from the catalog, so the limits of requests have not been applied to it.
+    """
+    try:
+        yield from checked_row(encoded, f.FederationStateRequest)
+    except WireError as error:
+        raise RequestError(
+            f"the federation state is too large: {error}. Remove tags or checks from the mesh gateways"
+        ) from error
 
 
 def federation_states(context: ServerContext, port: FederationPort) -> Subject:
