@@ -18,8 +18,8 @@ from msgspec.structs import replace
 from proconsul.domain.messages import MessageType
 from proconsul.drivers.snapshot_archive import ArchiveError, read_archive, write_archive
 
-_ITEMS = 240_000
-"""Just below the limit for a record."""
+_ITEMS = 60_000
+"""Just below the limit for a list. A record may have four such lists."""
 _UNKNOWN_TYPE = b"\x7f\x80"
 _NODE = {"Node": "forged", "Address": "10.255.0.7"}
 
@@ -59,7 +59,7 @@ def _refused(records: Callable[[], Iterable[bytes]]) -> Send:
 
 
 def _many_links() -> list[bytes]:
-    token = {"SecretID": "forged", "Policies": [{}] * _ITEMS, "Later": 1}
+    token = {"SecretID": "forged", "NodeIdentities": [{}] * _ITEMS, "Later": 1}
     return [_record(MessageType.ACL_TOKEN_SET, token)]
 
 
@@ -80,8 +80,8 @@ def _large_entries() -> list[bytes]:
     listeners = [{"Port": port, "Services": [{"Name": "forged"}] * 8000} for port in range(1, 5)]
     return [
         _entry("ingress-gateway", Listeners=listeners),
-        _entry("service-intentions", Sources=[{}] * _ITEMS),
-        _entry("later", Items=[[]] * _ITEMS),
+        _entry("service-intentions", Sources=[{}] * 15_000),
+        _entry("later", Items=[[[]] * _ITEMS] * 4),
     ]
 
 
@@ -96,10 +96,10 @@ def _oversized() -> list[bytes]:
 
 SNAPSHOTS = (
     Scenario("restore: the state's own snapshot", MANAGER, _restore(list)),
-    Scenario("restore: a token with 240,000 links", MANAGER, _refused(_many_links), short=True),
+    Scenario("restore: a token with 60,000 identities", MANAGER, _refused(_many_links), short=True),
     Scenario("restore: a service with 8,000 tags", MANAGER, _refused(_many_tags)),
     Scenario("restore: texts of 4 MB, and a value of 31 MB", MANAGER, _refused(_long_texts)),
-    Scenario("restore: config entries with 240,000 items", MANAGER, _refused(_large_entries)),
+    Scenario("restore: large config entries", MANAGER, _refused(_large_entries)),
     Scenario("restore: 100 tokens with 4,000 links", MANAGER, _refused(_small_costly_records)),
     Scenario("restore: a token with 9 million links", MANAGER, _refused(_oversized)),
 )

@@ -12,6 +12,7 @@ way through `msgpack` with surrogate escapes, so that such keys are not lost.
 
 from __future__ import annotations
 
+from datetime import datetime
 from functools import cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, Self, TypeVar, Union, cast, get_args, get_origin, get_type_hints
@@ -161,7 +162,7 @@ def encode(value: object) -> bytes:
             return _encoder.encode(value)
         except TypeError:  # a map has numbers or bytes as keys
             return _unsorted.encode(value)
-    except UnicodeEncodeError:
+    except (UnicodeEncodeError, TypeError):  # it may have a timestamp from `_decode_escaped`
         return _encode_escaped(value)
 
 
@@ -261,6 +262,8 @@ def _builtin(value: object) -> object:
     """Converts a struct to a map, and a byte field to bytes, which `msgpack` can write."""
     if isinstance(value, Raw):
         return msgpack.unpackb(value, raw=True)
+    if isinstance(value, (msgspec.msgpack.Ext, datetime)):  # extensions in free-form data
+        return msgpack.unpackb(_unsorted.encode(value))
     if not isinstance(value, msgspec.Struct):
         raise TypeError(f"{type(value).__name__} cannot be encoded")
     fields = zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True)

@@ -7,8 +7,11 @@ from its leader are not checked, because a server must always be able to start a
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import astuple
 
 from proconsul.domain.bounds import linked_names, too_long
 from proconsul.domain.config_entries import kinds
@@ -24,24 +27,26 @@ from proconsul.util.steps import Steps
 RECORD_BYTES_MAX = 10 << 20
 """The limit for a record, except for values of keys. A command has at most 8 MiB."""
 VALUES_MAX = 250_000
-"""The limit for the items and fields of one record."""
+"""The limit for the items and fields of one record, including the fields that it leaves out."""
+ITEMS_MAX = 65_536
+"""The limit for each list and map."""
 TEXT_BYTES_MAX = 4 << 20
 NAME_BYTES_MAX = 256 << 10
 """The limit for texts by which rows are looked up. They are converted to lower case, which can be slow."""
 _NAMES = (
     "Node", "ID", "Service", "ServiceID", "ServiceName", "CheckID", "Tags", "Checks", "NodeChecks",
-    "AccessorID", "DestinationServiceName",
+    "AccessorID", "DestinationServiceName", "SourceName", "DestinationName", "SourceNS", "DestinationNS",
 )  # fmt: skip
 INDEXED_ITEMS_MAX = 8192
-"""The limit for lists whose items get rows of their own in other tables. Requests may have 1,024."""
+"""The limit for the lists and maps whose items are indexed, or read after every restore."""
 LINKS_MAX = 32_768
 """The limit for the names in all lists of one config entry."""
 _INDEXED = (
     "Tags", "TaggedAddresses", "Checks", "NodeChecks", "ServiceChecks", "Listeners", "Services", "Routes",
-    "Splits", "Failover",
+    "Splits", "Failover", "NodeMeta", "Meta", "Config", "Policies", "Roles", "ServiceIdentities", "ChunkMap",
 )  # fmt: skip
 _LIMITS = Limits(
-    items_max=VALUES_MAX,
+    items_max=ITEMS_MAX,
     items_by_field=dict.fromkeys(_INDEXED, INDEXED_ITEMS_MAX),
     values_max=VALUES_MAX,
     levels_max=STORED_LEVELS_MAX,
@@ -104,7 +109,24 @@ def checked_row(data: bytes | memoryview, type_: Any) -> Steps[Any]:
     """Decodes the value of a record. Raises `WireError` if an upload may not contain it."""
     row = yield from Reader(data, RECORD_PIECE_BYTES, _LIMITS).last(type_)
     _check_names([("Name", getattr(row, "name", ""))])  # other fields of this name are no keys
+    # An empty map becomes a struct with dozens of fields, which every later snapshot has to encode.
+    values, left = 0, [row]
+    while left and values <= VALUES_MAX:
+        inner = _inner_values(left.pop())
+        values += len(inner)
+        left += filter(None, inner)
+        yield
+    if values > VALUES_MAX:
+        raise WireError(f"it has more than {VALUES_MAX} items and fields in all")
     return row
+
+
+def _inner_values(value: object) -> Collection[object]:
+    if isinstance(value, Struct):
+        return astuple(value)
+    if isinstance(value, dict):
+        return value.values()
+    return value if isinstance(value, list) else ()
 
 
 def _check_names(names: Iterable[tuple[str, str]]) -> None:

@@ -12,6 +12,7 @@ hashes collide.
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import NoneType
 from typing import Any
 
 import msgpack
@@ -23,6 +24,7 @@ _ITEMS_TRUSTED = 256
 """Lists may announce this many items without having them, at every level of nesting: 2 MB at most."""
 _HARMLESS_BYTES = 512
 """A shorter value is decoded quickly, whatever it contains."""
+_SHORT_MAP_ITEMS = 1024
 _CONTAINER_ITEMS = 8
 """A list or map needs as much memory as this many of its items."""
 FIXED_TEXTS = range(0xA0, 0xC0)
@@ -63,7 +65,8 @@ def unpack(data: bytes | memoryview, *, items_max: int = _ITEMS_MAX) -> Any:
 def unpack_large(data: bytes | memoryview) -> Any:
     """Does the same as `unpack` for stored data, without a limit for items, and lets other threads run.
 
-    The keys of maps need not be texts. Entries whose key is a list or map are left out.
+    Short maps may also have numbers or nil as keys. Entries with other keys are left out, because a sender
+    could choose keys whose hashes collide.
     """
     if _end_of_first(data) != len(data):
         raise WireError("malformed msgpack: trailing bytes")
@@ -78,7 +81,8 @@ def unpack_large(data: bytes | memoryview) -> Any:
 
 
 def _as_map(pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
-    return {key: value for key, value in pairs if not isinstance(key, (list, dict))}
+    allowed = (bytes, int, float, NoneType) if len(pairs) <= _SHORT_MAP_ITEMS else bytes
+    return {key: value for key, value in pairs if isinstance(key, allowed)}
 
 
 def unpack_text(data: bytes | memoryview) -> Any:

@@ -23,7 +23,9 @@ from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.base import encode
 from proconsul.domain.config_entries import kinds
 from proconsul.domain.errors import DomainError
+from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
+from proconsul.domain.txn import TxnCheckOp, TxnKVOp, TxnOp, TxnRequest
 from proconsul.federation import anti_entropy
 from proconsul.federation.locator import GatewayLocator
 from proconsul.pki import certificates
@@ -101,6 +103,19 @@ def test_no_federation_state_is_stored_that_would_spoil_a_backup() -> None:
     request = f.FederationStateRequest(op=f.FEDERATION_UPSERT, state=state)
     with pytest.raises(RequestError, match="the federation state is too large"):
         ServerInMemory().call("FederationState.Apply", request)
+
+
+@pytest.mark.parametrize(
+    "op",
+    [
+        TxnOp(kv=TxnKVOp("set", DirEntry.of("k" * (2 << 20), b""))),
+        TxnOp(check=TxnCheckOp("set", c.HealthCheck(check_id="c", output="x" * (2 << 20)))),
+    ],
+    ids=["a key", "the output of a check"],
+)
+def test_no_transaction_stores_a_text_that_would_spoil_a_backup(op: TxnOp) -> None:
+    (error,) = ServerInMemory().call("Txn.Apply", TxnRequest(ops=[op])).errors
+    assert "characters are too many, at most 1048576" in error.what
 
 
 def test_datacenters_without_gateways_are_located_in_steps() -> None:

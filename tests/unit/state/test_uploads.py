@@ -49,7 +49,9 @@ def nested(levels: int) -> Any:
 
 
 OVERSIZED = {
-    "ACL_TOKEN_SET .* 250001 items": lambda: record(MessageType.ACL_TOKEN_SET, {"Policies": [{}] * 250_001}),
+    "ACL_TOKEN_SET .* 65537 items": lambda: record(MessageType.ACL_TOKEN_SET, {"Later": [{}] * 65_537}),
+    "CONFIG_ENTRY .* items and fields in all": lambda: entry("service-intentions", Sources=[{}] * 60_000),
+    "INTENTION .* SourceName: a text": lambda: record(MessageType.INTENTION, {"SourceName": "Σ" * 140_000}),
     "KVS .* 250000 items in all": lambda: record(MessageType.KVS, {"Later": [[0] * 100] * 2500}),
     "REGISTER .* Tags: a list or map of 8193": lambda: service(Tags=["t"] * 8193),
     "REGISTER .* Service: a text": lambda: service(Service="Σ" * 140_000),
@@ -126,6 +128,24 @@ def test_a_large_record_is_decoded_like_a_small_one(text: bytes, shift: int) -> 
     token, unknown = finished(decode_whole_record(data, ACLToken))
     assert (token, unknown) == decode_whole(data, ACLToken)
     assert unknown[b"Policies"][-1] == {b"Scope": text}
+
+
+def test_keys_whose_hashes_a_sender_can_choose_are_left_out() -> None:
+    later = {
+        "times": {msgpack.Timestamp(1): 1, 2: 2},
+        "long": dict.fromkeys(["a", *range(2000)], 1),
+    }
+    _, unknown = finished(decode_whole_record(packed({"Later": later}), ACLToken))
+    assert unknown == {b"Later": {b"times": {2: 2}, b"long": {b"a": 1}}}
+
+
+@pytest.mark.parametrize("extension", [msgpack.ExtType(5, b"x"), msgpack.Timestamp(5)])
+@pytest.mark.parametrize("padding", [0, 5000])
+def test_settings_with_an_extension_can_be_saved_again(extension: object, padding: int) -> None:
+    fsm = Fsm()
+    settings = {"a": extension, "b": "x" * padding, "c": b"\xff"}
+    fsm.restore([HEADER + entry("proxy-defaults", Config=settings)])
+    assert packed(extension) in b"".join(fsm.snapshot())
 
 
 def test_no_request_can_store_a_service_name_that_an_upload_may_not_have() -> None:

@@ -15,7 +15,14 @@ from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode, is_byte_field, is_nil
-from proconsul.domain.bounds import excess_in_checks, excess_in_lookups, excess_in_node
+from proconsul.domain.bounds import (
+    SETTINGS_MAX,
+    excess_in_checks,
+    excess_in_lookups,
+    excess_in_node,
+    size_of,
+    too_long,
+)
 from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.txn import (
@@ -42,6 +49,8 @@ from proconsul.state.txn import Outcome, Results, Tree
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen
 
+OPERATION_CHARS_MAX = 1 << 20
+"""The limit for the texts of one operation. The value of a key does not count."""
 TREES_KEYS_MAX = 200_000
 """The most keys that several `get-tree` operations of a transaction may return. One alone has no limit."""
 REPEATED_BYTES_MAX = 64 << 20
@@ -135,6 +144,9 @@ class Txn:
         if not is_nil(op.intention):
             # Leaders write intentions to Raft directly. Consul accepts them here without checking any rights.
             raise RequestError("intentions cannot be changed in a transaction")
+        # Only a raised `txn_max_req_len` lets such texts in. A backup with them could not be uploaded.
+        chars = len(op.kv.dir_ent.key) if op.kv is not None else size_of(op, 4 * SETTINGS_MAX).chars
+        refuse(too_long("The texts of the operation", chars, OPERATION_CHARS_MAX))
         if op.kv is not None:
             _check_kv(op.kv)
         elif op.node is not None and op.node.verb != GET:
