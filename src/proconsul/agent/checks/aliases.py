@@ -17,11 +17,12 @@ from proconsul.agent.services.local import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.catalog import CONNECT_PROXY, CRITICAL, PASSING, WARNING, HealthCheck
 from proconsul.domain.options import NodeSpecificRequest
-from proconsul.drivers.slices import SLICE_S
+from proconsul.drivers.slices import SLICE_S, in_slices
 from proconsul.drivers.turns import Crowd
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
+from proconsul.util.steps import UNITS_PER_STEP, Steps
 
 REFRESH_S = 60.0
 """The local state is read again after this time even if it reports no change."""
@@ -38,6 +39,8 @@ DENIED_S = 5.0
 HOPS_MAX = 8
 """A failure is passed on through at most this many aliases. Aliases that follow each other would otherwise
 keep each other critical, and quote each other's output without end."""
+_CHECK_UNITS, _CHARS_PER_UNIT = 4, 32
+"""The `Effort` of judging a check, and how much of its output is searched for one unit more."""
 _QUOTING = "Aliased check "
 """Each alias puts this before the output that it quotes, so its occurrences count the hops."""
 _HIDDEN_NAME = "(node check)"
@@ -59,6 +62,8 @@ class AliasChecks:
         self._datacenter, self._state, self._caller = datacenter, state, caller
         self._tokens, self._update, self._rights = tokens, update, rights
         self._crowd = Crowd(slice_s=SLICE_S)
+        self._judging = asyncio.Lock()
+        """Aliases are judged one after the other, since thousands may follow a node with many checks."""
 
     async def follow(self, spec: CheckSpec) -> None:
         """Report to the check until cancelled."""
@@ -81,8 +86,7 @@ class AliasChecks:
                 if name != readable_name and await self._may_read(spec, name):
                     readable_name = name
                     continue  # the ID may belong to another service by now
-                is_visible = followed is not None and name == readable_name
-                result = self._local_result(spec, reads_node) if is_visible else _missing(spec)
+                result = await self._local_result(spec, readable_name, reads_node)
                 self._update(spec.check_id, *result)
                 await asyncio.sleep(PAUSE_S)
                 await changed.wait(REFRESH_S if name == readable_name else DENIED_S)
@@ -122,10 +126,16 @@ class AliasChecks:
         authorizer = await self._rights(spec.token or self._tokens.default)
         return authorizer is not None and authorizer.node_read(failing.node)
 
-    def _local_result(self, spec: CheckSpec, reads_node: bool) -> tuple[str, str]:
-        counting = self._state.checks_for(spec.how.alias_service)
-        others = (check for check in counting if check.check_id != spec.check_id)
-        return judged(spec, others, reads_node=reads_node)[:2]
+    async def _local_result(
+        self, spec: CheckSpec, readable_name: str, reads_node: bool
+    ) -> tuple[str, str]:
+        async with self._judging:
+            followed = self._state.service(spec.how.alias_service)
+            if followed is None or followed.service != readable_name:
+                return _missing(spec)
+            counting = self._state.checks_for(spec.how.alias_service)
+            others = (check for check in counting if check.check_id != spec.check_id)
+            return (await in_slices(judged(spec, others, reads_node=reads_node)))[:2]
 
     async def _follow_catalog(self, spec: CheckSpec) -> None:
         request = NodeSpecificRequest(
@@ -152,7 +162,9 @@ class AliasChecks:
                     await asyncio.sleep(1)
                 continue
             failures, index = 0, max(answer.index, 1)
-            status, output, found = judged(spec, answer.health_checks or ())
+            await self._crowd.turn()
+            async with self._judging:
+                status, output, found = await in_slices(judged(spec, answer.health_checks or ()))
             if not found and not await self._exists(request, spec.how.alias_service):
                 status, output = _missing(spec)
             self._update(spec.check_id, status, output)
@@ -195,15 +207,21 @@ class _Signal:
 
 def judged(
     spec: CheckSpec, checks: Iterable[HealthCheck], *, reads_node: bool = True
-) -> tuple[str, str, bool]:
+) -> Steps[tuple[str, str, bool]]:
     """Returns the status, the output, and whether the aliased service has a check of its own.
 
     Of the worst checks, it quotes the one whose failure has passed through the fewest aliases. Without
     `reads_node`, the node's checks count, but their names and outputs are hidden.
     """
-    output, found = "No checks found.", False
+    output, found, units = "No checks found.", False, 0
     failing: tuple[tuple[bool, int], HealthCheck] | None = None
     for check in checks:
+        units += _CHECK_UNITS + (
+            len(check.output) // _CHARS_PER_UNIT if check.type == "alias" else 0
+        )
+        if units >= UNITS_PER_STEP:
+            units = 0
+            yield
         if spec.how.alias_node and check.node != spec.how.alias_node:
             continue
         own = check.service_id == spec.how.alias_service

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from busiest_turn import Lines
 from services_support import all_rights, check_spec, tokens
 
 from proconsul.agent.checks import aliases as alias_checks
@@ -24,6 +25,7 @@ from proconsul.drivers.check_scripts import run_script
 from proconsul.drivers.docker_exec import DockerHost, parse_host, run_in_container
 from proconsul.drivers.probes import ProbeError
 from proconsul.drivers.scope import TaskScope
+from proconsul.util.steps import finished
 
 
 def script(code: str, **fields: Any) -> tuple[str, str]:
@@ -205,7 +207,9 @@ FAILING = 'Aliased check "x" failing: o'
 def test_aliases_are_as_healthy_as_what_they_stand_for(
     checks: list[c.HealthCheck], expected: tuple[str, str, bool]
 ) -> None:
-    assert judged(check_spec("a", alias_node="n", alias_service="web"), checks) == expected
+    assert (
+        finished(judged(check_spec("a", alias_node="n", alias_service="web"), checks)) == expected
+    )
 
 
 class Catalog:
@@ -316,3 +320,24 @@ def test_aliases_say_why_nobody_could_be_asked(monkeypatch: pytest.MonkeyPatch) 
 def _no_sleep(sleep: Callable[[float], Awaitable[None]]) -> Callable[[float], Awaitable[None]]:
     """A second is no time."""
     return lambda seconds: sleep(0.001 if seconds == 1 else seconds)
+
+
+def test_aliases_of_a_node_with_many_checks_take_turns() -> None:
+    answer = c.IndexedHealthChecks(health_checks=[check(c.CRITICAL, "web")] * 10_000)
+    lines, catalog, results = Lines(), Catalog(), list[tuple[str, str, str]]()
+    catalog.answers = [answer] * 10
+
+    async def follow_all() -> None:
+        aliases = AliasChecks(
+            "dc1", LocalState("n", 0), catalog, tokens(default="user"),
+            lambda *result: results.append(result), all_rights,
+        )  # fmt: skip
+        async with TaskScope("test") as scope:
+            for name in "abcde":
+                spec = check_spec(name, alias_node="n", alias_service="web")
+                _ = scope.spawn("alias", aliases.follow(spec))
+            while len(results) < 10:  # noqa: ASYNC110
+                await asyncio.sleep(0)
+
+    assert asyncio.run(lines.busiest_turn(follow_all())) < 40_000
+    assert {result[1:] for result in results} == {(c.CRITICAL, FAILING)}
