@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cache
+from io import BytesIO
 from typing import Any
 
 from google.protobuf import any_pb2
@@ -72,10 +73,24 @@ def spliced(message: Any, **fields: Sequence[bytes]) -> Steps[bytes]:
             pieces += (tag + _varint(len(value)), value)
             if count % _VALUES_PER_STEP == 0:
                 yield
-    result = b"".join((*pieces, rest))
-    if len(result) > BYTES_PER_STEP:
-        yield
-    return result
+    pieces.append(rest)
+    if sum(map(len, pieces)) <= BYTES_PER_STEP:
+        return b"".join(pieces)
+    return (yield from _joined(pieces))
+
+
+def _joined(pieces: list[bytes]) -> Steps[bytes]:
+    """Returns the pieces as one. Copying into fresh memory takes 1 to 3 ms for each megabyte."""
+    # The system provides the zeroed memory only when it is written, and `getvalue` does not copy it.
+    buffer = BytesIO(bytes(sum(map(len, pieces))))
+    pause_at = 0
+    for count, piece in enumerate(pieces):
+        for start in range(0, len(piece), BYTES_PER_STEP):
+            buffer.write(memoryview(piece)[start : start + BYTES_PER_STEP])
+            if buffer.tell() >= pause_at or count % _VALUES_PER_STEP == 0:
+                pause_at = buffer.tell() + BYTES_PER_STEP
+                yield
+    return buffer.getvalue()
 
 
 def spliced_any(message: Any, **fields: Sequence[bytes]) -> Steps[bytes]:

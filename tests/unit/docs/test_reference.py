@@ -98,6 +98,7 @@ LIMITS = [
     ("A gossip packet", "64 KiB", "wire.memberlist_packet:PACKET_BYTES_MAX", 64 * 1024),
     ("Connections to a gRPC", "10 s", "interfaces.xds.server:HANDSHAKE_S", 10),
     ("Connections to a gRPC", "60 s", "interfaces.xds.server:IDLE_S", 60),
+    ("Resources in one response", "4 MiB", "interfaces.xds.type_state:RESPONSE_BYTES_MAX", 4 * MIB),
     ("Rules of intentions", "4 MiB", "envoy.encoding:RESOURCE_BYTES_MAX", 4 * MIB),
     ("Errors that are", "4,096", "domain.config_entries.validation:META_ERROR_CHARS_MAX", 4096),
     (

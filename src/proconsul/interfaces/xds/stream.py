@@ -24,7 +24,7 @@ from proconsul.drivers.fair_slots import FairSlots
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.slices import in_slices
 from proconsul.drivers.turns import Turns, budget_s, client
-from proconsul.envoy.encoding import encoded, field_head
+from proconsul.envoy.encoding import BYTES_PER_STEP, encoded, field_head
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.resources import ResourceSet
 from proconsul.interfaces.xds.requests import request_steps
@@ -240,13 +240,21 @@ class Stream:
                     self._proxy_id, len(response.resources), len(response.removed),
                     response.type_url,
                 )  # fmt: skip
-                await self._context.write(await joined(await in_slices(_message(response))))
+                await self._write(response)
             if (deadline := self._subscriptions.get_timer()) is None:
                 await self._wake.wait()
                 continue
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(deadline):
                     await self._wake.wait()
+
+    async def _write(self, response: Response) -> None:
+        data = await joined(await in_slices(_message(response)))
+        if (
+            len(data) > BYTES_PER_STEP
+        ):  # gRPC copies it at once, and many proxies may get such a response
+            await self._shared.turns.one_by_one()
+        await self._context.write(data)
 
     def _token(self) -> str:
         for key, value in self._context.invocation_metadata() or ():

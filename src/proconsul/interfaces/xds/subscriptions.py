@@ -7,7 +7,7 @@ of a stream are here and in `type_state`. `stream` passes requests and resource 
 `envoy.resources` has the order of the types. New listeners and routes wait until Envoy has the
 destinations that they lead to, but not for ever. Clusters are removed when Envoy has accepted listeners and
 routes that no longer lead there. A type has at most one unanswered response, so a burst of changes is sent
-as one.
+as one. Megabytes of resources are sent in several responses, each after the answer to the last.
 
 Envoy may drop a whole response for one wrong resource, such as new intentions for another service's route.
 After a NACK, the response is therefore repeated in halves. A resource that is refused alone counts as sent
@@ -175,7 +175,7 @@ class Subscriptions:
         state = self._types[type_url]
         if state.awaited:
             return None
-        owed = state.owed() or state.next_half()
+        owed = state.next_owed() or state.next_half()
         gone = state.gone() if removals else []
         if not owed and not gone and (state.answered or not state.wildcard):
             return None

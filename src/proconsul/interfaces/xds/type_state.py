@@ -6,13 +6,18 @@ those. All others take time in proportion to the resources that exist.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from bisect import bisect_right
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import accumulate, islice
 
 from proconsul.envoy.resources import Resource
+from proconsul.util.steps import SORTED_CHARS_MAX
 
 WILDCARD = "*"
+RESPONSE_BYTES_MAX = 4 << 20
+"""The most bytes of resources in one response, because gRPC copies it in one step. Further resources are sent
+after its acknowledgement. A larger resource is sent alone."""
 REMOVALS_MAX = 2048
 """The most removals in one response. Further ones are sent after its acknowledgement."""
 NAME_COST_BYTES = 150
@@ -35,6 +40,8 @@ class TypeState:
     """Names that do not exist, although Envoy has them or has asked for them. It has not been told yet."""
     refused: set[str] = field(default_factory=set)
     """Names whose newest version Envoy refused. It still has an older one, or none."""
+    deferred: dict[str, int] = field(default_factory=dict)
+    """The resources that did not fit into the last response, each with its place in the queue."""
     halves: list[tuple[str, ...]] = field(default_factory=list)
     """Parts of refused responses that are still to be repeated."""
     awaited: str = ""
@@ -67,16 +74,28 @@ class TypeState:
             self.missing[name] = None
 
     def owed(self) -> list[Resource]:
-        """Returns new and changed resources, sorted by name."""
+        """Returns new and changed resources."""
         if self.is_complete:
             return []
         target = self.target
         sent, names = self.sent, target if self.wildcard else self.names
         owed = [
-            name for name, new in target.items() if sent.get(name) != new.version and name in names
+            new for name, new in target.items() if sent.get(name) != new.version and name in names
         ]
         self.is_complete = not owed
-        return [target[name] for name in sorted(owed)]
+        return owed
+
+    def next_owed(self) -> list[Resource]:
+        """Takes the new and changed resources that fit into one response.
+
+        Those that have waited longest come first, so that frequent changes of others cannot hold them up.
+        """
+        owed, waiting = self.owed(), self.deferred
+        if waiting:
+            owed.sort(key=lambda resource: waiting.get(resource.name, len(waiting)))
+        count = _fitting((len(each.name) + len(each.body) for each in owed), RESPONSE_BYTES_MAX)
+        self.deferred = {resource.name: place for place, resource in enumerate(owed[count:])}
+        return owed[:count]
 
     def next_half(self) -> list[Resource]:
         """Takes the next resources that Envoy may have refused only because of others."""
@@ -89,7 +108,8 @@ class TypeState:
 
     def gone(self) -> list[str]:
         """Returns the next names that Envoy has or has asked for, and that do not exist."""
-        return sorted(islice(self.missing, REMOVALS_MAX))
+        names = list(islice(self.missing, REMOVALS_MAX))  # the peer has chosen their lengths
+        return sorted(names[: _fitting(map(len, names), SORTED_CHARS_MAX)])
 
     def has_more(self) -> bool:
         """Returns True if there is something to send, now or after an acknowledgement."""
@@ -141,3 +161,8 @@ class TypeState:
             self.sent.pop(name, None)
             del self.missing[name]
         self.refused.difference_update(removed)
+
+
+def _fitting(sizes: Iterable[int], size_max: int) -> int:
+    """Returns how many of the first items fit into `size_max`, but at least 1."""
+    return max(bisect_right(list(accumulate(sizes)), size_max), 1)
