@@ -21,7 +21,7 @@ from proconsul.server.reads import RequestError
 from proconsul.state import catalog, gateways, txn
 from proconsul.state.store import Store
 from proconsul.state.transaction import Transaction
-from proconsul.util.steps import SORTED_AT_ONCE, Steps, finished, ordered, ordered_texts
+from proconsul.util.steps import SORTED_AT_ONCE, Steps, finished, ordered
 
 
 def _counted(steps: Steps[Any]) -> tuple[int, Any]:
@@ -106,7 +106,7 @@ def test_long_tags_are_also_sorted_with_a_filter() -> None:
 @pytest.mark.parametrize("prefix", ["", "x" * 200])
 def test_texts_have_the_same_order_however_they_are_sorted(count: int, prefix: str) -> None:
     texts = [f"{prefix}{number * 7919 % 1000}" for number in range(count)]
-    assert finished(ordered_texts(texts)) == sorted(texts)
+    assert finished(ordered(texts)) == sorted(texts)
 
 
 @pytest.mark.parametrize(

@@ -192,11 +192,11 @@ def test_the_tags_of_all_instances_are_sorted_and_merged_in_steps() -> None:
     assert len(list(summarised("dc1", rows))) > 100
     datacenters = [finished(summarised("dc1", [row])) for row in rows]
     assert len(list(merged(datacenters))) >= 100
-    assert finished(merged(datacenters))[0].tags == tuple(sorted(tags))
+    assert finished(merged(datacenters))[0].tags == sorted(tags)
 
 
 def test_a_service_with_many_tags_is_encoded_in_steps() -> None:
-    tags = tuple(map(str, range(2000)))
+    tags = list(map(str, range(2000)))
 
     async def get(*_: object) -> Listing:
         await asyncio.sleep(0)

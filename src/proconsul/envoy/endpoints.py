@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from proconsul.envoy.resources import Resource
 from proconsul.util.address import is_ip
-from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
+from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, ordered
 
 WEIGHT_MAX = 128
 OVERPROVISIONING_PERCENT = 1_000_000
@@ -83,11 +83,16 @@ def _distinct(priorities: Iterable[Priority]) -> Steps[Iterable[tuple[int, Endpo
     for number, priority in enumerate(priorities):
         if number:
             yield
-        for at, endpoint in enumerate((yield from ordered(list(priority.endpoints))), 1):
+        # Unusable hosts may be long, so they are left out before sorting.
+        usable = yield from chosen(priority.endpoints, _is_usable)
+        for at, endpoint in enumerate((yield from ordered(usable)), 1):
             if not at % ROWS_PER_STEP:
                 yield
-            if _HOST.fullmatch(endpoint.host) and 0 < endpoint.port < 65536:
-                earlier = found.get((endpoint.host, endpoint.port))
-                if earlier is None or (endpoint.healthy and not earlier[1].healthy):
-                    found[endpoint.host, endpoint.port] = (number, endpoint)
+            earlier = found.get((endpoint.host, endpoint.port))
+            if earlier is None or (endpoint.healthy and not earlier[1].healthy):
+                found[endpoint.host, endpoint.port] = (number, endpoint)
     return found.values()
+
+
+def _is_usable(endpoint: Endpoint) -> bool:
+    return _HOST.fullmatch(endpoint.host) is not None and 0 < endpoint.port < 65536

@@ -20,7 +20,7 @@ from proconsul.envoy.listeners import Bind, new_listener, upstream_tcp_filter
 from proconsul.envoy.resources import Resource, ResourceSet
 from proconsul.envoy.routes import virtual_host
 from proconsul.envoy.upstreams import Upstream, add_clusters
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, ordered
 
 _Services = Sequence[tuple[GatewayService, CompiledDiscoveryChain]]
 
@@ -46,7 +46,8 @@ def ingress_gateway_resources(
     """Returns all Envoy resources of an ingress gateway. Equal snapshots give equal bytes."""
     gateway = snapshot.leaf.service
     yield from assembly.add(gateway, tls.secrets, snapshot.trust, snapshot.leaf)
-    for name, upstream in sorted(snapshot.upstreams.items()):
+    for name in (yield from ordered(list(snapshot.upstreams))):
+        upstream = snapshot.upstreams[name]
         yield from assembly.share_group(name, (gateway, name), add_clusters, gateway, upstream)
     ports: dict[int, list[tuple[GatewayService, CompiledDiscoveryChain]]] = {}
     for link in snapshot.links:

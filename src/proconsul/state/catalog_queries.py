@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable
 from functools import partial, reduce
 from itertools import chain, groupby, islice
@@ -32,6 +33,7 @@ from proconsul.state.tables import (
     Tables,
 )
 from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.util.distinct import DistinctTexts
 from proconsul.util.steps import (
     ROWS_PER_STEP,
     SORTED_AT_ONCE,
@@ -41,7 +43,6 @@ from proconsul.util.steps import (
     chosen_by_cost,
     mapped,
     ordered,
-    ordered_texts,
 )
 from proconsul.util.untracked import untracked
 
@@ -53,7 +54,7 @@ _SPELLINGS_KEPT_MIN = 1024
 _MERGED_WATCHES_MAX = 64
 """A query about more services than this watches the whole catalog."""
 
-TAGS_PER_ROW = 16
+TAGS_PER_ROW = 8
 """Tags that cost as much as an instance. A service's instances can have a million together."""
 
 
@@ -215,7 +216,7 @@ class CatalogQueries:
         t = self._tables()
         tables = (NODES, SERVICES) if node_meta else (SERVICES,)
         index, watch = self._seen(tables, *tables)
-        unique: dict[str, set[str]] = {}
+        unique = defaultdict[str, DistinctTexts](DistinctTexts)
         rows_of = t.node_views.moment().get
         seen = 0
         keys = untracked(list(t.services)) if readable else []
@@ -223,14 +224,14 @@ class CatalogQueries:
             _, instances, *_ = _present(rows_of(key))
             for service in list(instances.values()):
                 tags = service.tags or ()
-                unique.setdefault(service.service, set()).update(tags)
+                unique[service.service].add(tags)
                 seen += 1 + len(tags) // TAGS_PER_ROW
                 if seen >= ROWS_PER_STEP:
                     seen = 0
                     yield
         found: dict[str, list[str]] = {}
         for name in (yield from ordered(list(unique))):
-            found[name] = yield from ordered_texts(list(unique[name]))
+            found[name] = yield from unique.pop(name).take_sorted()
             seen += 1 + tags_cost(found[name][:SORTED_AT_ONCE]) // UNITS_PER_ROW
             if seen >= ROWS_PER_STEP:
                 seen = 0
@@ -404,7 +405,7 @@ class CatalogQueries:
         rows: list[CheckServiceNode] = untracked([])
         for key in untracked(list(t.node_keys)) if readable else ():
             of_node = _present(rows_of(key))
-            if len(of_node[1]) > SORTED_AT_ONCE:
+            if len(of_node[1]) > ROWS_PER_STEP:
                 in_order = yield from ordered(list(of_node[1]))
                 rows += yield from _instances_of(_present(rows_of(key)), in_order)
             else:
@@ -537,7 +538,7 @@ def _with_meta(
 
 def _in_order(rows: dict[str, T]) -> Steps[list[T]]:
     """Returns the rows of one node, as they are at the first step, in the order of their keys."""
-    if len(rows) <= SORTED_AT_ONCE:
+    if len(rows) <= ROWS_PER_STEP:  # so few are sorted quickly even if their keys are long
         return [rows[key] for key in sorted(rows)]
     rows = dict(rows)
     return (yield from mapped((yield from ordered(list(rows))), rows.__getitem__))
@@ -545,7 +546,7 @@ def _in_order(rows: dict[str, T]) -> Steps[list[T]]:
 
 def _node_info(rows: NodeRows) -> Steps[NodeInfo]:
     node, services, checks, _ = rows
-    if len(services) > SORTED_AT_ONCE:
+    if len(services) > ROWS_PER_STEP:
         checks = dict(checks)  # they may change while the services are sorted
     return NodeInfo(
         node.id,

@@ -18,7 +18,7 @@ from proconsul.domain.config_entries.kinds import (
 from proconsul.domain.gateways import GatewayService, services_behind
 from proconsul.state.tables import GATEWAY_SERVICES, InstanceKey
 from proconsul.state.transaction import Transaction
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, ordered
 
 _KINDS = (INGRESS_GATEWAY, TERMINATING_GATEWAY)
 """The kinds of config entries from which this table is derived."""
@@ -37,7 +37,7 @@ def entry_written(
     yield from _drop(tx, entry.name)
     for row in services_behind(entry):
         if row.service.name == WILDCARD:
-            for name in sorted((yield from _typical_names(tx))):
+            for name in (yield from ordered(list((yield from _typical_names(tx))))):
                 if (row.gateway.name.lower(), name.lower(), row.port) not in tx.t.gateway_services:
                     _put(tx, _from_wildcard(row, name), index)
                 if tx.is_due(_ROW_EFFORT):

@@ -11,7 +11,8 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Generator, Iterable, Sequence
 from heapq import heappop, heappush, merge
-from itertools import islice
+from itertools import chain, islice
+from operator import length_hint
 from typing import Any, TypeAlias, TypeVar
 
 from proconsul.util.clock import Rng
@@ -27,8 +28,15 @@ ROWS_PER_STEP = 64
 """For rows that cost a few microseconds each."""
 SORTED_AT_ONCE = 1024
 """How many rows are sorted in one step, because `sorted` cannot be interrupted."""
-SORTED_CHARS_MAX = 128
-"""The longest texts that are sorted together. A comparison may have to read both texts to their ends."""
+SORTED_CHARS_MAX = 128 * 1024
+"""How many characters the keys of these rows may have together.
+
+A comparison may have to read both texts to their ends, which is slow unless they are Latin-1.
+"""
+_BOUNDS_CHARS_MAX = 32 * 1024
+"""If the limits of the buckets have more characters together, each row is distributed in its own step."""
+_UNWEIGHED_ROWS_MAX = 16
+"""So few rows are sorted at once, however long their keys are."""
 UNITS_PER_STEP = 4000
 """The `Effort` of one step, a fraction of a millisecond."""
 UNITS_PER_ROW = UNITS_PER_STEP // ROWS_PER_STEP
@@ -136,55 +144,70 @@ def emptied(rows: list[Any]) -> Steps[None]:
         yield
 
 
-def ordered(rows: list[T], key: Callable[[T], Any] = lambda row: row) -> Steps[list[T]]:
-    """Returns `sorted(rows, key=key)`, in steps.
+def ordered(rows: list[T], key: Callable[[T], Any] | None = None) -> Steps[list[T]]:
+    """Returns `sorted(rows, key=key)`, in steps. Keys may be long texts, or flat tuples with such texts.
 
     Many rows are first distributed over buckets, whose limits are quantiles of a sample.
     """
+    if len(rows) <= _UNWEIGHED_ROWS_MAX:
+        return sorted(rows, key=key)  # type: ignore[type-var,arg-type]  # without a key, rows are comparable
     if len(rows) <= SORTED_AT_ONCE:
-        return sorted(rows, key=key)
-    sample = sorted(key(row) for row in rows[:: max(SORTED_AT_ONCE // 16, 1)])
-    bounds = sample[8::8]
+        return (yield from _part_sorted(rows, key))
+    sample = rows[:: max(SORTED_AT_ONCE // 16, 2)]
+    bounds = (yield from ordered((yield from mapped(sample, key)) if key else sample))[8::8]
+    # A comparison reads no further than the end of the bound.
+    per_step = ROWS_PER_STEP if _chars(bounds) <= _BOUNDS_CHARS_MAX else 1
     buckets: list[list[T]] = [untracked([]) for _ in range(len(bounds) + 1)]
     left = iter(rows)
-    while batch := list(islice(left, ROWS_PER_STEP)):
+    while batch := list(islice(left, per_step)):
         for row in batch:
-            buckets[bisect_right(bounds, key(row))].append(row)
+            buckets[bisect_right(bounds, key(row) if key else row)].append(row)
         yield
     result: list[T] = untracked([])
     for bucket in buckets:
         # A client can choose an order that misleads the sample.
-        if len(bucket) > 2 * SORTED_AT_ONCE:
-            result += yield from _merge_sorted(bucket, key)
-        else:
-            result += sorted(bucket, key=key)
+        sort = _merge_sorted if len(bucket) > 2 * SORTED_AT_ONCE else _part_sorted
+        result += yield from sort(bucket, key)
+        bucket.clear()  # otherwise all buckets would be freed in the last step
         yield
     return result
 
 
-def _merge_sorted(rows: list[T], key: Callable[[T], Any]) -> Steps[list[T]]:
-    """Sorts more slowly than `ordered`, but in short steps for any order of the rows."""
-    runs = []
-    for first in range(0, len(rows), SORTED_AT_ONCE):
-        runs.append(untracked(sorted(rows[first : first + SORTED_AT_ONCE], key=key)))
-        yield
-    return (yield from mapped(merge(*runs, key=key), lambda row: row))
+def _chars(keys: list[Any]) -> int:
+    """Returns the number of characters in keys that are all of one type."""
+    if keys and isinstance(keys[0], tuple):
+        return sum(map(length_hint, chain.from_iterable(keys)))
+    return sum(map(len, keys)) if keys and isinstance(keys[0], str) else 0
 
 
-def ordered_texts(texts: list[str]) -> Steps[list[str]]:
-    """Returns `sorted(texts)`, in steps. If some are long, it uses a heapsort with a step for each text."""
-    if len(texts) <= SORTED_AT_ONCE:
-        if sum(map(len, texts)) <= SORTED_AT_ONCE * SORTED_CHARS_MAX:
-            return sorted(texts)
-    elif not (yield from chosen(texts, lambda text: len(text) > SORTED_CHARS_MAX)):
-        return (yield from ordered(texts))
-    heap: list[str] = untracked([])
-    for text in texts:
-        heappush(heap, text)
+def _part_sorted(rows: list[T], key: Callable[[T], Any] | None) -> Steps[list[T]]:
+    """Sorts about `SORTED_AT_ONCE` rows. If their keys are long, it uses a heapsort with a step for each."""
+    # Even making the keys takes steps, because converting long names to lower case is slow.
+    keys: list[Any] = (yield from mapped(rows, key)) if key else rows
+    if _chars(keys) <= SORTED_CHARS_MAX:
+        if key is None:
+            return sorted(keys)
+        return [rows[at] for at in sorted(range(len(rows)), key=keys.__getitem__)]
+    heap: list[tuple[Any, int]] = []
+    for at, row_key in enumerate(keys):
+        heappush(heap, (row_key, at))
         yield
-    result: list[str] = untracked([])
+    result = []
     while heap:
-        result.append(heappop(heap))
+        result.append(rows[heappop(heap)[1]])
+        yield
+    return result
+
+
+def _merge_sorted(rows: list[T], key: Callable[[T], Any] | None) -> Steps[list[T]]:
+    """Sorts more slowly than `ordered`, but in short steps for any order of the rows."""
+    runs: list[list[Any]] = []
+    for first in range(0, len(rows), SORTED_AT_ONCE):
+        runs.append(untracked((yield from _part_sorted(rows[first : first + SORTED_AT_ONCE], key))))
+        yield
+    result: list[T] = untracked([])
+    for row in merge(*runs, key=key):
+        result.append(row)
         yield
     return result
 

@@ -57,7 +57,7 @@ def test_the_checks_of_a_sidecar_count_for_its_instance() -> None:
     proxy = catalog.ConnectProxyConfig("api", "api")
     sidecar = instance("proxy", "critical", kind=catalog.CONNECT_PROXY, proxy=proxy)
     rows = finished(summarised("dc1", [sidecar, instance("api", "passing", tags=["v1"])]))
-    assert rows == {"api": ServiceRow("api", "", True, ("v1",), {"dc1": (0, 0, 1)})}
+    assert rows == {"api": ServiceRow("api", "", True, ["v1"], {"dc1": (0, 0, 1)})}
 
 
 def test_only_a_visible_change_makes_a_new_version() -> None:

@@ -7,9 +7,12 @@ from heapq import merge
 from itertools import groupby
 from operator import itemgetter
 
+from msgspec.structs import replace
+
 from proconsul.domain import catalog
 from proconsul.domain.base import GoStruct
-from proconsul.util.steps import Steps, mapped, ordered
+from proconsul.util.distinct import DistinctTexts
+from proconsul.util.steps import SORTED_AT_ONCE, Steps, mapped, ordered
 
 _SEVERITY = {catalog.WARNING: 1, catalog.CRITICAL: 2}
 
@@ -20,7 +23,7 @@ class ServiceRow(GoStruct, frozen=True):
     name: str
     kind: str
     in_mesh: bool
-    tags: tuple[str, ...]
+    tags: list[str]
     instances: dict[str, tuple[int, ...]]
 
 
@@ -43,34 +46,38 @@ def summarised(
         yield
     rows = {}
     for name, group in groups.items():
-        counts, tags, in_mesh = [0, 0, 0], set[str](), False
+        counts, tags, in_mesh = [0, 0, 0], DistinctTexts(), False
         for row in group:
             key = row.node.node, row.service.id
             counts[max(severities[key], sidecars.get(key, 0))] += 1
-            tags.update(row.service.tags or ())
+            tags.add(row.service.tags or ())
             in_mesh |= key in sidecars or row.service.connect.native or bool(row.service.kind)
             yield
         kind = group[0].service.kind
         rows[name] = ServiceRow(
-            name, kind, in_mesh, (yield from _sorted(tags)), {datacenter: (*counts,)}
+            name, kind, in_mesh, (yield from tags.take_sorted()), {datacenter: (*counts,)}
         )
     return rows
 
 
-def _sorted(tags: set[str]) -> Steps[tuple[str, ...]]:
-    """Sorts and empties the set. Merely copying or freeing 300,000 tags takes a whole step."""
-    listed = yield from mapped(tags, str)
-    tags.clear()
-    yield
-    listed = yield from ordered(listed)
-    yield
-    return tuple(listed)
-
-
 def differ(old: Mapping[str, ServiceRow], new: Mapping[str, ServiceRow]) -> Steps[bool]:
     """Returns `old != new`, in steps."""
-    same = yield from mapped(new.values(), lambda row: old.get(row.name) == row)
-    return len(old) != len(new) or not all(same)
+    for name, row in new.items():
+        known = old.get(name)
+        if known is None or replace(known, tags=row.tags) != row:
+            return True
+        if not (yield from _same_tags(known.tags, row.tags)):
+            return True
+    return len(old) != len(new)
+
+
+def _same_tags(left: list[str], right: list[str]) -> Steps[bool]:
+    """Returns `left == right`, in at least one step."""
+    for at in range(0, len(left) + 1, SORTED_AT_ONCE):
+        if left[at : at + SORTED_AT_ONCE] != right[at : at + SORTED_AT_ONCE]:
+            return False
+        yield
+    return True
 
 
 def merged(datacenters: Sequence[Mapping[str, ServiceRow]]) -> Steps[list[ServiceRow]]:
@@ -86,8 +93,8 @@ def merged(datacenters: Sequence[Mapping[str, ServiceRow]]) -> Steps[list[Servic
     return (yield from ordered(list(rows.values()), lambda row: row.name))
 
 
-def _united(left: tuple[str, ...], right: tuple[str, ...]) -> Steps[tuple[str, ...]]:
+def _united(left: list[str], right: list[str]) -> Steps[list[str]]:
     """Merges two sorted lists of tags, without duplicates. Each instance may add a thousand tags."""
-    if left == right:
+    if (yield from _same_tags(left, right)):
         return left
-    return tuple((yield from mapped(groupby(merge(left, right)), itemgetter(0))))
+    return (yield from mapped(groupby(merge(left, right)), itemgetter(0)))

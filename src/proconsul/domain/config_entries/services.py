@@ -36,7 +36,7 @@ def can_write(entry: c.ConfigEntry, authorizer: Authorizer) -> bool:
         case _:
             others = related_services(entry) - {entry.name}
             return authorizer.service_write(entry.name) and all(
-                map(authorizer.service_read, sorted(others))
+                map(authorizer.service_read, others)
             )
 
 

@@ -20,7 +20,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.validate import free_form_problem
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.goquote import go_quote as quote
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, finished, ordered
 
 META_PAIRS_MAX = 64
 META_KEY_LENGTH_MAX = 128
@@ -153,7 +153,7 @@ def _(entry: c.ServiceResolverConfigEntry) -> Iterator[str | None]:
         yield "Name is required"
     yield from _meta_problems(entry.meta)
     subsets = entry.subsets or {}
-    for name in sorted(subsets):
+    for name in (yield from ordered(list(subsets))):
         yield None
         if not name:
             yield "Subset defined with empty name"
@@ -163,9 +163,10 @@ def _(entry: c.ServiceResolverConfigEntry) -> Iterator[str | None]:
         yield f"DefaultSubset {quote(entry.default_subset)} is not a valid subset"
     if entry.redirect is not None:
         yield from _redirect_problems(entry, entry.redirect)
-    for subset, failover in sorted((entry.failover or {}).items()):
+    failovers = entry.failover or {}
+    for subset in (yield from ordered(list(failovers))):
         yield None
-        yield from _failover_problems(entry, subset, failover)
+        yield from _failover_problems(entry, subset, failovers[subset])
     if entry.connect_timeout_ns < 0:
         timeout = format_duration_ns(entry.connect_timeout_ns)
         yield f"Bad ConnectTimeout '{timeout}', must be >= 0"
@@ -336,7 +337,8 @@ def meta_problems(meta: dict[str, str] | None) -> Iterator[str]:
 def _all_meta_problems(meta: dict[str, str]) -> Iterator[str]:
     if len(meta) > META_PAIRS_MAX:
         yield f"Meta exceeds maximum element count {META_PAIRS_MAX}"
-    for key, value in sorted(islice(meta.items(), ITEMS_MAX)):
+    pairs = islice(meta.items(), ITEMS_MAX)  # comparing overlong keys to their ends would be slow
+    for key, value in sorted(pairs, key=lambda pair: pair[0][: META_KEY_LENGTH_MAX + 1]):
         if len(key.encode("utf-8", "surrogateescape")) > META_KEY_LENGTH_MAX:
             yield f"Meta key {quote(key)} exceeds maximum length {META_KEY_LENGTH_MAX}"
         if len(value.encode("utf-8", "surrogateescape")) > META_VALUE_LENGTH_MAX:

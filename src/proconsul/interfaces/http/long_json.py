@@ -14,7 +14,7 @@ import msgspec
 
 from proconsul.domain.bounds import size_of
 from proconsul.domain.golang.json import encoded, escaped, free_form
-from proconsul.util.steps import Steps, Tally, mapped, ordered
+from proconsul.util.steps import SORTED_CHARS_MAX, Steps, Tally, mapped, ordered
 
 T = TypeVar("T")
 
@@ -56,7 +56,10 @@ def costly_bytes(row: object) -> int:
 
 def values_bytes(value: object) -> int:
     """Returns what the values in free-form data weigh in addition to their bytes."""
-    weight = VALUE_BYTES * size_of(value, STEP_BYTES // VALUE_BYTES).values
+    size = size_of(value, STEP_BYTES // VALUE_BYTES)
+    if size.values > _STEP_ROWS and size.chars > SORTED_CHARS_MAX:
+        return HEAVY  # the keys of a map may be too long to be sorted at once
+    weight = VALUE_BYTES * size.values
     return HEAVY if weight > STEP_BYTES else weight  # counting has stopped early
 
 

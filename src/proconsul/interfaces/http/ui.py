@@ -38,6 +38,7 @@ from proconsul.interfaces.http.long_json import HEAVY, Rows, packed_bytes, trees
 from proconsul.interfaces.http.options import query_options, wait_options
 from proconsul.interfaces.http.query import Ask
 from proconsul.rpc.blocking import BlockingLimits, wait_s
+from proconsul.util.distinct import DistinctTexts
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, ordered
 
@@ -156,7 +157,7 @@ class _Summary(Struct):
 
     kind: str = ""
     proxied: dict[str, None] = field(default_factory=dict)
-    tags: set[str] = field(default_factory=set)
+    tags: DistinctTexts = field(default_factory=DistinctTexts)
     nodes: list[str] = field(default_factory=list)
     sources: dict[str, None] = field(default_factory=dict)
     states: Counter[str] = field(default_factory=Counter)
@@ -167,14 +168,14 @@ class _Summary(Struct):
         self.kind = service.kind
         if service.kind == CONNECT_PROXY:
             self.proxied[service.proxy.destination_service_name] = None
-        self.tags.update(service.tags or ())
+        self.tags.add(service.tags or ())
         self.nodes.append(instance.node.node)
         if source := (service.meta or {}).get(EXTERNAL_SOURCE):
             self.sources[source] = None
         self.states.update(check.status for check in instance.checks or ())
 
     def tree(self, name: str) -> Steps[dict[str, Any]]:
-        tags = yield from ordered(list(self.tags))
+        tags = yield from self.tags.take_sorted()
         nodes = yield from ordered(self.nodes)
         view: dict[str, Any] = {"Kind": self.kind} if self.kind else {}
         view |= {
@@ -199,10 +200,13 @@ def _summarised(
 ) -> Steps[Rows[dict[str, Any]]]:
     """Adds instances to the summaries, and returns these by name."""
     for instance in instances:
-        summaries.setdefault(instance.service.service, _Summary()).add(instance)
+        name = instance.service.service
+        if name not in summaries:
+            summaries[name] = _Summary()
+        summaries[name].add(instance)
         yield
     rows = []
     for name in (yield from ordered(list(summaries))):
-        rows.append((yield from summaries[name].tree(name)))
+        rows.append((yield from summaries.pop(name).tree(name)))
         yield
     return trees(rows, lambda tree: tree)

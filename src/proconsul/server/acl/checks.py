@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import uuid
-from collections.abc import Callable, Mapping, Sized
+from collections.abc import Callable, Iterable, Mapping, Sized
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -19,7 +19,7 @@ from proconsul.domain.acl.types import (
     ACLNodeIdentity,
     ACLServiceIdentity,
 )
-from proconsul.domain.bounds import SETTINGS_MAX, excess, holds_more
+from proconsul.domain.bounds import SETTINGS_MAX, excess, excess_in_lookups, holds_more
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.validate import is_uuid
 from proconsul.server.reads import RequestError
@@ -162,7 +162,8 @@ def service_identities(
     _check_length("ServiceIdentities", identities)
     if holds_more(identities, 2 * SETTINGS_MAX):
         raise RequestError(f"ServiceIdentities: they hold more than {2 * SETTINGS_MAX} values")
-    merged: dict[str, list[str]] = {}
+    _check_datacenters(name for each in identities or () for name in each.datacenters or ())
+    merged: dict[str, list[list[str]]] = {}
     for identity in identities or ():
         name, datacenters = identity.service_name, identity.datacenters or []
         if not name:
@@ -177,12 +178,21 @@ def service_identities(
                 f"Service identity {go_quote(name)} has an invalid name. Only alphanumeric "
                 "characters, '-' and '_' are allowed"
             )
-        known = merged.get(name)
-        if known is None:
-            merged[name] = datacenters
-        else:  # no datacenters means all, whatever another entry says
-            merged[name] = sorted({*known, *datacenters}) if known and datacenters else []
-    return [ACLServiceIdentity(name, merged[name] or None) for name in sorted(merged)] or None
+        merged.setdefault(name, []).append(datacenters)
+    return [ACLServiceIdentity(name, _united(merged[name])) for name in sorted(merged)] or None
+
+
+def _united(lists: list[list[str]]) -> list[str] | None:
+    """Returns the datacenters of all identities of one service. None means all of them."""
+    if not all(lists):
+        return None
+    return lists[0] if len(lists) == 1 else sorted(set[str]().union(*lists))
+
+
+def _check_datacenters(names: Iterable[str]) -> None:
+    """They are sorted in one step, which is slow for long names that are not ASCII."""
+    if problem := excess_in_lookups(names):
+        raise RequestError(problem)
 
 
 def node_identities(
@@ -190,6 +200,7 @@ def node_identities(
 ) -> list[ACLNodeIdentity] | None:
     """Each node once, sorted."""
     _check_length("NodeIdentities", identities)
+    _check_datacenters(identity.datacenter for identity in identities or ())
     for identity in identities or ():
         if not identity.node_name:
             raise RequestError(f"Node identity is missing the node name field on this {noun}")

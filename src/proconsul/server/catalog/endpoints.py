@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Any
 
@@ -39,6 +40,7 @@ from proconsul.server.reads import RequestError, Sharing, count_query, refuse, s
 from proconsul.server.subject import Subject
 from proconsul.state.catalog_queries import CatalogQueries, has_meta, service_node
 from proconsul.state.watch import Answer
+from proconsul.util.distinct import DistinctTexts
 from proconsul.util.steps import (
     ROWS_PER_STEP,
     Steps,
@@ -46,7 +48,6 @@ from proconsul.util.steps import (
     finished,
     mapped,
     ordered,
-    ordered_texts,
 )
 
 MESH_GATEWAYS_MAX = 512
@@ -248,14 +249,14 @@ class Catalog:
 
 
 def _names_and_tags(rows: list[c.ServiceNode]) -> Steps[dict[str, list[str]]]:
-    found: dict[str, set[str]] = {}
+    found = defaultdict[str, DistinctTexts](DistinctTexts)
     for at, row in enumerate(rows):
-        found.setdefault(row.service_name, set()).update(row.service_tags or ())
+        found[row.service_name].add(row.service_tags or ())
         if not at % ROWS_PER_STEP or len(row.service_tags or ()) > ROWS_PER_STEP:
             yield
     names = {}
     for name in (yield from ordered(list(found))):
-        names[name] = yield from ordered_texts(list(found[name]))
+        names[name] = yield from found.pop(name).take_sorted()
         yield
     return names
 
