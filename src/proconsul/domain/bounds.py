@@ -60,7 +60,11 @@ def excess(**values: Sized | None) -> str | None:
 
 def long_name(**names: str) -> str | None:
     """Returns what is wrong with the first name that is too long; None if all are fine."""
-    for field, name in names.items():
+    return _first_long_name(names.items())
+
+
+def _first_long_name(names: Iterable[tuple[str, str]]) -> str | None:
+    for field, name in names:
         if len(name) > NAME_CHARS_MAX:
             return too_long(field, len(name), NAME_CHARS_MAX)
     return None
@@ -139,13 +143,6 @@ def _excess_in_proxy(proxy: c.ConnectProxyConfig, sidecar: object) -> str | None
         or too_long("Proxy", size.chars, SETTINGS_CHARS_MAX)
         or _first_long_name(_names_in_proxy(proxy))
     )
-
-
-def _first_long_name(names: Iterable[tuple[str, str]]) -> str | None:
-    for field, name in names:
-        if len(name) > NAME_CHARS_MAX:
-            return too_long(field, len(name), NAME_CHARS_MAX)
-    return None
 
 
 def _names_in_proxy(proxy: c.ConnectProxyConfig) -> Iterator[tuple[str, str]]:

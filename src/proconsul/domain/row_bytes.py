@@ -48,11 +48,15 @@ def encoded_check_bytes(row: HealthCheck) -> int:
     """Returns the estimated bytes of a check together with its definition."""
     if row.definition == _NO_DEFINITION:
         return check_bytes(row)
-    return check_bytes(row) + _definition_bytes(row.definition)
+    return check_bytes(row) + definition_bytes(row.definition, _TAG_BYTES)
 
 
-def _definition_bytes(definition: HealthCheckDefinition) -> int:
+def definition_bytes(definition: HealthCheckDefinition, item_bytes: int) -> int:
+    """Returns the estimated bytes of a definition. Each header and argument counts `item_bytes` more."""
+    if definition == _NO_DEFINITION:
+        return 0
+    header = definition.header or {}
+    values = chain.from_iterable(filter(None, header.values()))
+    items = [*header, *values, *(definition.script_args or ())]
     size = sum(len(value) for value in astuple(definition) if isinstance(value, str))
-    if header := definition.header:
-        size += tags_bytes([*header, *chain.from_iterable(filter(None, header.values()))])
-    return size + tags_bytes(definition.script_args)
+    return size + sum(map(len, items)) + len(items) * item_bytes

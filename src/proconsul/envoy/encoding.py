@@ -15,6 +15,7 @@ from typing import Any
 from google.protobuf import any_pb2
 
 from proconsul.util.steps import Steps
+from proconsul.wire.varint import read_varint, varint
 
 TYPE_PREFIX = "type.googleapis.com/"
 RESOURCE_BYTES_MAX = 4 << 20
@@ -70,7 +71,7 @@ def spliced(message: Any, **fields: Sequence[bytes]) -> Steps[bytes]:
             pieces.append(rest[:end])
             rest = rest[end:]
         for count, value in enumerate(fields[name], start=1):
-            pieces += (tag + _varint(len(value)), value)
+            pieces += (tag + varint(len(value)), value)
             if count % _VALUES_PER_STEP == 0:
                 yield
     pieces.append(rest)
@@ -102,47 +103,27 @@ def spliced_any(message: Any, **fields: Sequence[bytes]) -> Steps[bytes]:
 
 def field_head(message: Any, name: str, size: int) -> bytes:
     """Returns the bytes that precede a value of `size` bytes in a field of `message`."""
-    return _tags(message.DESCRIPTOR, name)[0][2] + _varint(size)
+    return _tags(message.DESCRIPTOR, name)[0][2] + varint(size)
 
 
 @cache
 def _tags(descriptor: Any, *names: str) -> list[tuple[int, str, bytes]]:
     """Returns the number, name and encoded tag of each field, in the order of their numbers."""
     numbers = sorted((descriptor.fields_by_name[name].number, name) for name in names)
-    return [(number, name, _varint(number << 3 | _LENGTH_DELIMITED)) for number, name in numbers]
+    return [(number, name, varint(number << 3 | _LENGTH_DELIMITED)) for number, name in numbers]
 
 
 def _start_of(number: int, message: bytes) -> int:
     """Returns the offset of the first field that has at least this number."""
     start = 0
     while start < len(message):
-        tag, end = _read_varint(message, start)
+        tag, end = read_varint(message, start)
         if tag >> 3 >= number:
             break
         wire_type = tag & 7
         if wire_type in {0, _LENGTH_DELIMITED}:
-            value, end = _read_varint(message, end)
+            value, end = read_varint(message, end)
             start = end + (value if wire_type == _LENGTH_DELIMITED else 0)
         else:
             start = end + (8 if wire_type == 1 else 4)
     return start
-
-
-def _read_varint(data: bytes, at: int) -> tuple[int, int]:
-    """Returns a number and the offset after it."""
-    number = shift = 0
-    while data[at] & 0x80:
-        number |= (data[at] & 0x7F) << shift
-        at, shift = at + 1, shift + 7
-    return number | data[at] << shift, at + 1
-
-
-def _varint(number: int) -> bytes:
-    if number < 0x80:
-        return number.to_bytes()
-    digits = bytearray()
-    while number > 0x7F:
-        digits.append(number & 0x7F | 0x80)
-        number >>= 7
-    digits.append(number)
-    return bytes(digits)

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from proconsul.util.steps import ROWS_PER_STEP, Steps
+from proconsul.wire.varint import varint
 
 
 class Frame(NamedTuple):
@@ -39,8 +40,8 @@ def profile_steps(
     for count, (stack, values) in enumerate(samples.items()):
         if not count % ROWS_PER_STEP:
             yield
-        locations = b"".join(_varint(tables.location(frame)) for frame in stack)
-        numbers = b"".join(map(_varint, values))
+        locations = b"".join(varint(tables.location(frame)) for frame in stack)
+        numbers = b"".join(map(varint, values))
         body.append(_message(2, _message(1, locations) + _message(2, numbers)))
     body += tables.encoded
     body += [_message(6, text.encode("utf-8", "replace")) for text in tables.texts]
@@ -85,18 +86,9 @@ def _value_type(tables: _Tables, kind: str, unit: str) -> bytes:
     return _number(1, tables.text(kind)) + _number(2, tables.text(unit))
 
 
-def _varint(value: int) -> bytes:
-    out = bytearray()
-    while value > 0x7F:
-        out.append(value & 0x7F | 0x80)
-        value >>= 7
-    out.append(value)
-    return bytes(out)
-
-
 def _number(field: int, value: int) -> bytes:
-    return _varint(field << 3) + _varint(value)
+    return varint(field << 3) + varint(value)
 
 
 def _message(field: int, body: bytes) -> bytes:
-    return _varint(field << 3 | 2) + _varint(len(body)) + body
+    return varint(field << 3 | 2) + varint(len(body)) + body

@@ -12,18 +12,16 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from proconsul.domain.bounds import ITEMS_MAX, size_of
 from proconsul.domain.catalog import (
     CheckServiceNode,
     ConnectProxyConfig,
     HealthCheck,
-    HealthCheckDefinition,
     NodeService,
     ServiceConnect,
     ServiceNode,
     Upstream,
 )
-from proconsul.domain.row_bytes import check_bytes, repeated_bytes, tags_bytes
+from proconsul.domain.row_bytes import check_bytes, definition_bytes, repeated_bytes, tags_bytes
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.long_json import (
     HEAVY,
@@ -47,7 +45,6 @@ _WEIGHED_BYTES_MAX = 256 * 1024
 """An instance counts as `HEAVY` as soon as it has reached this weight."""
 _PAIR_BYTES = 64
 """The weight of an item of a map in addition to its texts, because maps are sorted before they are shown."""
-_NO_DEFINITION = HealthCheckDefinition()
 
 
 def checks(rows: Sequence[HealthCheck], *, nulls: bool = False) -> Rows[HealthCheck]:
@@ -161,14 +158,7 @@ def _tags_bytes(tags: list[str] | None) -> int:
 
 
 def _shown_check_bytes(check: HealthCheck) -> int:
-    return check_bytes(check) + _definition_bytes(check.definition)
-
-
-def _definition_bytes(definition: HealthCheckDefinition) -> int:
-    if definition == _NO_DEFINITION:
-        return 0
-    size = size_of(definition, ITEMS_MAX)  # more values fill a step anyway
-    return size.chars + size.values * _PAIR_BYTES
+    return check_bytes(check) + definition_bytes(check.definition, _PAIR_BYTES)
 
 
 def _maps_bytes(row: CheckServiceNode) -> int:
@@ -186,7 +176,9 @@ def instance_bytes(row: CheckServiceNode) -> int:
     total = repeated_bytes(service) * (len(found) + 1)
     total += _maps_bytes(row)
     for check in found:
-        total += len(check.output) + len(check.notes) + _definition_bytes(check.definition)
+        total += (
+            len(check.output) + len(check.notes) + definition_bytes(check.definition, _PAIR_BYTES)
+        )
         total += len(check.name) + len(check.type) + len(check.status)
         if total > _WEIGHED_BYTES_MAX:
             return HEAVY

@@ -15,6 +15,7 @@ from google.protobuf.message import DecodeError
 from proconsul.interfaces.xds.subscriptions import NAMES_MAX, Request
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps
+from proconsul.wire.varint import read_varint
 
 PIECE_BYTES = 8 * 1024
 FIELD_BYTES_MAX = 256 * 1024
@@ -57,15 +58,15 @@ def _pieces(data: bytes) -> Iterator[bytes]:
     at = begin = 0
     try:
         while at < len(data):
-            tag, start = _varint(data, at)
+            tag, start = read_varint(data, at)
             kind = tag & 7
             if kind == _BYTES:
-                size, start = _varint(data, start)
+                size, start = read_varint(data, start)
                 if size > FIELD_BYTES_MAX:
                     raise WireError(f"a field of {size} bytes in a discovery request")
                 end = start + size
             elif kind == _VARINT:
-                _, end = _varint(data, start)
+                _, end = read_varint(data, start)
             elif kind in _FIXED_BYTES:
                 end = start + _FIXED_BYTES[kind]
             else:
@@ -76,16 +77,6 @@ def _pieces(data: bytes) -> Iterator[bytes]:
             at = end
     except IndexError:
         raise WireError("malformed discovery request: truncated") from None
+    except OverflowError:
+        raise WireError("malformed discovery request: number too long") from None
     yield data[begin:]
-
-
-def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """Returns a number and where it ends."""
-    value = shift = 0
-    while (byte := data[at]) & 0x80:
-        value |= (byte & 0x7F) << shift
-        shift += 7
-        at += 1
-        if shift > 63:
-            raise WireError("malformed discovery request: number too long")
-    return value | byte << shift, at + 1
