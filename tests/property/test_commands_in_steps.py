@@ -26,7 +26,7 @@ from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.prepared_query import PreparedQuery, PreparedQueryRequest
 from proconsul.domain.session import Session, SessionRequest
 from proconsul.domain.txn import TxnKVOp, TxnNodeOp, TxnOp, TxnRequest, TxnServiceOp
-from proconsul.state import catalog_queries, sorted_rows, store, transaction
+from proconsul.state import catalog_queries, catalog_results, sorted_rows, store, transaction
 from proconsul.state.fsm import Fsm
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import Tables
@@ -190,6 +190,7 @@ def test_readers_see_nothing_before_the_last_step_and_everything_after_it(
             patch.setattr(store, "STEPS_AT_ONCE_MAX", steps_at_once)
             patch.setattr(sorted_rows, "CHUNK_ROWS_MAX", 2)
             patch.setattr(catalog_queries, "ROWS_PER_STEP", 1)
+            patch.setattr(catalog_results, "ROWS_PER_STEP", 1)
             steps, begun = in_steps.apply_steps(index, command), []
             try:
                 while True:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from proconsul.domain.catalog import DeregisterRequest, HealthCheck, NodeService, RegisterRequest
 from proconsul.domain.kv import DirEntry, KVSRequest, TombstoneRequest
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.state import catalog_queries, snapshot
+from proconsul.state import catalog_queries, catalog_results, snapshot
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
 from proconsul.state.watch import Answer
@@ -120,7 +120,7 @@ def test_a_query_in_steps_gives_what_it_would_have_given_at_once(
     before: list[bytes], meanwhile: list[tuple[bytes, list[str]]]
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        for module in (steps, catalog_queries):
+        for module in (steps, catalog_queries, catalog_results):
             patch.setattr(module, "ROWS_PER_STEP", 1)
         patch.setattr(steps, "SORTED_AT_ONCE", 2)
         fsm = Fsm()

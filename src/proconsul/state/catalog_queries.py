@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable
 from functools import partial, reduce
-from itertools import chain, groupby, islice
-from operator import itemgetter
-from typing import TypeVar
+from itertools import chain
 
 from proconsul.domain.catalog import (
     ANY_STATE,
@@ -19,16 +17,25 @@ from proconsul.domain.catalog import (
     NodeService,
     NodeServices,
     ServiceNode,
-    Weights,
 )
 from proconsul.state.catalog import get_check, get_service, kind_index, own_addresses, service_index
+from proconsul.state.catalog_results import (
+    by_node,
+    has_meta,
+    in_order,
+    instances_of,
+    node_info,
+    present,
+    service_node,
+    tags_cost,
+    with_meta,
+    with_tags,
+)
+from proconsul.state.service_lookup import ServiceLookup
 from proconsul.state.tables import (
     CHECKS,
-    EXTINCTION,
-    GATEWAY_SERVICES,
     NODES,
     SERVICES,
-    InstanceKey,
     NodeRows,
     Tables,
 )
@@ -40,17 +47,12 @@ from proconsul.util.steps import (
     UNITS_PER_ROW,
     Steps,
     chosen,
-    chosen_by_cost,
     mapped,
     ordered,
 )
 from proconsul.util.untracked import untracked
 
-T = TypeVar("T")
-
 _UUID_PREFIX_LENGTH_MIN = 2
-_SPELLINGS_KEPT_MIN = 1024
-"""The spellings of a service's name are cached if it has more instances than this."""
 _MERGED_WATCHES_MAX = 64
 """A query about more services than this watches the whole catalog."""
 
@@ -62,44 +64,18 @@ def _any_name(_name: str) -> bool:
     return True
 
 
-def has_meta(meta: dict[str, str] | None, wanted: dict[str, str] | None) -> bool:
-    """Whether `meta` contains all pairs of `wanted`."""
-    if not wanted:
-        return True
-    return meta is not None and wanted.items() <= meta.items()
-
-
-def tags_cost(tags: list[str] | None) -> int:
-    """Returns the `Effort` of comparing an instance's tags in any case of letters."""
-    return 2 * len(tags) + sum(map(len, tags)) // 8 if tags else 0
-
-
-def _with_tags(
-    rows: list[T], tags_of: Callable[[T], list[str] | None], wanted: frozenset[str]
-) -> Steps[list[T]]:
-    """Returns the rows that have all `wanted` tags, which are in lower case."""
-    return chosen_by_cost(
-        rows,
-        lambda row: wanted.issubset(map(str.lower, tags_of(row) or ())),
-        lambda row: tags_cost(tags_of(row)),
-    )
-
-
 class CatalogQueries:
     """Reads of nodes, services and checks. Every list is sorted by node, then by service or check ID.
 
     Long results are computed in steps, and all of them show the state at the first step.
     """
 
-    __slots__ = ("_kept_spellings", "_spellings_version", "_tables", "_watches")
+    __slots__ = ("_lookup", "_tables", "_watches")
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
         self._tables = tables
         self._watches = watches
-        self._kept_spellings: dict[int, tuple[object, tuple[str, ...]]] = {}
-        """Large groups of instances, each with the different names in it, by the `id` of the group."""
-        self._spellings_version = (-1, 0)
-        """The version of the services for which `_kept_spellings` is valid."""
+        self._lookup = ServiceLookup(tables, watches)
 
     def _index_of(self, *tables: str) -> int:
         return max(self._tables().max_index(*tables), 1)
@@ -161,7 +137,7 @@ class CatalogQueries:
         if node is None or not readable(node.node):
             return Answer(1, None, missing)
         index, watch = self._seen((NODES, SERVICES), ("node", key), ("node-services", key))
-        services = yield from _in_order(t.services.get(key, {}))
+        services = yield from in_order(t.services.get(key, {}))
         return Answer(index, NodeServices(node, {row.id: row for row in services}), watch)
 
     def _with_id_prefix(self, prefix: str) -> Steps[str]:
@@ -220,8 +196,8 @@ class CatalogQueries:
         rows_of = t.node_views.moment().get
         seen = 0
         keys = untracked(list(t.services)) if readable else []
-        for key in (yield from _with_meta(keys, rows_of, node_meta)):
-            _, instances, *_ = _present(rows_of(key))
+        for key in (yield from with_meta(keys, rows_of, node_meta)):
+            _, instances, *_ = present(rows_of(key))
             for service in list(instances.values()):
                 tags = service.tags or ()
                 unique[service.service].add(tags)
@@ -271,11 +247,11 @@ class CatalogQueries:
             index, watch = self._seen((NODES, SERVICES), NODES, SERVICES)
             groups = [untracked(list(t.service_addresses.get(address, ())))]
         else:
-            groups, names = self._instances(t, name, connect, readable, tags)
-            index, watch = self._seen_service(name, names, connect, checks=False)
-        rows = yield from _by_node(groups, rows_of, make)
+            groups, names = self._lookup.instances(t, name, connect, readable, tags)
+            index, watch = self._lookup.seen(name, names, connect, checks=False)
+        rows = yield from by_node(groups, rows_of, make)
         if tags:
-            rows = yield from _with_tags(rows, lambda row: row.service_tags, tags)
+            rows = yield from with_tags(rows, lambda row: row.service_tags, tags)
         return Answer(index, rows, watch)
 
     def check_service_nodes(
@@ -294,97 +270,12 @@ class CatalogQueries:
 
         t = self._tables()
         tags, rows_of = frozenset(map(str.lower, tags)), t.node_views.moment().get
-        groups, names = self._instances(t, name, connect, readable, tags)
-        index, watch = self._seen_service(name, names, connect, checks=True)
-        rows = yield from _by_node(groups, rows_of, _instances_of)
+        groups, names = self._lookup.instances(t, name, connect, readable, tags)
+        index, watch = self._lookup.seen(name, names, connect, checks=True)
+        rows = yield from by_node(groups, rows_of, instances_of)
         if tags:
-            rows = yield from _with_tags(rows, lambda row: row.service.tags, tags)
+            rows = yield from with_tags(rows, lambda row: row.service.tags, tags)
         return Answer(index, rows, watch)
-
-    def _spellings(self, t: Tables, group: dict[InstanceKey, str]) -> Iterable[str]:
-        """Returns the different names in a group. Those of large groups are kept until a service changes."""
-        if len(group) <= _SPELLINGS_KEPT_MIN:
-            return dict.fromkeys(group.values())
-        version = (self._watches.generation, t.max_index(SERVICES))
-        if self._spellings_version != version:
-            self._spellings_version, self._kept_spellings = version, {}
-        kept = self._kept_spellings
-        if id(group) not in kept:
-            kept[id(group)] = group, tuple(dict.fromkeys(group.values()))
-        return kept[id(group)][1]
-
-    def _instances(
-        self,
-        t: Tables,
-        name: str,
-        connect: bool,
-        readable: Callable[[str], bool],
-        tags: frozenset[str],
-    ) -> tuple[list[list[InstanceKey]], dict[str, None]]:
-        """(keys of instances in groups that follow each other, names of all their services).
-
-        With `tags`, instances without them may be left out.
-        """
-        groups = [(t.connect_names if connect else t.service_names).get(name.lower())]
-        if connect:  # terminating gateways answer for services without proxies
-            groups += [
-                t.service_names.get(at[0])
-                for at in sorted(t.gateway_names.get(name.lower(), ()))
-                if t.gateway_services[at].gateway_kind == TERMINATING_GATEWAY
-            ]
-        found = [group for group in groups if group]
-        names = {service: None for group in found for service in self._spellings(t, group)}
-        if tags and not connect:  # anybody may ask for one tag after the other
-            lower, some = name.lower(), islice(tags, ROWS_PER_STEP)
-            tagged = (t.service_tags.get((lower, tag), {}) for tag in some)
-            found = [min(tagged, key=len)]
-        shown = {service for service in names if readable(service)}
-        if len(shown) == len(names):
-            return [untracked(list(group)) for group in found], names
-        if not shown:
-            return [], names
-        return [
-            [key for key, service in group.items() if service in shown] for group in found
-        ], names
-
-    def _seen_service(
-        self, name: str, names: dict[str, None], connect: bool, *, checks: bool
-    ) -> tuple[int, Watch]:
-        """The index and the watch of the instances of a service, which have `names`.
-
-        If there are none, or others answer for it, the caller may also have looked at other rows.
-        """
-
-        def index_now() -> int:
-            return self._service_index(self._tables(), name, names, connect, checks=checks)
-
-        own: list[Hashable] = [("connect" if connect else "service", name.lower())]
-        if connect:
-            own.append(GATEWAY_SERVICES)
-        keys = (*own, *(("service", other.lower()) for other in names))
-        is_known = bool(names) and not connect
-        return index_now(), Watch(self._watches, keys, index_now if is_known else None)
-
-    @staticmethod
-    def _service_index(
-        t: Tables, name: str, names: dict[str, None], connect: bool, *, checks: bool
-    ) -> int:
-        """Returns the highest index of the named services.
-
-        For a missing service, this is the index at which a service last vanished.
-        """
-        tables = (NODES, SERVICES, CHECKS) if checks else (NODES, SERVICES)
-        least = 1
-        if connect:
-            behind = (t.gateway_services[at] for at in t.gateway_names.get(name.lower(), ()))
-            least = max((row.modify_index for row in behind), default=1)
-        if not names and EXTINCTION in t.index:
-            return max(t.index[EXTINCTION], least)
-        found = [
-            t.index.get(service_index(service)) or t.max_index(*tables)
-            for service in names or (name,)
-        ]
-        return max(*found, least)
 
     def service_dump(
         self, kind: str | None = None, *, readable: bool = True
@@ -401,15 +292,15 @@ class CatalogQueries:
         rows_of = t.node_views.moment().get
         if kind:
             keys = untracked(list(t.service_kinds.get(kind, ()))) if readable else []
-            return Answer(index, (yield from _by_node([keys], rows_of, _instances_of)), watch)
+            return Answer(index, (yield from by_node([keys], rows_of, instances_of)), watch)
         rows: list[CheckServiceNode] = untracked([])
         for key in untracked(list(t.node_keys)) if readable else ():
-            of_node = _present(rows_of(key))
+            of_node = present(rows_of(key))
             if len(of_node[1]) > ROWS_PER_STEP:
-                in_order = yield from ordered(list(of_node[1]))
-                rows += yield from _instances_of(_present(rows_of(key)), in_order)
+                ids = yield from ordered(list(of_node[1]))
+                rows += yield from instances_of(present(rows_of(key)), ids)
             else:
-                rows += yield from _instances_of(of_node, sorted(of_node[1]))
+                rows += yield from instances_of(of_node, sorted(of_node[1]))
             yield
         if kind is not None:
             rows = yield from chosen(rows, lambda row: not row.service.kind)
@@ -421,7 +312,7 @@ class CatalogQueries:
         index, watch = self._seen((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
         gateways = t.service_kinds.get(TERMINATING_GATEWAY, ())
         keys = [*chain.from_iterable(t.connect_names.values()), *gateways] if readable else []
-        rows = yield from _by_node([keys], t.node_views.moment().get, _instances_of)
+        rows = yield from by_node([keys], t.node_views.moment().get, instances_of)
         return Answer(index, rows, watch)
 
     def last_change(self, service: str) -> int:
@@ -436,7 +327,7 @@ class CatalogQueries:
         """The checks of a node and of its services; if they are not `readable`, only their index."""
         index, watch = self._seen((CHECKS,), ("node-checks", node.lower()))
         checks = self._tables().checks.get(node.lower(), {}) if readable else {}
-        return Answer(index, (yield from _in_order(checks)), watch)
+        return Answer(index, (yield from in_order(checks)), watch)
 
     def nodes_with_check(self, check_id: str) -> Steps[list[str]]:
         """The names of the nodes that have such a check of their own or of a service."""
@@ -459,7 +350,7 @@ class CatalogQueries:
         keys = yield from ordered(untracked(list(t.check_services.get(name.lower(), ()))))
         rows: list[HealthCheck] = untracked([])
         for count, (node_key, at) in enumerate(keys, start=1):
-            node, _, checks, _ = _present(rows_of(node_key))
+            node, _, checks, _ = present(rows_of(node_key))
             if has_meta(node.meta, node_meta):
                 rows.append(checks[at])
             if count % ROWS_PER_STEP == 0:
@@ -476,10 +367,10 @@ class CatalogQueries:
         rows: list[HealthCheck] = untracked([])
         seen = 0
         keys = untracked(list(t.node_keys)) if readable else []
-        for key in (yield from _with_meta(keys, rows_of, node_meta)):
-            _, _, checks, _ = _present(rows_of(key))
+        for key in (yield from with_meta(keys, rows_of, node_meta)):
+            _, _, checks, _ = present(rows_of(key))
             seen += 1 + len(checks)
-            found = (yield from _in_order(checks)) if len(checks) > 1 else checks.values()
+            found = (yield from in_order(checks)) if len(checks) > 1 else checks.values()
             rows += found if state == ANY_STATE else [row for row in found if row.status == state]
             if seen >= ROWS_PER_STEP:
                 seen = 0
@@ -506,120 +397,9 @@ class CatalogQueries:
         rows: list[NodeInfo] = untracked([])
         seen = 0
         for key in keys if readable else ():
-            rows.append((yield from _node_info(_present(rows_of(key)))))
+            rows.append((yield from node_info(present(rows_of(key)))))
             seen += 1 + len(rows[-1].services or ()) + len(rows[-1].checks or ())
             if seen >= ROWS_PER_STEP:
                 seen = 0
                 yield
         return Answer(index, rows, watch)
-
-
-def _present(rows: NodeRows | None) -> NodeRows:
-    """The rows of a node that was there when the query began."""
-    if rows is None:
-        raise AssertionError("a node of this moment is missing")
-    return rows
-
-
-def _with_meta(
-    keys: list[str], rows_of: Callable[[str], NodeRows | None], wanted: dict[str, str] | None
-) -> Steps[list[str]]:
-    """Returns the keys of the nodes whose metadata contains `wanted`."""
-    if not wanted:
-        return keys
-    return (
-        yield from chosen_by_cost(
-            keys,
-            lambda key: has_meta(_present(rows_of(key))[0].meta, wanted),
-            lambda _key: 2 * len(wanted),
-        )
-    )
-
-
-def _in_order(rows: dict[str, T]) -> Steps[list[T]]:
-    """Returns the rows of one node, as they are at the first step, in the order of their keys."""
-    if len(rows) <= ROWS_PER_STEP:  # so few are sorted quickly even if their keys are long
-        return [rows[key] for key in sorted(rows)]
-    rows = dict(rows)
-    return (yield from mapped((yield from ordered(list(rows))), rows.__getitem__))
-
-
-def _node_info(rows: NodeRows) -> Steps[NodeInfo]:
-    node, services, checks, _ = rows
-    if len(services) > ROWS_PER_STEP:
-        checks = dict(checks)  # they may change while the services are sorted
-    return NodeInfo(
-        node.id,
-        node.node,
-        node.address,
-        node.tagged_addresses,
-        node.meta,
-        (yield from _in_order(services)) or None,
-        (yield from _in_order(checks)) or None,
-    )
-
-
-def _instances_of(rows: NodeRows, keys: list[str]) -> Steps[list[CheckServiceNode]]:
-    """Services of one node with it and their checks: those of the node first, then their own."""
-    node, services, checks, made = rows
-    missing = {key: services[key] for key in keys if key not in made}
-    if missing:
-        by_service: dict[str, list[HealthCheck]] = {"": []}
-        for count, check in enumerate((yield from _in_order(checks)), start=1):
-            by_service.setdefault(check.service_id.lower(), []).append(check)
-            if count % ROWS_PER_STEP == 0:
-                yield
-        for count, (key, service) in enumerate(missing.items(), start=1):
-            own = by_service[""] + by_service.get(key, [])
-            made[key] = CheckServiceNode(node, service, own or None)
-            if count % ROWS_PER_STEP == 0 or len(own) > SORTED_AT_ONCE:
-                yield
-    return [made[key] for key in keys]
-
-
-def _by_node(
-    groups: Iterable[list[InstanceKey]],
-    rows_of: Callable[[str], NodeRows | None],
-    make: Callable[[NodeRows, list[str]], Steps[list[T]]],
-) -> Steps[list[T]]:
-    """Calls `make` for each node with the keys of its instances, and joins the results, group by group.
-
-    `make` must take what it needs from the rows in its first step, because they may change afterwards.
-    """
-    found: list[T] = untracked([])
-    for group in groups:
-        keys = yield from ordered(group)
-        made = 0
-        for node_key, of_node in groupby(keys, key=itemgetter(0)):
-            services = [key for _, key in of_node]
-            found += yield from make(_present(rows_of(node_key)), services)
-            made += len(services)
-            if made >= ROWS_PER_STEP:
-                made = 0
-                yield
-    return found
-
-
-def service_node(node: Node, service: NodeService) -> ServiceNode:
-    return ServiceNode(
-        node.id,
-        node.node,
-        node.address,
-        node.datacenter,
-        node.tagged_addresses,
-        node.meta,
-        service.kind,
-        service.id,
-        service.service,
-        service.tags or [],
-        service.address,
-        service.tagged_addresses or None,
-        service.weights or Weights(),
-        service.meta or {},
-        service.port,
-        service.enable_tag_override,
-        service.proxy,
-        service.connect,
-        service.create_index,
-        service.modify_index,
-    )

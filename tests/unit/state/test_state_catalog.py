@@ -16,11 +16,11 @@ from proconsul.domain.catalog import (
     ServiceAddress,
 )
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.state import catalog_queries
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.watch import Answer
 from proconsul.testing.durations import assert_brief
+from proconsul.util import distinct
 from proconsul.util.steps import Steps, finished
 
 
@@ -140,7 +140,7 @@ def test_a_million_tags_are_collected_in_short_steps(
         yield from ()
         return sorted(rows)
 
-    monkeypatch.setattr(catalog_queries, "ordered", sorted_at_once)
+    monkeypatch.setattr(distinct, "ordered", sorted_at_once)
     steps_of_collecting = sum(1 for _ in world.catalog.services())
     assert steps_of_collecting >= 40 / 4, "those of four instances at a time"
 

@@ -14,7 +14,7 @@ from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.mesh_rules import first_gateways, health_of
 from proconsul.domain.row_bytes import checks_cost
 from proconsul.server.queries.selection import selector_for
-from proconsul.state.catalog_queries import tags_cost
+from proconsul.state.catalog_results import tags_cost
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, chosen, chosen_by_cost
 

@@ -38,7 +38,8 @@ from proconsul.server.catalog.write_rights import vet_deregister, vet_register
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, count_query, refuse, scan
 from proconsul.server.subject import Subject
-from proconsul.state.catalog_queries import CatalogQueries, has_meta, service_node
+from proconsul.state.catalog_queries import CatalogQueries
+from proconsul.state.catalog_results import has_meta, service_node
 from proconsul.state.watch import Answer
 from proconsul.util.distinct import DistinctTexts
 from proconsul.util.steps import (

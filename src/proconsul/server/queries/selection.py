@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
-from proconsul.state.catalog_queries import has_meta, tags_cost
+from proconsul.state.catalog_results import has_meta, tags_cost
 from proconsul.state.store import Store
 from proconsul.util.clock import Rng
 from proconsul.util.steps import (
