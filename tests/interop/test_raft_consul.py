@@ -24,7 +24,7 @@ from typing import BinaryIO
 import pytest
 
 from proconsul.core.raft.types import Config
-from proconsul.drivers import tcp
+from proconsul.drivers import tcp, tcp_server
 from proconsul.drivers.raft.applier import Replace
 from proconsul.drivers.raft.node import NodeConfig, RaftNode
 from proconsul.drivers.raft.snapshots import FileSnapshotStore
@@ -179,7 +179,7 @@ async def _both_lead_in_turn(tmp_path: Path, consul: Consul, our_id: str) -> Non
         assert await stream.read_exactly(1) == b"\x01"
         await node.serve(stream)
 
-    listener = tcp.Server(serve, name="raft")
+    listener = tcp_server.Server(serve, name="raft")
     await listener.start("127.0.0.1", 0)
     ours = f"127.0.0.1:{listener.address[1]}"
     peers = [{"id": consul.id, "address": consul.address}, {"id": our_id, "address": ours}]

@@ -1,12 +1,11 @@
-"""Plain TCP streams on the event loop's transports, and a server with connection limits."""
+"""Plain TCP streams on the event loop's transports. The listening side is in `drivers.tcp_server`."""
 
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextvars import Context, copy_context
 from functools import partial
 from typing import cast
@@ -22,11 +21,8 @@ from proconsul.drivers.intake import (
     running_intake,
 )
 from proconsul.drivers.loops import EventLoop
-from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PeerInfo, Receiver
 from proconsul.util.address import HOST_CHARS_MAX, host_port, is_resolvable
-
-log = logging.getLogger("proconsul.tcp")
 
 READ_HIGH_WATER = 256 * 1024
 """With more unread bytes, we stop reading, so that the kernel slows down the peer."""
@@ -46,7 +42,7 @@ class ConnectError(StreamError):
 
 
 class TcpStream(asyncio.BufferedProtocol):
-    """A TCP connection as a `PushStream`. `connect` and `Server` create it.
+    """A TCP connection as a `PushStream`. `connect` and `tcp_server.Server` create it.
 
     The first methods are those of `asyncio.BufferedProtocol`, which the event loop calls. Received bytes pass
     through the loop's `Intake` before they reach the receiver or the buffer.
@@ -428,84 +424,3 @@ async def connect(
             refused=isinstance(error, ConnectionRefusedError),
         ) from error
     return stream
-
-
-class Server:
-    """A listening socket. A task runs `handler(stream)` for every accepted stream.
-
-    The stream is closed when the handler returns. New connections are dropped at once if there are more than
-    `max_connections`, or if `admit` returns False, because that costs less than queueing them.
-    """
-
-    def __init__(
-        self,
-        handler: Callable[[TcpStream], Awaitable[None]],
-        *,
-        name: str = "tcp",
-        max_connections: int = 16384,
-        admit: Callable[[TcpStream], bool] | None = None,
-    ) -> None:
-        self._handler, self._admit = handler, admit
-        self._max_connections = max_connections
-        self._scope = TaskScope(name)
-        self._server: asyncio.AbstractServer | None = None
-        self._streams: set[TcpStream] = set()
-        self.refused = 0
-
-    @property
-    def connections(self) -> int:
-        """The number of connections that are being served."""
-        return len(self._scope)
-
-    @property
-    def address(self) -> tuple[str, int]:
-        """The bound (host, port), with the real port if 0 was requested."""
-        if self._server is None:
-            raise RuntimeError("the server is not started")
-        sockets = cast("asyncio.base_events.Server", self._server).sockets
-        name = sockets[0].getsockname()
-        return (str(name[0]), int(name[1]))
-
-    async def start(self, host: str, port: int) -> None:
-        """Begins to listen. Raises OSError, which names the address, if it cannot be bound."""
-        loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(
-            lambda: TcpStream(self._accepted), host, port, backlog=1024
-        )
-
-    def stop_listening(self) -> None:
-        """Accepts no more connections. The present ones are still served."""
-        if self._server is not None:
-            self._server.close()
-
-    async def aclose(self) -> None:
-        """Stops listening, cancels the handlers and drops their connections."""
-        self.stop_listening()
-        await self._scope.aclose()
-        for stream in list(self._streams):
-            stream.abort()
-
-    def _accepted(self, stream: TcpStream) -> None:
-        if self._scope.closed:  # the kernel had accepted it before the port was closed
-            stream.abort()
-            return
-        if len(self._scope) >= self._max_connections or (
-            self._admit is not None and not self._admit(stream)
-        ):
-            self.refused += 1
-            stream.abort()
-            return
-        self._streams.add(stream)
-        stream.on_lost = lambda: self._streams.discard(stream)
-        _ = self._scope.spawn("connection", self._serve(stream))
-
-    async def _serve(self, stream: TcpStream) -> None:
-        try:
-            await self._handler(stream)
-        except StreamError as error:
-            log.debug("connection from %s ended: %s", host_port(stream.peer.address), error)
-        except asyncio.CancelledError:
-            stream.abort()
-            raise
-        finally:
-            await stream.aclose()

@@ -25,7 +25,8 @@ from proconsul.drivers.buffer import StreamError
 from proconsul.drivers.loops import EventLoop
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PeerInfo, PushStream
-from proconsul.drivers.tcp import Server, TcpStream
+from proconsul.drivers.tcp import TcpStream
+from proconsul.drivers.tcp_server import Server
 from proconsul.drivers.tls import TlsStream, server_handshake
 from proconsul.drivers.tls_config import TlsContexts
 from proconsul.drivers.tls_errors import TlsError

@@ -19,7 +19,8 @@ from typing_extensions import override
 
 from proconsul.drivers.intake import QUIET_S, SLICE_S, Backlog, Intake, running_intake
 from proconsul.drivers.stream import StreamError, memory_pair
-from proconsul.drivers.tcp import Server, TcpStream, connect
+from proconsul.drivers.tcp import TcpStream, connect
+from proconsul.drivers.tcp_server import Server
 from proconsul.drivers.tls import TlsStream
 from proconsul.drivers.turns import client as current_client
 from proconsul.testing.waiting import until

@@ -18,7 +18,8 @@ from proconsul.drivers.stream import (
     StreamError,
     memory_pair,
 )
-from proconsul.drivers.tcp import Server, TcpStream, connect
+from proconsul.drivers.tcp import TcpStream, connect
+from proconsul.drivers.tcp_server import Server
 from proconsul.drivers.tls import client_handshake, server_handshake
 from proconsul.drivers.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.yamux_session import YamuxSession

@@ -9,7 +9,8 @@ import pytest
 import uvloop
 
 from proconsul.drivers.stream import Receiver, StreamError
-from proconsul.drivers.tcp import ConnectError, Server, TcpStream, connect
+from proconsul.drivers.tcp import ConnectError, TcpStream, connect
+from proconsul.drivers.tcp_server import Server
 
 
 def run(test: Callable[[], Awaitable[None]]) -> None:

@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack
 import pytest
 import uvloop
 
-from proconsul.drivers import tcp
+from proconsul.drivers import tcp, tcp_server
 from proconsul.rpc import yamux_session
 from proconsul.rpc.yamux_session import CORKED_MAX, YamuxSession
 from proconsul.rpc.yamux_stream import YamuxStream, write_message
@@ -48,7 +48,7 @@ def run(scenario: Callable[[Link], Awaitable[None]]) -> None:
             await YamuxSession(stream, client=False, on_stream=accepted.append).wait_closed()
 
         async with AsyncExitStack() as stack, asyncio.timeout(60):
-            server = tcp.Server(serve)
+            server = tcp_server.Server(serve)
             stack.push_async_callback(server.aclose)
             await server.start("127.0.0.1", 0)
             connection = await tcp.connect(server.address, asyncio.get_running_loop().time() + 30)

@@ -14,7 +14,7 @@ from proconsul.cli.builtin_proxy.config import ProxyConfig, Upstream, from_regis
 from proconsul.cli.builtin_proxy.inbound import Inbound
 from proconsul.cli.builtin_proxy.outbound import Outbound
 from proconsul.cli.command import CommandError
-from proconsul.drivers import tcp
+from proconsul.drivers import tcp_server
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.stream import PushStream
 from proconsul.util.address import Address, host_port
@@ -36,7 +36,7 @@ class Proxy:
         self._inbound = Inbound(config.service, agent, self._certificates, metrics)
         self._outbound: dict[Upstream, Outbound] = {}
         self._handlers: dict[Address, Callable[[PushStream], Awaitable[None]]] = {}
-        self._servers: dict[Address, tcp.Server] = {}
+        self._servers: dict[Address, tcp_server.Server] = {}
 
     async def start(self, scope: TaskScope) -> None:
         """Listens as soon as certificates and intentions are known. Raises `CommandError`."""
@@ -81,7 +81,7 @@ class Proxy:
             await self._servers.pop(address).aclose()
         problems = []
         for address in sorted(self._handlers.keys() - self._servers.keys()):
-            server = tcp.Server(partial(self._serve, address), name="proxy")
+            server = tcp_server.Server(partial(self._serve, address), name="proxy")
             try:
                 await server.start(*address)
             except (OSError, OverflowError) as error:

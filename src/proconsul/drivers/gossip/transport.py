@@ -16,7 +16,7 @@ from typing import Any, Protocol, cast
 
 from typing_extensions import override
 
-from proconsul.drivers import tcp
+from proconsul.drivers import tcp, tcp_server
 from proconsul.drivers.stream import Stream
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
@@ -95,7 +95,7 @@ class SocketTransport:
         self._host, self._port = host, port
         self._connections_max = connections_max
         self._address: Address = (host, port)
-        self._server: tcp.Server | None = None
+        self._server: tcp_server.Server | None = None
         self._datagrams: _DatagramTransport | None = None
         self.dropped = 0
         """Datagrams that were dropped because the socket's buffer was full."""
@@ -122,7 +122,9 @@ class SocketTransport:
                     ) from error
 
     async def _bind(self, on_packet: OnPacket, on_stream: OnStream) -> None:
-        self._server = tcp.Server(on_stream, name="gossip", max_connections=self._connections_max)
+        self._server = tcp_server.Server(
+            on_stream, name="gossip", max_connections=self._connections_max
+        )
         await self._server.start(self._host, self._port)
         self._address = self._server.address
         loop = asyncio.get_running_loop()

@@ -17,7 +17,8 @@ from contextlib import suppress
 from typing import Any, cast
 
 from proconsul.drivers.stream import StreamError
-from proconsul.drivers.tcp import Server, TcpStream
+from proconsul.drivers.tcp import TcpStream
+from proconsul.drivers.tcp_server import Server
 from proconsul.drivers.tls import TlsStream, server_handshake
 
 log = logging.getLogger("proconsul.http")

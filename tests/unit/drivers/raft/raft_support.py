@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from proconsul.core.raft.types import Config, ConfigurationError
-from proconsul.drivers import tcp
+from proconsul.drivers import tcp, tcp_server
 from proconsul.drivers.loops import EventLoop
 from proconsul.drivers.raft.applier import Replace
 from proconsul.drivers.raft.node import NodeConfig, RaftNode
@@ -68,7 +68,7 @@ class Member:
         self.address = ""
         self.own: EventLoop | None = None
         """Raft's event loop, if not the test's."""
-        self.listener = tcp.Server(self._serve, name="raft")
+        self.listener = tcp_server.Server(self._serve, name="raft")
 
     async def _serve(self, stream: PushStream) -> None:
         await self.node.serve(stream)
