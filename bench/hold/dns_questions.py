@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping, Sequence
-from functools import partial
 
 from bench.hold.cluster import DNS_PORT
+from bench.hold.nodes import COSTLY, instance, registered
 from bench.hold.scenario import Scenario
 from bench.hold.senders import DNS_ANSWER, Send, Target, datagrams, exchange
 from bench.hold.state import NOBODY
@@ -84,20 +84,13 @@ def _of_large_node(node: Mapping[str, object], service: Mapping[str, object]) ->
     """Registers a node with 64 instances, asks for their SRV records and addresses, and deletes it."""
 
     def send(target: Target) -> str:
-        ask, named = partial(target.cluster.ask, "PUT", host=target.leader), {"Node": "large"}
-        address = {**named, "Address": "10.9.9.9"}
-        ask("/v1/catalog/register", {**address, **node})
-        try:
-            for port in range(1, 65):
-                instance = {"ID": f"large-{port}", "Service": "large", "Port": port, **service}
-                ask(
-                    "/v1/catalog/register", {**address, "SkipNodeUpdate": True, "Service": instance}
-                )
-            return _over_tcp([question("large.service.consul", kind) for kind in (_SRV, _A)])(
-                target
-            )
-        finally:
-            ask("/v1/catalog/deregister", named)
+        instances = (
+            {"SkipNodeUpdate": True, **instance(port, Port=port, **service)}
+            for port in range(1, 65)
+        )
+        with registered(target, [node, *instances]):
+            questions = [question(f"{COSTLY}.service.consul", kind) for kind in (_SRV, _A)]
+            return _over_tcp(questions)(target)
 
     return _where_open(send)
 
@@ -131,6 +124,6 @@ DNS_QUESTIONS = (
     Scenario("DNS: 64 instances on a node with 1,024 pairs of metadata", OPEN, _of_large_node(_META, {})),
     Scenario("DNS: 64 instances on a node with 1,024 checks", OPEN, _of_large_node(_CHECKS, {})),
     Scenario("DNS: 64 instances whose address is such a node", OPEN,
-             _of_large_node(_META, {"Address": "large.node.consul"})),
+             _of_large_node(_META, {"Address": f"{COSTLY}.node.consul"})),
     Scenario("DNS: 64 instances with escaped addresses of 60 KB", OPEN, _of_large_node({}, _ESCAPED)),
 )  # fmt: skip

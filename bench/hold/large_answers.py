@@ -9,12 +9,12 @@ from concurrent.futures import ThreadPoolExecutor
 from bench.hold.cluster import RPC_PORT
 from bench.hold.hostile_peers import streams
 from bench.hold.http_writes import in_turn
+from bench.hold.nodes import COSTLY, instance, registered
 from bench.hold.rpc_calls import call
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Target, exchange, hold, http
 from bench.hold.state import MANAGER
 
-_NODE = {"Node": "nested", "Address": "10.255.0.9"}
 _PROXIES = 60
 
 
@@ -33,25 +33,25 @@ def _nested_settings(target: Target) -> str:
         config = {"a": config}
     proxy = {"DestinationServiceName": "nested", "Config": config}
     service = {"Kind": "connect-proxy", "Service": "nested-proxy", "Port": 1, "Proxy": proxy}
-    bodies = ({**_NODE, "Service": {**service, "ID": f"p{n}"}} for n in range(_PROXIES))
-    in_turn(target, [_put("/v1/catalog/register", body) for body in bodies], 1, MANAGER)
-    get = {"Service": {"Verb": "get", "Node": "nested", "Service": {"ID": "p0"}}}
-    in_turn(target, [_put("/v1/txn", [get] * _PROXIES)], 1, MANAGER)
-    answers = _read(target, "/v1/health/service/nested-proxy?pretty", "/v1/catalog/node/nested")
-    in_turn(target, [_put("/v1/catalog/deregister", _NODE)], 1, MANAGER)
-    return answers
+    get = {"Service": {"Verb": "get", "Node": COSTLY, "Service": {"ID": "p0"}}}
+    with registered(target, ({"Service": {**service, "ID": f"p{n}"}} for n in range(_PROXIES))):
+        in_turn(target, [_put("/v1/txn", [get] * _PROXIES)], 1, MANAGER)
+        return _read(target, "/v1/health/service/nested-proxy?pretty", f"/v1/catalog/node/{COSTLY}")
 
 
 def _quoted_secrets(target: Target) -> str:
     """The error quotes the value, and the log hides each occurrence of the second token in it."""
-    registration = {**_NODE, "Service": {"Service": "nested", "Meta": {"k": "ab" * 500_000}}}
+    registration = {
+        "Node": COSTLY,
+        "Address": "10.255.0.9",
+        **instance(0, Meta={"k": "ab" * 500_000}),
+    }
     request = http(
         *_put("/v1/catalog/register", registration), token=target.token(MANAGER), close=True
     )
     request = request.replace(b"\r\n", b"\r\nAuthorization: Bearer b\r\n", 1)
-    answers = exchange({target.leader: [request]})
-    in_turn(target, [_put("/v1/catalog/deregister", _NODE)], 1, MANAGER)
-    return answers
+    with registered(target, ()):  # removes the node if the request should be accepted
+        return exchange({target.leader: [request]})
 
 
 def _many_tasks(target: Target) -> str:

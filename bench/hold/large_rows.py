@@ -5,57 +5,30 @@ Each scenario deletes its rows again, so that later requests find the same state
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
-
 import msgpack
 from bench.hold.cluster import RPC_PORT
-from bench.hold.http_writes import in_turn
+from bench.hold.nodes import COSTLY, instance, read, registered
 from bench.hold.scenario import Scenario
-from bench.hold.senders import RPC_ANSWER, Target, exchange, http
-from bench.hold.state import MANAGER, READER
+from bench.hold.senders import RPC_ANSWER, Target, exchange
+from bench.hold.state import READER
 
 from proconsul.wire.netrpc import encode_request
-
-_NAME = "costly"
-"""The name of the node and of its service."""
-
-
-@contextmanager
-def _registered(target: Target, parts: Iterable[dict[str, object]]) -> Iterator[None]:
-    """Registers services and checks on one node, and removes the node afterwards."""
-    node = {"Node": _NAME, "Address": "10.255.0.9"}
-    bodies = (json.dumps(node | part, ensure_ascii=False).encode() for part in parts)
-    in_turn(target, [("PUT", "/v1/catalog/register", body) for body in bodies], 4, MANAGER)
-    try:
-        yield
-    finally:
-        in_turn(target, [("PUT", "/v1/catalog/deregister", json.dumps(node).encode())], 1, MANAGER)
-
-
-def _instance(number: int, *tags: str) -> dict[str, object]:
-    return {"Service": {"ID": f"{_NAME}-{number}", "Service": _NAME, "Tags": tags}}
-
-
-def _get(target: Target, path: str) -> str:
-    return exchange({target.leader: [http("GET", path, token=target.token(READER), close=True)]})
 
 
 def _shared_checks(target: Target) -> str:
     checks: list[dict[str, object]] = [
         {"Checks": [{"CheckID": f"{part}-{number}"} for number in range(512)]} for part in range(12)
     ]
-    with _registered(target, [*checks, *map(_instance, range(128))]):
-        return _get(target, f"/v1/health/service/{_NAME}?filter=Checks.Status==unknown")
+    with registered(target, [*checks, *map(instance, range(128))]):
+        return read(target, f"/v1/health/service/{COSTLY}?filter=Checks.Status==unknown")
 
 
 def _long_names(target: Target) -> str:
     checks: list[dict[str, object]] = [
         {"Check": {"CheckID": f"check-{number}", "Name": "x" * 200_000}} for number in range(16)
     ]
-    with _registered(target, [*checks, *map(_instance, range(16))]):
-        fields = {"Datacenter": "dc1", "Token": target.token(READER), "ServiceName": _NAME}
+    with registered(target, [*checks, *map(instance, range(16))]):
+        fields = {"Datacenter": "dc1", "Token": target.token(READER), "ServiceName": COSTLY}
         packet = b"\x00" + encode_request("Health.ServiceNodes", 1, msgpack.packb(fields))
         return exchange({target.leader: [packet]}, RPC_PORT, RPC_ANSWER, 1)
 
@@ -63,12 +36,26 @@ def _long_names(target: Target) -> str:
 def _long_tags(target: Target) -> str:
     # Python compares texts character by character unless they are Latin-1.
     tags = (f"ā{'x' * 60_000}{number}" for number in range(150))
-    with _registered(target, (_instance(number, tag) for number, tag in enumerate(tags))):
-        return _get(target, "/v1/catalog/services")
+    with registered(target, (instance(number, Tags=[tag]) for number, tag in enumerate(tags))):
+        return read(target, "/v1/catalog/services")
+
+
+def _many_tags(target: Target) -> str:
+    parts = (instance(at, Tags=[f"{at}-{tag}" for tag in range(1000)]) for at in range(300))
+    with registered(target, parts):
+        return read(target, "/v1/catalog/services", "/v1/internal/ui/services")
+
+
+def _long_ids(target: Target) -> str:
+    ids = (f"Ā{'X' * 1000}{number * 7919 % 1000}" for number in range(1000))
+    with registered(target, (instance(0, ID=each) for each in ids)):
+        return read(target, f"/v1/catalog/node/{COSTLY}", f"/v1/catalog/service/{COSTLY}")
 
 
 LARGE_ROWS = (
     Scenario("rows: a filter for 128 instances that share 6,000 checks", READER, _shared_checks),
     Scenario("rows: 16 instances that share 16 checks with long names", READER, _long_names),
     Scenario("rows: 150 tags of 60 KB that differ at the end", READER, _long_tags),
+    Scenario("rows: 300,000 different tags", READER, _many_tags),
+    Scenario("rows: 1,000 long IDs that are not ASCII", READER, _long_ids),
 )

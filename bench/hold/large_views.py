@@ -6,34 +6,23 @@ Each scenario deletes its node again, so that later requests find the same state
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 
+from bench.hold.nodes import COSTLY, instance, read, registered
 from bench.hold.scenario import Scenario
-from bench.hold.senders import Send, Target, exchange, http
+from bench.hold.senders import Send, Target
 from bench.hold.state import READER
 
-_NODE = {"Node": "costly", "Address": "10.9.9.8"}
-_HEALTH = "/v1/health/service/costly"
+_HEALTH = f"/v1/health/service/{COSTLY}"
 
 
 def _read(registrations: Sequence[dict[str, object]], *paths: str) -> Send:
     """Registers the parts of a node, reads the paths from the leader, and deletes the node."""
 
     def send(target: Target) -> str:
-        ask = partial(target.cluster.ask, "PUT", host=target.leader)
-        try:
-            for registration in registrations:
-                ask("/v1/catalog/register", _NODE | registration)
-            requests = [http("GET", path, token=target.token(READER), close=True) for path in paths]
-            return exchange({target.leader: requests})
-        finally:
-            ask("/v1/catalog/deregister", {"Node": _NODE["Node"]})
+        with registered(target, registrations):
+            return read(target, *paths)
 
     return send
-
-
-def _instance(number: int, **fields: object) -> dict[str, object]:
-    return {"Service": {"ID": f"costly-{number}", "Service": "costly", **fields}}
 
 
 def _check(check_id: str, **fields: object) -> dict[str, object]:
@@ -41,12 +30,12 @@ def _check(check_id: str, **fields: object) -> dict[str, object]:
 
 
 _HEADER = {"Header": {f"h{number * 7 % 1000}": ["a", "b"] for number in range(1000)}}
-_HEADERS = [_instance(0), *({"Check": _check(str(n), Definition=_HEADER)} for n in range(60))]
+_HEADERS = [instance(0), *({"Check": _check(str(n), Definition=_HEADER)} for n in range(60))]
 _META = {f"key-{number}": "<" * 512 for number in range(64)}
 
 LARGE_VIEWS = (
     Scenario("views: 60 checks with 1,000 headers", READER,
-             _read(_HEADERS, _HEALTH, "/v1/health/node/costly")),
+             _read(_HEADERS, _HEALTH, f"/v1/health/node/{COSTLY}")),
     Scenario("views: 64 instances with 32 KB of metadata", READER,
-             _read([_instance(n, Meta=_META) for n in range(64)], _HEALTH)),
+             _read([instance(n, Meta=_META) for n in range(64)], _HEALTH)),
 )  # fmt: skip
