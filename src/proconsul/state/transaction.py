@@ -7,6 +7,7 @@ command that may change many rows is written in steps: `if tx.is_due(): yield`. 
 from __future__ import annotations
 
 import copy
+import sys
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from itertools import islice
 from typing import Any, TypeVar
@@ -61,12 +62,19 @@ class Unchanged:
             untracked(groups)
 
     def release(self) -> Steps[None]:
-        """Drops the copies, one in each step. They are not emptied, because queries may still use them."""
+        """Drops the copies in steps. A copy is emptied only if no query still uses it.
+
+        It may hold the last references to the keys of all deleted rows.
+        """
         tables = [getattr(self.tables, name) for name in Tables.__slots__]
         del self.tables
+        table: object = {}
+        unused = sys.getrefcount(table)  # the count of a table that only this variable refers to
         while tables:
             yield
-            tables.pop()
+            table = tables.pop()
+            if isinstance(table, dict) and sys.getrefcount(table) == unused:
+                yield from released(table)
 
 
 class Transaction:
