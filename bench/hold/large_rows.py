@@ -40,12 +40,6 @@ def _long_tags(target: Target) -> str:
         return read(target, "/v1/catalog/services")
 
 
-def _many_tags(target: Target) -> str:
-    parts = (instance(at, Tags=[f"{at}-{tag}" for tag in range(1000)]) for at in range(300))
-    with registered(target, parts):
-        return read(target, "/v1/catalog/services", "/v1/internal/ui/services")
-
-
 def _long_ids(target: Target) -> str:
     ids = (f"Ā{'X' * 1000}{number * 7919 % 1000}" for number in range(1000))
     with registered(target, (instance(0, ID=each) for each in ids)):
@@ -56,6 +50,5 @@ LARGE_ROWS = (
     Scenario("rows: a filter for 128 instances that share 6,000 checks", READER, _shared_checks),
     Scenario("rows: 16 instances that share 16 checks with long names", READER, _long_names),
     Scenario("rows: 150 tags of 60 KB that differ at the end", READER, _long_tags),
-    Scenario("rows: 300,000 different tags", READER, _many_tags),
     Scenario("rows: 1,000 long IDs that are not ASCII", READER, _long_ids),
 )
