@@ -21,7 +21,7 @@ from proconsul.server.reads import RequestError
 from proconsul.state import catalog, gateways, txn
 from proconsul.state.store import Store
 from proconsul.state.transaction import Transaction
-from proconsul.util.steps import SORTED_AT_ONCE, Steps, finished, ordered, ordered_texts
+from proconsul.util.steps import SORTED_AT_ONCE, Steps, finished, ordered
 
 
 def _counted(steps: Steps[Any]) -> tuple[int, Any]:
@@ -106,7 +106,7 @@ def test_long_tags_are_also_sorted_with_a_filter() -> None:
 @pytest.mark.parametrize("prefix", ["", "x" * 200])
 def test_texts_have_the_same_order_however_they_are_sorted(count: int, prefix: str) -> None:
     texts = [f"{prefix}{number * 7919 % 1000}" for number in range(count)]
-    assert finished(ordered_texts(texts)) == sorted(texts)
+    assert finished(ordered(texts)) == sorted(texts)
 
 
 @pytest.mark.parametrize(
@@ -127,10 +127,20 @@ def test_every_long_text_of_a_check_counts_when_an_answer_is_encoded(check: c.He
     assert max(map(len, parts)) < 200_000
 
 
+def test_instances_with_many_tags_are_found_by_tag_without_an_index_of_each() -> None:
+    store, many = Store(), [f"tag-{number}" for number in range(1000)]
+    for number, tags in enumerate([[*many, "V1"], ["v1"], many, ["v2"]]):
+        _register(store, service=_web(number, tags=tags))
+    found = finished(store.catalog.check_service_nodes("web", tags=["v1"])).value
+    assert [row.service.id for row in found] == ["web-0", "web-1"]
+    assert len(store.tables.service_tags) == 3
+
+
 def test_a_transaction_with_a_few_large_services_is_interrupted() -> None:
     store = Store()
     _register(store)
-    services = [_web(n, tags=[f"{n}-{tag}" for tag in range(1024)]) for n in range(4)]
+    addresses = {str(at): c.ServiceAddress(address=f"host-{at}") for at in range(1024)}
+    services = [_web(n, tagged_addresses=addresses) for n in range(4)]
     ops = [TxnOp(service=TxnServiceOp(verb="set", node="ok-node", service=row)) for row in services]
     steps, outcome = _counted(store.write_steps(9, lambda tx: txn.apply(tx, ops)))
     assert len(outcome.results) == 4

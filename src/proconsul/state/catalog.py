@@ -41,6 +41,8 @@ from proconsul.state.tables import (
 from proconsul.state.transaction import Transaction
 from proconsul.util.steps import ROWS_PER_STEP, Steps
 
+_INDEXED_TAGS_MAX = 32
+"""An instance with more tags is examined by every query for a tag. Each indexed tag costs a kilobyte."""
 _CHECK_EFFORT = 16
 """The microseconds that a check costs in addition to its changes."""
 _linked_fields = attrgetter(
@@ -231,9 +233,11 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
         yield
 
 
-def _tagged(service: NodeService) -> set[tuple[str, str]]:
+def _tagged(service: NodeService) -> set[tuple[str, str | None]]:
     """Returns the instance's keys in `Tables.service_tags`."""
     name = service.service.lower()
+    if len(service.tags or ()) > _INDEXED_TAGS_MAX:
+        return {(name, None)}
     return {(name, tag.lower()) for tag in service.tags or ()}
 
 
@@ -327,7 +331,7 @@ def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
     if not rows:
         return
     names: dict[str, list[InstanceKey]] = defaultdict(list)
-    tags: dict[tuple[str, str], list[InstanceKey]] = defaultdict(list)
+    tags: dict[tuple[str, str | None], list[InstanceKey]] = defaultdict(list)
     addresses: dict[str, list[InstanceKey]] = defaultdict(list)
     kinds: dict[str, list[InstanceKey]] = defaultdict(list)
     targets: dict[str, list[InstanceKey]] = defaultdict(list)

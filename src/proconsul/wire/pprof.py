@@ -8,6 +8,7 @@ from itertools import chain
 from typing import NamedTuple
 
 from proconsul.util.steps import Steps
+from proconsul.wire.varint import varint
 
 _GZIP_FORM = 16 + zlib.MAX_WBITS
 
@@ -41,8 +42,8 @@ def profile_steps(
     packer, packed = zlib.compressobj(1, zlib.DEFLATED, _GZIP_FORM), bytearray()
     packed += packer.compress(b"".join(_message(1, value_type) for value_type in types))
     for stack, values in samples.items():
-        locations = b"".join(_varint(tables.location(frame)) for frame in stack)
-        numbers = b"".join(map(_varint, values))
+        locations = b"".join(varint(tables.location(frame)) for frame in stack)
+        numbers = b"".join(map(varint, values))
         packed += packer.compress(_message(2, _message(1, locations) + _message(2, numbers)))
         yield
     texts = (_message(6, text.encode("utf-8", "replace")) for text in tables.texts)
@@ -88,18 +89,9 @@ def _value_type(tables: _Tables, kind: str, unit: str) -> bytes:
     return _number(1, tables.text(kind)) + _number(2, tables.text(unit))
 
 
-def _varint(value: int) -> bytes:
-    out = bytearray()
-    while value > 0x7F:
-        out.append(value & 0x7F | 0x80)
-        value >>= 7
-    out.append(value)
-    return bytes(out)
-
-
 def _number(field: int, value: int) -> bytes:
-    return _varint(field << 3) + _varint(value)
+    return varint(field << 3) + varint(value)
 
 
 def _message(field: int, body: bytes) -> bytes:
-    return _varint(field << 3 | 2) + _varint(len(body)) + body
+    return varint(field << 3 | 2) + varint(len(body)) + body
