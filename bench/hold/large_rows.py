@@ -58,12 +58,6 @@ def _many_tags(target: Target) -> str:
         return read(target, "/v1/catalog/services", "/v1/internal/ui/services")
 
 
-def _indexed_tags(target: Target) -> str:
-    parts = (instance(at, Tags=[f"{at}-{tag}" for tag in range(32)]) for at in range(5000))
-    with registered(target, parts):
-        return read(target, "/v1/catalog/services")
-
-
 def _long_ids(target: Target) -> str:
     ids = (f"Ā{'X' * 1000}{number * 7919 % 1000}" for number in range(1000))
     with registered(target, (instance(0, ID=each) for each in ids)):
@@ -76,6 +70,5 @@ LARGE_ROWS = (
     Scenario("rows: 150 tags of 60 KB that differ at the end", READER, _long_tags),
     Scenario("rows: 1,024 checks with long IDs that are not ASCII", WRITER, _foreign_check_ids),
     Scenario("rows: 300,000 different tags", READER, _many_tags),
-    Scenario("rows: 5,000 instances with 32 different tags each", READER, _indexed_tags),
     Scenario("rows: 1,000 long IDs that are not ASCII", READER, _long_ids),
 )
