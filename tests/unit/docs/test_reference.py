@@ -34,7 +34,7 @@ LIMITS = [
     ("One record of an uploaded", "4 MiB", "state.uploads:TEXT_BYTES_MAX", 4 * MIB),
     ("One record of an uploaded", "256 KiB", "state.uploads:NAME_BYTES_MAX", 256 * KIB),
     ("One record of an uploaded", "65,536", "state.uploads:ITEMS_MAX", 65_536),
-    ("The texts of one operation", "1,048,576", "server.kv.txn:OPERATION_CHARS_MAX", MIB),
+    ("A key, or all texts", "1,048,576", "server.kv.txn:TEXTS_CHARS_MAX", MIB),
     ("One record of an uploaded", "8,192", "state.uploads:INDEXED_ITEMS_MAX", 8192),
     ("One record of an uploaded", "32,768", "state.uploads:LINKS_MAX", 32_768),
     ("An answer", "64 MiB", "domain.base:_MESSAGE_BYTES_MAX", 64 * MIB),

@@ -49,8 +49,9 @@ from proconsul.state.txn import Outcome, Results, Tree
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen
 
-OPERATION_CHARS_MAX = 1 << 20
-"""The limit for the texts of one operation. The value of a key does not count."""
+TEXTS_CHARS_MAX = 1 << 20
+"""The limit for a key, and for all texts of a check. It matters only if `txn_max_req_len` is raised: a backup
+with much longer texts could not be uploaded."""
 TREES_KEYS_MAX = 200_000
 """The most keys that several `get-tree` operations of a transaction may return. One alone has no limit."""
 REPEATED_BYTES_MAX = 64 << 20
@@ -144,9 +145,6 @@ class Txn:
         if not is_nil(op.intention):
             # Leaders write intentions to Raft directly. Consul accepts them here without checking any rights.
             raise RequestError("intentions cannot be changed in a transaction")
-        # Only a raised `txn_max_req_len` lets such texts in. A backup with them could not be uploaded.
-        chars = len(op.kv.dir_ent.key) if op.kv is not None else size_of(op, 4 * SETTINGS_MAX).chars
-        refuse(too_long("The texts of the operation", chars, OPERATION_CHARS_MAX))
         if op.kv is not None:
             _check_kv(op.kv)
         elif op.node is not None and op.node.verb != GET:
@@ -160,6 +158,7 @@ class Txn:
             check = op.check.check
             check = replace(check, check_id=check.check_id or check.name)
             refuse(excess_in_checks([check]))
+            refuse(too_long("Check", size_of(check, 2 * SETTINGS_MAX).chars, TEXTS_CHARS_MAX))
             return replace(op, check=replace(op.check, check=check))
         return op
 
@@ -254,6 +253,7 @@ def _check_kv(op: TxnKVOp) -> None:
         raise RequestError(kv.VALUE_NO_BYTES)
     if not op.dir_ent.key and op.verb != kv.KV_DELETE_TREE:
         raise RequestError("Must provide key")
+    refuse(too_long("Key", len(op.dir_ent.key), TEXTS_CHARS_MAX))
 
 
 def _allowed(results: Results, authorizer: Authorizer, done: str = "") -> Steps[list[TxnResult]]:
