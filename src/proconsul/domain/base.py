@@ -162,7 +162,7 @@ def encode(value: object) -> bytes:
             return _encoder.encode(value)
         except TypeError:  # a map has numbers or bytes as keys
             return _unsorted.encode(value)
-    except (UnicodeEncodeError, TypeError):  # it may have a timestamp from `_decode_escaped`
+    except (UnicodeEncodeError, TypeError):  # `_decode_escaped` may have left a timestamp in it
         return _encode_escaped(value)
 
 

@@ -321,15 +321,6 @@ class CheckServiceNode(GoStruct, frozen=True, gc=False):
     service: NodeService = NodeService()
     checks: list[HealthCheck] | None = None
 
-    def is_same(self, other: CheckServiceNode) -> bool:
-        mine, theirs = self.checks or [], other.checks or []
-        return (
-            self.node.is_same(other.node)
-            and self.service.is_same(other.service)
-            and len(mine) == len(theirs)
-            and all(a.is_same(b) for a, b in zip(mine, theirs, strict=True))
-        )
-
     def best_address(self, *, wan: bool) -> tuple[str, int]:
         """Returns the address and port of the instance. Without its own address, it has its node's."""
         address, port = self.service.best_address(wan=wan)

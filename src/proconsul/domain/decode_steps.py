@@ -31,7 +31,7 @@ PIECE_BYTES = 2048
 ANSWER_PIECE_BYTES = 32 * 1024
 """Answers have no empty structs, so the same time suffices for more bytes."""
 RECORD_PIECE_BYTES = 4096
-"""How much of a snapshot's record is decoded in one call. It may be forged. Most real ones are shorter."""
+"""How much of a snapshot's record is decoded in one call. It is small because a record may be forged."""
 AT_ONCE_BYTES_MAX = 2 * ANSWER_PIECE_BYTES
 """An answer or a committed command of up to this size is decoded in one call."""
 ITEMS_MAX = 8192
@@ -159,9 +159,8 @@ def decode_answer(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
 def decode_record(data: bytes | memoryview, type_: type[T]) -> Steps[T]:
     """Decodes a snapshot's record, whatever its size. Raises `WireError`."""
     if len(data) <= RECORD_PIECE_BYTES:
-        return decode(
-            bytes(data), type_
-        )  # a row would keep a memoryview, which needs 300 bytes more
+        # The bytes are copied, since a row would keep a memoryview, which needs 300 bytes more.
+        return decode(bytes(data), type_)
     return (yield from _decode_trusted(data, type_, RECORD_PIECE_BYTES))
 
 

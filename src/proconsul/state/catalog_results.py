@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 
 def has_meta(meta: dict[str, str] | None, wanted: dict[str, str] | None) -> bool:
-    """Whether `meta` contains all pairs of `wanted`."""
+    """Returns True if `meta` contains all pairs of `wanted`."""
     if not wanted:
         return True
     return meta is not None and wanted.items() <= meta.items()
@@ -60,7 +60,7 @@ def with_tags(
 
 
 def present(rows: NodeRows | None) -> NodeRows:
-    """The rows of a node that was there when the query began."""
+    """Returns the rows of a node that existed when the query began."""
     if rows is None:
         raise AssertionError("a node of this moment is missing")
     return rows
@@ -83,7 +83,7 @@ def with_meta(
 
 def in_order(rows: dict[str, T]) -> Steps[list[T]]:
     """Returns the rows of one node, as they are at the first step, in the order of their keys."""
-    if len(rows) <= ROWS_PER_STEP:  # so few are sorted quickly even if their keys are long
+    if len(rows) <= ROWS_PER_STEP:  # sorting this few keys is fast even if they are long
         return [rows[key] for key in sorted(rows)]
     rows = dict(rows)
     return (yield from mapped((yield from ordered(list(rows))), rows.__getitem__))
@@ -106,7 +106,7 @@ def node_info(rows: NodeRows) -> Steps[NodeInfo]:
 
 
 def instances_of(rows: NodeRows, keys: list[str]) -> Steps[list[CheckServiceNode]]:
-    """Services of one node with it and their checks: those of the node first, then their own."""
+    """Returns instances of one node, each with the node's checks followed by its own."""
     node, services, checks, made = rows
     missing = {key: services[key] for key in keys if key not in made}
     if missing:

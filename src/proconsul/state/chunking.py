@@ -12,10 +12,10 @@ from proconsul.domain.base import NIL, GoStruct, encode, raw_bytes, view_of
 from proconsul.domain.decode_steps import RECORD_PIECE_BYTES, decode_record
 from proconsul.state.errors import FsmError
 from proconsul.util.steps import Steps
+from proconsul.wire.varint import read_varint
 
 _CHUNKS_MAX = 4096
 _BYTES_MAX = 64 << 20
-_VARINT_BYTES_MAX = 10
 
 
 class _Chunk(GoStruct, frozen=True, gc=False):
@@ -113,13 +113,7 @@ def _parse(extensions: bytes) -> tuple[int, int, int]:
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
-    value = 0
-    for position in range(_VARINT_BYTES_MAX):
-        if at >= len(data):
-            break
-        byte = data[at]
-        at += 1
-        value |= (byte & 0x7F) << (7 * position)
-        if byte < 0x80:
-            return value, at
-    raise FsmError("chunk information is truncated")
+    try:
+        return read_varint(data, at)
+    except (IndexError, OverflowError):
+        raise FsmError("chunk information is truncated") from None

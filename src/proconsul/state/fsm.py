@@ -128,7 +128,7 @@ class Fsm:
     def restore_steps(
         self, pieces: Iterable[bytes]
     ) -> Generator[None, None, Callable[[], Iterator[None]]]:
-        """Reads a snapshot beside the state, in steps of a few milliseconds.
+        """Reads a snapshot beside the state. A step may be long, so run the steps on a worker thread.
 
         The generator returns a function that replaces the state by the snapshot. This function returns the
         steps in which the old state is freed. They may be run whenever there is time. Raises `FsmError` if

@@ -236,4 +236,4 @@ RECORD_TYPES: dict[int, Any] = {
     **{record: row_type for record, (row_type, _) in _ROWS.items()},
     **{record: table.type for record, table in TABLES.items()},
 }
-"""What each record is decoded to. Config entries are missing, since their type depends on their kind."""
+"""Maps each record type to its class. Config entries are left out, since theirs depends on their kind."""

@@ -61,7 +61,7 @@ class ServiceLookup:
         readable: Callable[[str], bool],
         tags: frozenset[str],
     ) -> tuple[list[list[InstanceKey]], dict[str, None]]:
-        """(keys of instances in groups that follow each other, names of all their services).
+        """Returns the keys of the instances, in groups, and all spellings of their services' names.
 
         With `tags`, instances without them may be left out.
         """
@@ -91,9 +91,9 @@ class ServiceLookup:
     def seen(
         self, name: str, names: dict[str, None], connect: bool, *, checks: bool
     ) -> tuple[int, Watch]:
-        """The index and the watch of the instances of a service, which have `names`.
+        """Returns the blocking index and the watch for a service whose instances have these `names`.
 
-        If there are none, or others answer for it, the caller may also have looked at other rows.
+        If it has no instances, or if proxies answer for it, the answer also depends on other rows.
         """
 
         def index_now() -> int:

@@ -117,7 +117,7 @@ class Tables:
         self.service_names: dict[str, dict[InstanceKey, str]] = {}
         """By the service's name in lower case: its instances, each with the name as it is written."""
         self.service_tags: dict[tuple[str, str | None], dict[InstanceKey, str]] = {}
-        """As `service_names`, by name and tag, both in lower case. None stands for many tags."""
+        """As `service_names`, by name and tag in lower case. None stands for too many tags to index."""
         self.service_addresses: dict[str, dict[InstanceKey, None]] = {}
         """By each address that an instance has of its own."""
         self.service_kinds: dict[str, dict[InstanceKey, None]] = {}

@@ -62,9 +62,9 @@ class Unchanged:
             untracked(groups)
 
     def release(self) -> Steps[None]:
-        """Drops the copies in steps. A copy is emptied only if no query still uses it.
+        """Drops the copies in steps, because they may hold the last references to many deleted keys.
 
-        It may hold the last references to the keys of all deleted rows.
+        A copy that a query still uses is not emptied.
         """
         tables = [getattr(self.tables, name) for name in Tables.__slots__]
         del self.tables

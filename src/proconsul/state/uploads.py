@@ -1,8 +1,8 @@
 """Checks a snapshot that a client has uploaded, before it is restored.
 
-A record may be far larger than any request, so that real backups are never refused. Beyond these limits, even
-decoding one text or freeing one row would stop the server noticeably. Snapshots on a server's disk and those
-from its leader are not checked, because a server must always be able to start and to catch up.
+The limits are far above those for requests, so that real backups pass. A larger record would pause the server
+while one of its texts is decoded or its row is freed. Snapshots on a server's disk and those from its leader
+are not checked, because a server must always be able to start and to catch up.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ def _check_record(number: int, record: bytes) -> Steps[set[str]]:
 def checked_row(data: bytes | memoryview, type_: Any) -> Steps[Any]:
     """Decodes the value of a record. Raises `WireError` if an upload may not contain it."""
     row = yield from Reader(data, RECORD_PIECE_BYTES, _LIMITS).last(type_)
-    _check_names([("Name", getattr(row, "name", ""))])  # other fields of this name are no keys
+    _check_names([("Name", getattr(row, "name", ""))])  # only the row's own name is looked up
     # An empty map becomes a struct with dozens of fields, which every later snapshot has to encode.
     values, left = 0, [row]
     while left and values <= VALUES_MAX:

@@ -29,14 +29,14 @@ ROWS_PER_STEP = 64
 SORTED_AT_ONCE = 1024
 """How many rows are sorted in one step, because `sorted` cannot be interrupted."""
 SORTED_CHARS_MAX = 128 * 1024
-"""How many characters the keys of these rows may have together.
+"""The most characters in all keys that are sorted in one step.
 
 A comparison may have to read both texts to their ends, which is slow unless they are Latin-1.
 """
 _BOUNDS_CHARS_MAX = 32 * 1024
 """If the limits of the buckets have more characters together, each row is distributed in its own step."""
 _UNWEIGHED_ROWS_MAX = 16
-"""So few rows are sorted at once, however long their keys are."""
+"""Up to this many rows are sorted in one step, however long their keys are."""
 UNITS_PER_STEP = 4000
 """The `Effort` of one step, a fraction of a millisecond."""
 UNITS_PER_ROW = UNITS_PER_STEP // ROWS_PER_STEP

@@ -25,6 +25,7 @@ _ITEMS_TRUSTED = 256
 _HARMLESS_BYTES = 512
 """A shorter value is decoded quickly, whatever it contains."""
 _SHORT_MAP_ITEMS = 1024
+"""A longer map keeps only keys that are texts, because numbers can be chosen to collide in a `dict`."""
 _CONTAINER_ITEMS = 8
 """A list or map needs as much memory as this many of its items."""
 FIXED_TEXTS = range(0xA0, 0xC0)

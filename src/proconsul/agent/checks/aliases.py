@@ -39,8 +39,10 @@ DENIED_S = 5.0
 HOPS_MAX = 8
 """A failure is passed on through at most this many aliases. Aliases that follow each other would otherwise
 keep each other critical, and quote each other's output without end."""
-_CHECK_UNITS, _CHARS_PER_UNIT = 4, 32
-"""The `Effort` of judging a check, and how much of its output is searched for one unit more."""
+_CHECK_UNITS = 4
+"""The `Effort` of judging one check."""
+_CHARS_PER_UNIT = 32
+"""Searching this many characters of an alias's output costs one more unit."""
 _QUOTING = "Aliased check "
 """Each alias puts this before the output that it quotes, so its occurrences count the hops."""
 _HIDDEN_NAME = "(node check)"

@@ -4,10 +4,11 @@ Follows envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol (incremental xDS).
 of a stream are here and in `type_state`. `stream` passes requests and resource sets in, and sends what
 `poll` returns.
 
-`envoy.resources` has the order of the types. New listeners and routes wait until Envoy has the
-destinations that they lead to, but not for ever. Clusters are removed when Envoy has accepted listeners and
-routes that no longer lead there. A type has at most one unanswered response, so a burst of changes is sent
-as one. Megabytes of resources are sent in several responses, each after the answer to the last.
+`envoy.resources` has the order of the types. New listeners and routes wait until all new clusters are sent,
+and then for a limited time until Envoy has the destinations that they lead to. Clusters are removed when
+Envoy has accepted listeners and routes that no longer lead there. A type has at most one unanswered response,
+so a burst of changes is sent as one. Megabytes of resources are sent in several responses, each after the
+answer to the last.
 
 Envoy may drop a whole response for one wrong resource, such as new intentions for another service's route.
 After a NACK, the response is therefore repeated in halves. A resource that is refused alone counts as sent
@@ -28,6 +29,7 @@ from proconsul.envoy.resources import (
     DESTINATIONS,
     ENDPOINT,
     ENTRANCES,
+    LISTENER,
     ROOTS,
     SENDING_ORDER,
     Resource,
@@ -175,7 +177,9 @@ class Subscriptions:
         state = self._types[type_url]
         if state.awaited:
             return None
-        owed = state.next_owed() or state.next_half()
+        # A listener may take over the address of a removed one, so such a response is not split.
+        is_whole = type_url == LISTENER and bool(state.missing)
+        owed = state.next_owed(is_whole=is_whole) or state.next_half()
         gone = state.gone() if removals else []
         if not owed and not gone and (state.answered or not state.wildcard):
             return None
@@ -209,6 +213,9 @@ class Subscriptions:
         deadline, self._entrance_deadline = self._entrance_deadline, None
         if not changing or self._destinations_known(target):
             return True
+        clusters = self._types[CLUSTER]
+        if any(name in clusters.target and name not in clusters.sent for name in clusters.deferred):
+            return False  # the next acknowledgement sends more of them
         if deadline is None:
             deadline = now + ENTRANCE_WAIT_S_MAX
         if now >= deadline:

@@ -85,15 +85,16 @@ class TypeState:
         self.is_complete = not owed
         return owed
 
-    def next_owed(self) -> list[Resource]:
-        """Takes the new and changed resources that fit into one response.
+    def next_owed(self, *, is_whole: bool) -> list[Resource]:
+        """Takes the new and changed resources that fit into one response, or all of them if `is_whole`.
 
         Those that have waited longest come first, so that frequent changes of others cannot hold them up.
         """
         owed, waiting = self.owed(), self.deferred
         if waiting:
             owed.sort(key=lambda resource: waiting.get(resource.name, len(waiting)))
-        count = _fitting((len(each.name) + len(each.body) for each in owed), RESPONSE_BYTES_MAX)
+        sizes = (len(each.name) + len(each.body) for each in owed)
+        count = len(owed) if is_whole else _fitting(sizes, RESPONSE_BYTES_MAX)
         self.deferred = {resource.name: place for place, resource in enumerate(owed[count:])}
         return owed[:count]
 

@@ -190,7 +190,7 @@ def _united(lists: list[list[str]]) -> list[str] | None:
 
 
 def _check_datacenters(names: Iterable[str]) -> None:
-    """They are sorted in one step, which is slow for long names that are not ASCII."""
+    """Raises `RequestError` if the names that are not ASCII are too long to be sorted in one step."""
     if problem := excess_in_lookups(names):
         raise RequestError(problem)
 

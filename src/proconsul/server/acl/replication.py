@@ -31,7 +31,7 @@ S = TypeVar("S")
 
 BATCH_DELETES_MAX = 4096
 BATCH_BYTES = 64 * 1024
-"""The size of one command, which is encoded and decoded in one call."""
+"""A batch ends once it has this many bytes, because a command is encoded and decoded in one call."""
 TOKEN_POLL_S = 0.5
 PACE = Pace(applies_per_s=100.0, applies_burst=10)
 

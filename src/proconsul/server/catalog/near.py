@@ -11,7 +11,7 @@ from proconsul.domain.coordinate import Coordinate
 from proconsul.domain.options import QuerySource
 from proconsul.server.context import ServerContext
 from proconsul.state.store import Store
-from proconsul.util.steps import ROWS_PER_STEP, Steps, mapped, ordered
+from proconsul.util.steps import Steps, ordered
 
 T = TypeVar("T")
 
@@ -41,9 +41,6 @@ def nearest_first(
             distance = distances[name] = _distance_s(own, store.coordinates.set_of(name))
         return distance
 
-    if len(rows) > ROWS_PER_STEP:
-        # `ordered` would compute a thousand distances in one step.
-        yield from mapped(rows, distance_s)
     return (yield from ordered(rows, key=distance_s))
 
 

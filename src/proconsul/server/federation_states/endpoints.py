@@ -20,12 +20,10 @@ from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.vetting import allowed_instances
 from proconsul.server.context import ServerContext
-from proconsul.server.federation_states.port import FederationPort
+from proconsul.server.federation_states.port import FederationPort, require_restorable
 from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
 from proconsul.server.subject import Subject, Work
-from proconsul.state.uploads import checked_row
 from proconsul.state.watch import Answer
-from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps
 
 DATACENTERS_MAX = 1024
@@ -54,12 +52,12 @@ class FederationStates:
         elif request.op != f.FEDERATION_DELETE:
             raise RequestError(f"Invalid federation state operation: {request.op}")
         encoded = await self._context.turns.run(encode_joined(request))
-        await self._context.turns.run(_require_restorable(encoded))
+        await self._context.turns.run(require_restorable(encoded))
         result = await self._context.apply(MessageType.FEDERATION_STATE, request, encoded=encoded)
         return result if isinstance(result, bool) else False
 
     def _refuse_surplus(self, datacenter: str) -> None:
-        """Raises `RequestError` if the datacenter is new, and has a long name or finds no room."""
+        """Raises `RequestError` for a new datacenter if its name is too long or the limit is reached."""
         known = self._context.store.tables.federation_states
         if datacenter in known:
             return
@@ -109,19 +107,6 @@ class FederationStates:
         return await scan(
             self._context, request, sharing, query, c.DatacenterIndexedCheckServiceNodes
         )
-
-
-def _require_restorable(encoded: bytes) -> Steps[None]:
-    """Raises `RequestError` if a backup with this state would be refused.
-
-    The primary's own state is made from the catalog, so the limits of requests have not been applied to it.
-    """
-    try:
-        yield from checked_row(encoded, f.FederationStateRequest)
-    except WireError as error:
-        raise RequestError(
-            f"the federation state is too large: {error}. Remove tags or checks from the mesh gateways"
-        ) from error
 
 
 def federation_states(context: ServerContext, port: FederationPort) -> Subject:

@@ -187,7 +187,7 @@ class Snapshots:
             raise failure
 
     async def _check(self, state: BinaryIO) -> None:
-        """Refuses a state with an oversized record, or with entries that a server of the quorum lacks."""
+        """Refuses a snapshot with an oversized record, or with service-intentions beside Consul servers."""
         state.seek(0)
         try:
             kinds = await finished_on_worker(

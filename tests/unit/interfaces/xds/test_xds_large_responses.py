@@ -44,6 +44,21 @@ def test_listeners_follow_after_the_last_part_of_the_clusters() -> None:
     assert [_next_names(subscriptions) for _ in range(6)] == ["ab", "cd", "e", "xy", "z", ""]
 
 
+def test_listeners_do_not_overtake_clusters_that_wait_for_a_slow_envoy() -> None:
+    resources = _large(CLUSTER, "abc") + _large(LISTENER, "x")
+    subscriptions = _subscribed(resources, Request(CLUSTER), Request(LISTENER))
+    assert [response.type_url for response in subscriptions.poll(0)] == [CLUSTER]
+    assert subscriptions.poll(60) == []
+
+
+def test_a_removed_listener_and_all_that_may_replace_it_are_in_one_response() -> None:
+    subscriptions = _subscribed(_large(LISTENER, "a"), Request(LISTENER))
+    _accepted(subscriptions)
+    subscriptions.update(ResourceSet.of(_large(LISTENER, "xyz")))
+    (response,) = _accepted(subscriptions)
+    assert (len(response.resources), response.removed) == (3, ("a",))
+
+
 def test_a_resource_that_is_larger_than_a_response_is_sent_alone() -> None:
     resources = [Resource(CLUSTER, "a", "1", _BODY * 3), Resource(CLUSTER, "b", "1", b"")]
     subscriptions = _subscribed(resources, Request(CLUSTER))
