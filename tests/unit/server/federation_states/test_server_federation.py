@@ -9,7 +9,6 @@ from server_support import running, server_config
 
 from proconsul.domain import catalog as c
 from proconsul.domain import federation as f
-from proconsul.domain.catalog import CheckServiceNode, NodeService
 from proconsul.domain.messages import MessageType
 from proconsul.rpc.blocking import next_change
 from proconsul.server.reads import RequestError
@@ -51,8 +50,8 @@ def test_concurrent_callers_share_a_status_report_and_a_later_one_gets_its_own()
 
 
 def test_the_primary_publishes_no_state_that_would_spoil_a_backup() -> None:
-    gateways = [CheckServiceNode(service=NodeService(tags=["t"] * 1000))] * 300
-    request = replace(_upsert("dc1"), state=FederationState("dc1", gateways))
+    gateways = [c.CheckServiceNode(service=c.NodeService(tags=["t"] * 1000))] * 300
+    request = replace(_upsert("dc1"), state=f.FederationState("dc1", gateways))
 
     async def test() -> None:
         server = Server(server_config("s1", federation_anti_entropy=False), Metrics())
