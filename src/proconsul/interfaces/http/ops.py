@@ -181,11 +181,12 @@ async def event_list(api: HttpApi, ask: Ask) -> Response:
     """GET /v1/event/list: the events that this agent received. `?index` waits for a change."""
     wait_ns, seen = wait_options(ask)
     wait_s = min(wait_ns / 1e9 or WAIT_S_MAX, WAIT_S_MAX)
-    may_read = (await api.agent.access.authorizer(api.token(ask))).event_read
     name = ask.first("name")
     events = api.agent.events
     deadline = asyncio.get_running_loop().time() + wait_s
     while True:
+        # The token may have lost its rights during the wait.
+        may_read = (await api.agent.access.authorizer(api.token(ask))).event_read
         changed = events.changed()
         found = [
             heard

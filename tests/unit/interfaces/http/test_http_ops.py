@@ -178,6 +178,25 @@ def test_a_list_waits_for_another_event() -> None:
     asyncio.run(scenario())
 
 
+def test_a_list_that_waits_shows_no_event_to_a_token_that_was_deleted_meanwhile() -> None:
+    agent = Agent()
+    api, _ = make(agent)
+
+    async def deleted(_token: str) -> Authorizer:
+        raise AclNotFoundError
+
+    async def scenario() -> Response:
+        agent.events = UserEvents("n1", list, None)
+        waiting = asyncio.ensure_future(ask(api, "GET", "/v1/event/list?index=1"))
+        await asyncio.sleep(0)
+        agent.authorizer = deleted  # type: ignore[method-assign]
+        agent.hear("secret", 0)
+        async with asyncio.timeout(30):
+            return await waiting
+
+    assert asyncio.run(scenario()).status == 403
+
+
 def test_those_who_wait_for_the_same_event_are_answered_a_few_at_a_time() -> None:
     async def scenario() -> None:
         agent = Agent()
