@@ -162,6 +162,27 @@ def _heavy_proxies(target: Target) -> str:
     return answers
 
 
+def _cached_services(target: Target) -> str:
+    """Asks for more answers than the cache keeps for one client, so that each is fetched anew."""
+    token, packets = target.token(READER), []
+    for first in range(0, 400, 4):
+        paths = [f"/v1/health/service/service-{first + n}?cached" for n in range(4)]
+        packets.append(b"".join(http("GET", p, token=token, close=p == paths[-1]) for p in paths))
+    return exchange({target.leader: packets})
+
+
+def _new_leaves(target: Target) -> str:
+    names = (f"crowd-{time.monotonic_ns()}-{number}" for number in range(CROWD))
+    paths = [f"/v1/agent/connect/ca/leaf/{name}" for name in names]
+    return exchange({target.leader: _gets(target, paths, MANAGER)})
+
+
+def _small_transactions(target: Target) -> str:
+    body = json.dumps([{"KV": {"Verb": "get", "Key": "a"}}] * 25).encode()
+    packet = http("PUT", "/v1/txn", body) * 2 + http("PUT", "/v1/txn", body, close=True)
+    return exchange({target.leader: [packet] * CROWD})
+
+
 CROWDS = (
     Scenario("crowd: 150 lists of 256 events", MANAGER, _events),
     Scenario("crowd: 150 reads of an entry with 1,000 sources", MANAGER, _large_entry),
@@ -171,4 +192,7 @@ CROWDS = (
     Scenario("crowd: 5 Envoys of a sidecar with 400 upstreams", MANAGER, _envoys(_upstreams(400))),
     Scenario("crowd: 5 Envoys of a mesh gateway for 400 services", MANAGER, _mesh_gateway),
     Scenario("crowd: 16 proxies with 1,000 upstreams each", WRITER, _heavy_proxies),
+    Scenario("crowd: cached reads of 400 services", READER, _cached_services),
+    Scenario("crowd: 150 new leaf certificates", MANAGER, _new_leaves),
+    Scenario("crowd: 450 small transactions", NOBODY, _small_transactions),
 )

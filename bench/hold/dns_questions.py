@@ -63,6 +63,13 @@ def _on_connections(query: bytes, count: int) -> Send:
     return send
 
 
+def _every_service(target: Target) -> str:
+    """Asks for 250 services at once, each on a TCP connection of its own."""
+    questions = (question(f"service-{number}.service.consul", _A) for number in range(250))
+    packets = [struct.pack(">H", len(one)) + one for one in questions]
+    return exchange({target.leader: packets}, DNS_PORT, DNS_ANSWER, 1)
+
+
 def _where_open(send: Send) -> Send:
     """The same while the anonymous token may read nodes and services."""
 
@@ -117,6 +124,7 @@ DNS_QUESTIONS = (
              _where_open(_on_connections(_SPELT[0], 50))),
     Scenario("DNS: addresses of a large service, 50 TCP connections", OPEN,
              _where_open(_on_connections(question("web.service.consul", _A), 50))),
+    Scenario("DNS: 250 services, each on a TCP connection", OPEN, _where_open(_every_service)),
     Scenario("DNS: 300 a second, reverse", OPEN, _where_open(_asked(_REVERSE))),
     Scenario("DNS: 300 a second, nodes", OPEN, _where_open(_asked(_NODES))),
     Scenario("DNS: 300 a second, 60 labels", NOBODY, _asked(_LONG)),

@@ -29,6 +29,7 @@ from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import ACL_NOT_FOUND, DomainError, is_permission_denied
 from proconsul.domain.options import QueryMeta, QueryOptions
+from proconsul.drivers.pace import TaskPace
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import client
 from proconsul.util.clock import Rng
@@ -86,6 +87,8 @@ class Cache:
         self._rights = rights
         self._options = options
         self._entries = Entries()
+        self._pace = TaskPace()
+        """Hundreds of entries may be fetched or refreshed at the same moment."""
         self._sweep: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
@@ -208,7 +211,8 @@ class Cache:
             entry.fetching = True
             if entry.task is not None:
                 entry.task.cancel()  # it only waits for the time of its next refresh
-            entry.task = self._scope.spawn(f"cache {kind.name}", self._follow(entry, request))
+            following = self._pace.run(self._follow(entry, request))
+            entry.task = self._scope.spawn(f"cache {kind.name}", following)
         return entry
 
     async def _follow(self, entry: Entry, request: Any) -> None:

@@ -19,6 +19,7 @@ from typing import Any, cast
 
 from typing_extensions import override
 
+from proconsul.drivers.pace import TaskPace
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import SLICE_S, Crowd, TurnTime, client
 
@@ -56,6 +57,8 @@ class DnsListener:
     def __init__(self, handler: Handler) -> None:
         self.handler = handler
         self.scope = TaskScope("dns")
+        self.pace = TaskPace()
+        """Limits the time of the questions' tasks in one turn of the loop."""
         self.streams: Counter[str] = Counter()
         """Open TCP connections by client."""
         self.waiting_streams = Crowd()
@@ -194,7 +197,9 @@ class _Datagrams:
             self._send(outcome, peer, ancillary)
         elif len(owner.scope) < TASKS_MAX and owner.waiting[asker] < TASKS_PER_CLIENT_MAX:
             owner.waiting[asker] += 1
-            task = owner.scope.spawn("datagram", self._later(outcome, peer, ancillary))
+            task = owner.scope.spawn(
+                "datagram", owner.pace.run(self._later(outcome, peer, ancillary))
+            )
             task.add_done_callback(lambda _: owner.answered(asker))
         else:
             owner.dropped += 1
@@ -329,7 +334,7 @@ class _Stream(asyncio.BufferedProtocol):
                 self._busy = True
                 self._stop_waiting()
                 self._read(more=False)
-                _ = self._owner.scope.spawn("stream", self._later(outcome))
+                _ = self._owner.scope.spawn("stream", self._owner.pace.run(self._later(outcome)))
 
     def _read(self, *, more: bool) -> None:
         """Continues or stops reading. Reading stops until all received questions are answered."""

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Hashable
+from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import asynccontextmanager
+from typing import TypeVar, TypeVarTuple, Unpack
 from weakref import WeakValueDictionary
 
 from proconsul.drivers.turns import client, is_urgent
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 
 class FairSlots:
@@ -34,3 +38,8 @@ class FairSlots:
                 yield
             finally:
                 is_urgent.set(was_urgent)
+
+    async def in_thread(self, work: Callable[[Unpack[Ts]], T], *arguments: *Ts) -> T:
+        """Calls `work` in a thread while a slot is held. All busy threads compete for the interpreter."""
+        async with self.slot():
+            return await asyncio.to_thread(work, *arguments)

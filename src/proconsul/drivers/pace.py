@@ -30,9 +30,11 @@ CARRIED_S = 0.0005
 class TaskPace:
     """The time that a group of tasks shares."""
 
-    def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
-        self.clock = clock
-        self.left_s = [READY_S, WAITED_S]
+    def __init__(
+        self, clock: Callable[[], float] = time.perf_counter, *, ready_s: float = READY_S
+    ) -> None:
+        self.clock, self.ready_s = clock, ready_s
+        self.left_s = [ready_s, WAITED_S]
         """The time that remains in this turn, indexed by whether a step has waited."""
         self._waiting: OrderedDict[Hashable, deque[asyncio.Future[None]]] = OrderedDict()
         """The client that has waited longest is first."""
@@ -69,7 +71,7 @@ class TaskPace:
 
     def _next_turn(self) -> None:
         had_time = self.left_s[True] > 0
-        self._is_scheduled, self.left_s = False, [READY_S, WAITED_S]
+        self._is_scheduled, self.left_s = False, [self.ready_s, WAITED_S]
         if not self._waiting:
             return
         self.schedule()  # first, so that the steps that are woken now find new time
@@ -114,7 +116,7 @@ class _Paced(Coroutine[Any, Any, T]):
         finally:
             self._has_begun, self._error = True, None
             left_s[has_waited] -= pace.clock() - started
-            if has_waited or left_s[False] < READY_S - CARRIED_S:
+            if has_waited or left_s[False] < pace.ready_s - CARRIED_S:
                 pace.schedule()
 
     __next__ = send

@@ -27,6 +27,7 @@ from proconsul.domain.base import bytes_of
 from proconsul.domain.connect import CASignRequest, IndexedCARoots, IssuedCert
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.drivers.fair_slots import FairSlots
 from proconsul.drivers.scope import TaskScope
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.clock import Rng
@@ -103,6 +104,8 @@ class LeafManager:
         self._roots_changed = Signal()
         self._following: asyncio.Task[None] | None = None
         self._entries: dict[LeafRequest, _Entry] = {}
+        self._signing = FairSlots(1)
+        """Keys and certificates are handled one at a time, because busy threads slow down the loop."""
         self._trust: tuple[tuple[str, ...], frozenset[str]] = ((), frozenset())
 
     async def get(
@@ -232,12 +235,12 @@ class LeafManager:
         if not roots.trust_domain:
             raise DomainError(NO_CA)
         request = entry.request
-        key_pem, csr = await asyncio.to_thread(signing_request, request, roots.trust_domain)
+        key_pem, csr = await self._signing.in_thread(signing_request, request, roots.trust_domain)
         reply: IssuedCert = await self._caller.call(
             "ConnectCA.Sign",
             CASignRequest(datacenter=request.datacenter, csr=csr, token=request.token),
         )
-        signer, authorities = await asyncio.to_thread(signers, reply.cert_pem)
+        signer, authorities = await self._signing.in_thread(signers, reply.cert_pem)
         self._take(entry, replace(reply, private_key_pem=key_pem), signer, authorities)
 
     def _take(

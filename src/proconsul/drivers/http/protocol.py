@@ -38,7 +38,7 @@ _RECALLED = Request("GET", b"", ("", 0))
 _SHUTTING_DOWN = "agent is shutting down"
 TASK_S, LARGE_READ_S = 0.0001, 0.0005
 """The estimated costs of a request's task, and of reading up to 256 KiB from a connection that was paused.
-Both happen in the next turn of the loop, where only the time of paced tasks is measured."""
+Both happen in the next turn of the loop."""
 COUNTED_BYTES_MIN = 4096
 """Smaller amounts are not counted."""
 
@@ -341,11 +341,9 @@ class HttpConnection(asyncio.Protocol):
             return
         grace_s = self._server.limits.half_close_grace_s
         self.deadline = self._server.now() + grace_s if self._eof else math.inf
-        work = self._finish(answer, request)
-        # Small writes are not paced. Spread over more turns, they would reach the disk in smaller batches.
-        if request.method != "PUT" or len(request.body) >= COUNTED_BYTES_MIN:
-            work = self._server.pace.run(work)
-        self._task = self._server.scope.spawn("request", work)
+        is_small_write = request.method == "PUT" and len(request.body) < COUNTED_BYTES_MIN
+        pace = self._server.write_pace if is_small_write else self._server.pace
+        self._task = self._server.scope.spawn("request", pace.run(self._finish(answer, request)))
         self._server.spend(TASK_S)
         if request.spool is not None:
             self._task.add_done_callback(lambda _: forget(request))

@@ -30,6 +30,9 @@ SWEEP_INTERVAL_S = 1.0
 BACKLOG = 1024
 TURN_S = 0.0015
 """How much of one turn of the event loop may be spent on requests that had to wait."""
+SMALL_WRITES_S = 0.004
+"""How much of a turn may be spent on the tasks of small writes. They get more than other requests: spread
+over more turns, they would reach the disk in smaller batches."""
 AT_ONCE_S = 0.002
 """How much of a turn may be spent on requests that have just arrived. The others wait, and clients take
 turns."""
@@ -65,6 +68,8 @@ class HttpServer:
         self.scope = TaskScope("http")
         self.pace = TaskPace()
         """Limits the time of the requests' tasks in one turn of the event loop."""
+        self.write_pace = TaskPace(ready_s=SMALL_WRITES_S)
+        """Does the same for writes with small bodies."""
         self.closing = False
         self._metrics = metrics
         self._loop = asyncio.get_running_loop()

@@ -6,6 +6,7 @@ The servers are a CA on a state of its own; the clock is the test's, and leaves 
 from __future__ import annotations
 
 import asyncio
+import pkgutil
 import random
 import time
 from collections.abc import Coroutine
@@ -110,6 +111,32 @@ def test_one_leaf_for_all_who_ask() -> None:
         assert "PRIVATE" not in repr(WEB)
 
     _run(test)
+
+
+@pytest.mark.parametrize(
+    "work",
+    ["proconsul.agent.mesh.leaf.signing_request", "proconsul.pki.certificates.asked_names"],
+)
+def test_many_new_leaves_keep_only_one_thread_busy_with_their_requests(
+    monkeypatch: pytest.MonkeyPatch, work: str
+) -> None:
+    real = pkgutil.resolve_name(work)
+    running: list[None] = []
+    counts = []
+
+    def slowly(*arguments: Any) -> Any:
+        running.append(None)
+        counts.append(len(running))
+        time.sleep(0.03)
+        running.pop()
+        return real(*arguments)
+
+    async def test(agent: Agent) -> None:
+        monkeypatch.setattr(work, slowly)
+        await asyncio.gather(*(agent.leaves.get(LeafRequest("dc1", name)) for name in "abcd"))
+
+    _run(test)
+    assert max(counts) == 1
 
 
 def test_a_full_agent_forgets_the_oldest_leaf_that_nobody_watches(
