@@ -183,6 +183,13 @@ def _small_transactions(target: Target) -> str:
     return exchange({target.leader: [packet] * CROWD})
 
 
+def _self_among_tasks(target: Target) -> str:
+    """The agent reports the number of its tasks, and the cache has just ended many of them."""
+    for _ in range(10):
+        _cached_services(target)
+    return exchange({target.leader: _gets(target, ["/v1/agent/self"] * CROWD, READER)})
+
+
 CROWDS = (
     Scenario("crowd: 150 lists of 256 events", MANAGER, _events),
     Scenario("crowd: 150 reads of an entry with 1,000 sources", MANAGER, _large_entry),
@@ -193,6 +200,7 @@ CROWDS = (
     Scenario("crowd: 5 Envoys of a mesh gateway for 400 services", MANAGER, _mesh_gateway),
     Scenario("crowd: 16 proxies with 1,000 upstreams each", WRITER, _heavy_proxies),
     Scenario("crowd: cached reads of 400 services", READER, _cached_services),
+    Scenario("crowd: the agent itself, after 4,000 cached reads", READER, _self_among_tasks),
     Scenario("crowd: 150 new leaf certificates", MANAGER, _new_leaves),
     Scenario("crowd: 450 small transactions", NOBODY, _small_transactions),
 )

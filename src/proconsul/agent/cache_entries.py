@@ -63,6 +63,7 @@ class Entry(Struct, eq=False):
         """Stop refreshing, and wake all who wait."""
         if self.task is not None and self.task is not asyncio.current_task():
             self.task.cancel()
+        self.task = None  # a cancelled task refers to the entry, which would form a cycle
         self.changed.set()
 
 

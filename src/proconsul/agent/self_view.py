@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import platform
 from collections.abc import Mapping
@@ -12,6 +11,7 @@ from proconsul import CONSUL_VERSION
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.coordinates import coordinate_view
 from proconsul.drivers.gossip.pool import GossipPool
+from proconsul.drivers.scope import task_count
 
 
 def self_view(
@@ -50,7 +50,7 @@ def program_stats() -> dict[str, dict[str, str]]:
     runtime = {
         "arch": {"x86_64": "amd64", "aarch64": "arm64"}.get(machine, machine),
         "cpu_count": str(os.cpu_count() or 1),
-        "goroutines": str(len(asyncio.all_tasks())),
+        "goroutines": str(task_count()),
         "max_procs": str(len(os.sched_getaffinity(0))),
         "os": platform.system().lower(),
         "version": f"python{platform.python_version()}",

@@ -42,6 +42,7 @@ class HttpInterface:
             repeatable=remembered,
             metrics=agent.metrics,
             limits=_limits(config),
+            cheap_writes=(b"/v1/kv/",),
         )
 
     async def start(self) -> None:

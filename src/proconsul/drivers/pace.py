@@ -123,12 +123,13 @@ class _Paced(Coroutine[Any, Any, T]):
 
     def _raise(self) -> Any:
         assert self._error is not None
-        task = asyncio.current_task()
-        if self._has_begun or task is None:
+        # A cancelled task keeps the traceback, so a variable with the task would form a cycle.
+        if self._has_begun or (task := asyncio.current_task()) is None:
             return self.cr_await.throw(self._error)
         # Only a cancellation can come this early. The task repeats it after the first step.
         task.uncancel()
         task.cancel()
+        del task
         return self.cr_await.send(None)
 
     @override

@@ -25,6 +25,7 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from proconsul.drivers.memory import Trimmer, system_heap
+from proconsul.drivers.scope import task_count
 
 if TYPE_CHECKING:
     from proconsul.util.metrics import Metrics
@@ -78,7 +79,7 @@ class RuntimeMetrics:
 
     def _measure(self) -> None:
         gauge = self._metrics.gauge
-        gauge("consul.runtime.num_goroutines", len(asyncio.all_tasks()))
+        gauge("consul.runtime.num_goroutines", task_count())
         gauge("consul.runtime.heap_objects", sys.getallocatedblocks())
         gauge("consul.runtime.total_gc_runs", self._runs)
         gauge("consul.runtime.total_gc_pause_ns", self._paused_ns)

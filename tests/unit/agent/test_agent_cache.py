@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import random
 import tracemalloc
+import weakref
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
@@ -429,3 +431,20 @@ def test_long_questions_count_against_the_memory_of_the_cache(
         assert 0 < len(cache) <= 8
 
     run(test)
+
+
+def test_the_task_of_a_removed_entry_is_freed_without_the_garbage_collector() -> None:
+    async def test(cache: Cache, servers: Servers) -> None:
+        await cache.get(HEALTH_SERVICES, REQUEST)
+        await until(lambda: len(servers.calls) > 1)
+        (task,) = (weakref.ref(one) for one in asyncio.all_tasks() if "cache" in one.get_name())
+        cache._entries.remove(next(iter(cache._entries)))
+        for _ in range(20):
+            await asyncio.sleep(0)
+        assert task() is None
+
+    gc.disable()
+    try:
+        run(test)
+    finally:
+        gc.enable()

@@ -341,9 +341,12 @@ class HttpConnection(asyncio.Protocol):
             return
         grace_s = self._server.limits.half_close_grace_s
         self.deadline = self._server.now() + grace_s if self._eof else math.inf
-        is_small_write = request.method == "PUT" and len(request.body) < COUNTED_BYTES_MIN
-        pace = self._server.write_pace if is_small_write else self._server.pace
-        self._task = self._server.scope.spawn("request", pace.run(self._finish(answer, request)))
+        work = self._finish(answer, request)
+        if request.method != "PUT" or len(request.body) >= COUNTED_BYTES_MIN:
+            work = self._server.pace.run(work)
+        elif not request.target.startswith(self._server.cheap_writes):
+            work = self._server.write_pace.run(work)
+        self._task = self._server.scope.spawn("request", work)
         self._server.spend(TASK_S)
         if request.spool is not None:
             self._task.add_done_callback(lambda _: forget(request))

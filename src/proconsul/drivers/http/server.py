@@ -58,7 +58,10 @@ class HttpServer:
         is_vetted: Callable[[Request], bool] = lambda _: False,
         repeatable: Repeatable | None = None,
         metrics: Metrics | None = None,
+        cheap_writes: tuple[bytes, ...] = (),
     ) -> None:
+        """Small PUTs whose targets begin with one of `cheap_writes` are not paced, since that costs time."""
+        self.cheap_writes = cheap_writes
         self.handler = handler
         self.admit = admit
         self.spools, self.is_vetted = spools, is_vetted
