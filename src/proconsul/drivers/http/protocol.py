@@ -38,7 +38,7 @@ _RECALLED = Request("GET", b"", ("", 0))
 _SHUTTING_DOWN = "agent is shutting down"
 TASK_S, LARGE_READ_S = 0.0001, 0.0005
 """The estimated costs of a request's task, and of reading up to 256 KiB from a connection that was paused.
-Both happen in the next turn of the loop, where only the time of paced tasks is measured."""
+Both happen in the next turn of the loop."""
 COUNTED_BYTES_MIN = 4096
 """Smaller amounts are not counted."""
 
@@ -342,9 +342,10 @@ class HttpConnection(asyncio.Protocol):
         grace_s = self._server.limits.half_close_grace_s
         self.deadline = self._server.now() + grace_s if self._eof else math.inf
         work = self._finish(answer, request)
-        # Small writes are not paced. Spread over more turns, they would reach the disk in smaller batches.
         if request.method != "PUT" or len(request.body) >= COUNTED_BYTES_MIN:
             work = self._server.pace.run(work)
+        elif not request.target.startswith(self._server.cheap_writes):
+            work = self._server.write_pace.run(work)
         self._task = self._server.scope.spawn("request", work)
         self._server.spend(TASK_S)
         if request.spool is not None:
