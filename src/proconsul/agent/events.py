@@ -18,6 +18,7 @@ from proconsul.core.gossip.serf import UserEvent as GossipEvent
 from proconsul.domain.base import NIL, bytes_of, decode, raw_bytes
 from proconsul.domain.catalog import NodeService
 from proconsul.domain.errors import DomainError
+from proconsul.domain.events import event_index
 from proconsul.domain.operator import USER_EVENT_PREFIX
 from proconsul.domain.regexps.regexps import (
     SMALL_EFFORT_MAX,
@@ -26,7 +27,6 @@ from proconsul.domain.regexps.regexps import (
     matching_in_steps,
     regexp_in_steps,
 )
-from proconsul.domain.watches import event_index
 from proconsul.drivers.turns import Turns
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps

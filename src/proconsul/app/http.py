@@ -6,10 +6,10 @@ import ipaddress
 import os
 import ssl
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts
-from proconsul.app.watches import Plan, Watches, parse_plans
 from proconsul.config.model import AgentConfig, ListenAddress
 from proconsul.drivers.http import HttpLimits, HttpServer
 from proconsul.drivers.scope import TaskScope
@@ -19,6 +19,9 @@ from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
+
+if TYPE_CHECKING:
+    from proconsul.app.watches import Plan, Watches
 
 
 class HttpInterface:
@@ -31,7 +34,9 @@ class HttpInterface:
         self._config, self._secure = config, secure
         settings = http_config(config, lambda: agent.tokens.default)
         api = build_api(agent, settings, *_console_routes(config))
-        self._watches = Watches(api, scope)
+        self._api, self._scope = api, scope
+        self._watches: Watches | None = None
+        self._is_reload = False
         acls = config.acl.enabled
         remembered = RememberedAnswers(api, agent, lambda: agent.tokens.default if acls else "")
         self._server = HttpServer(
@@ -56,7 +61,13 @@ class HttpInterface:
 
     def watch(self, plans: Sequence[Plan]) -> None:
         """Run these watches in place of the former ones."""
-        self._watches.run(plans)
+        if plans and self._watches is None:
+            from proconsul.app.watches import Watches  # most agents have none
+
+            self._watches = Watches(self._api, self._scope, is_reload=self._is_reload)
+        if self._watches is not None:
+            self._watches.run(plans)
+        self._is_reload = True
 
     def limit(self, config: AgentConfig) -> None:
         """Take over the limits of another configuration."""
@@ -135,5 +146,9 @@ def http_config(config: AgentConfig, default_token: Callable[[], str]) -> HttpAp
 
 def watch_plans(config: AgentConfig) -> list[Plan]:
     """The configured watches. Raises `ConfigError`."""
+    if not config.watches:
+        return []
+    from proconsul.app.watches import parse_plans
+
     addresses = config.addresses
     return parse_plans(config.watches, has_http=bool(addresses.http or addresses.https))

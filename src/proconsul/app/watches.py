@@ -128,10 +128,11 @@ class Watches:
     A plan that stays the same goes on where it is, so that its handler is not run for what it knows.
     """
 
-    def __init__(self, api: HttpApi, scope: TaskScope) -> None:
+    def __init__(self, api: HttpApi, scope: TaskScope, *, is_reload: bool = False) -> None:
+        """`is_reload` means that the agent has been running without watches."""
         self._api, self._scope = api, scope
         self._running: list[tuple[Plan, asyncio.Task[None]]] = []
-        self._is_reload = False
+        self._is_reload = is_reload
 
     def run(self, plans: Sequence[Plan]) -> None:
         """Run these plans and no others. Plans that a reload adds do not report older events."""

@@ -10,11 +10,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from proconsul.domain.events import event_index
 from proconsul.util.errors import ConfigError
 
 RETRY_S = 5.0
 RETRY_S_MAX = 180.0
-_UINT64 = (1 << 64) - 1
 _NOTHING = object()
 
 
@@ -98,12 +98,6 @@ class Progress:
             if event_index(event["ID"]) == last:
                 return True, events[at + 1 :]
         return True, events
-
-
-def event_index(event_id: str) -> int:
-    """Returns the index of a list that ends with this event: both halves of its UUID, combined by xor."""
-    number = int(event_id.replace("-", ""), 16)
-    return (number >> 64) ^ (number & _UINT64)
 
 
 def parse_watch(params: Mapping[str, Any], excepted: tuple[str, ...] = ()) -> Watch:

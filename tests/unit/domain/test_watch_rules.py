@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from proconsul.domain.watches import Progress, WatchError, event_index, parse_watch
+from proconsul.domain.events import event_index
+from proconsul.domain.watches import Progress, WatchError, parse_watch
 
 IDS = ["b54fe110-7af5-cafc-d1fb-afc8ba432b1c", "4a1b9ff6-7d4e-4f0e-9be0-22b1b0d1ffff"]
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gzip
 import zlib
 from collections import OrderedDict
 from collections.abc import Callable
@@ -149,7 +148,7 @@ class SharedEncodings:
         plain, zipped = self._last_zipped
         if response.body:
             if plain is not response.body:
-                plain, zipped = response.body, gzip.compress(response.body, GZIP_LEVEL, mtime=0)
+                plain, zipped = response.body, zlib.compress(response.body, GZIP_LEVEL, _GZIP_FORM)
                 self._last_zipped = (plain, zipped)
             response.body = zipped
             response.head += b"Content-Encoding: gzip\r\n"

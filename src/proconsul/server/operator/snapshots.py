@@ -19,14 +19,9 @@ from proconsul.domain import errors
 from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
+from proconsul.drivers.loading import load
 from proconsul.drivers.raft.node import RaftNode, RestoreUndecided
 from proconsul.drivers.raft.snapshots import Snapshot
-from proconsul.drivers.snapshot_archive import (
-    ArchiveError,
-    ArchiveMeta,
-    read_archive,
-    write_archive,
-)
 from proconsul.drivers.stream import PushStream
 from proconsul.drivers.worker_steps import finished_on_worker
 from proconsul.rpc.dialer import Dialer, HopError
@@ -38,6 +33,7 @@ from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import SNAPSHOT_VERSION
 
 if TYPE_CHECKING:
+    from proconsul.drivers.snapshot_archive import ArchiveMeta
     from proconsul.server.context import ServerContext
     from proconsul.server.leader import Leadership
     from proconsul.server.routes import ServerRoutes
@@ -52,6 +48,8 @@ SAVES_MAX = 2
 """The most archives at a time, until their last byte is read. Each one needs a file and threads."""
 SAVE_WAIT_S = 30.0
 """The longest time that a further request waits."""
+_ARCHIVES = "proconsul.drivers.snapshot_archive"
+"""This module is loaded at the first request, to save memory."""
 READ_BYTES = 256 * 1024
 SPOOL_MEMORY_BYTES = 1 << 20
 """Smaller archives stay in memory."""
@@ -136,6 +134,9 @@ class Snapshots:
 
     async def _archive(self, request: SnapshotRequest, archive: IO[bytes]) -> SnapshotResponse:
         """Fills `archive`, and rewinds it."""
+        await load(_ARCHIVES)
+        from proconsul.drivers.snapshot_archive import ArchiveError, write_archive
+
         if not request.allow_stale:
             await self._context.consistent_read()
         known_leader, last_contact_ns = self._context.contact()
@@ -162,6 +163,9 @@ class Snapshots:
     # -- restoring
 
     async def _restore(self, body: AsyncIterator[bytes]) -> None:
+        await load(_ARCHIVES)
+        from proconsul.drivers.snapshot_archive import ArchiveError, read_archive
+
         with ExitStack() as stack:
             spool = stack.enter_context(tempfile.SpooledTemporaryFile(SPOOL_MEMORY_BYTES))
             async for chunk in body:
@@ -240,6 +244,8 @@ def _failed(reason: str) -> DomainError:
 
 
 def _meta(snapshot: Snapshot) -> ArchiveMeta:
+    from proconsul.drivers.snapshot_archive import ArchiveMeta
+
     meta = snapshot.meta
     return ArchiveMeta(
         id=snapshot.path.name,

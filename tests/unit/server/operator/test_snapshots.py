@@ -178,7 +178,7 @@ def test_only_a_few_archives_are_held_at_once(monkeypatch: pytest.MonkeyPatch) -
             await held[0].aclose()
             assert b"".join([chunk async for chunk in held[1]])
             with monkeypatch.context() as broken:
-                broken.setattr(snapshots, "write_archive", no_space)
+                broken.setattr("proconsul.drivers.snapshot_archive.write_archive", no_space)
                 for _ in range(3):
                     with pytest.raises(DomainError, match="failed to write snapshot file"):
                         await server.snapshots.snapshot(request, nothing())
