@@ -31,6 +31,7 @@ from proconsul.domain.errors import ACL_NOT_FOUND, DomainError, is_permission_de
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.drivers.pace import TaskPace
 from proconsul.drivers.scope import TaskScope
+from proconsul.drivers.slices import SLICE_S
 from proconsul.drivers.turns import client
 from proconsul.util.clock import Rng
 from proconsul.util.metrics import Metrics
@@ -87,8 +88,8 @@ class Cache:
         self._rights = rights
         self._options = options
         self._entries = Entries()
-        self._pace = TaskPace()
-        """Hundreds of entries may be fetched or refreshed at the same moment."""
+        self._pace = TaskPace(ready_s=SLICE_S)
+        """Hundreds of entries may be fetched at the same moment, in addition to the requests for them."""
         self._sweep: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
