@@ -13,6 +13,7 @@ import uvloop
 
 from proconsul.drivers import runtime
 from proconsul.drivers.runtime import RuntimeMetrics, collect_while_busy, resident_bytes
+from proconsul.drivers.scope import task_count
 from proconsul.testing.waiting import until
 from proconsul.util.metrics import Metrics
 
@@ -20,19 +21,22 @@ from proconsul.util.metrics import Metrics
 def test_gauges_of_the_process_and_pauses_of_the_collector() -> None:
     metrics = Metrics()
 
-    async def main() -> None:
+    async def main() -> int:
+        gc.collect()
+        before = task_count()  # includes tasks of other tests that something still refers to
         task = asyncio.create_task(RuntimeMetrics(metrics).run())
         await asyncio.sleep(0)
         gc.collect()
         task.cancel()
         await asyncio.wait([task])
+        return before
 
     hooks = len(gc.callbacks)
-    asyncio.run(main())
+    tasks_before = asyncio.run(main())
     assert len(gc.callbacks) == hooks
     summary = metrics.summary()
     gauges = {entry["Name"]: entry["Value"] for entry in summary["Gauges"]}
-    assert gauges["consul.runtime.num_goroutines"] == 2
+    assert gauges["consul.runtime.num_goroutines"] == tasks_before + 1
     assert gauges["consul.runtime.heap_objects"] > 1000
     assert gauges["consul.runtime.sys_bytes"] > gauges["consul.runtime.alloc_bytes"] > 1 << 20
     (pause,) = summary["Samples"]
