@@ -19,10 +19,7 @@ from proconsul.domain.catalog import (
     ServiceNode,
     Weights,
 )
-from proconsul.state.tables import (
-    InstanceKey,
-    NodeRows,
-)
+from proconsul.state.tables import InstanceKey, NodeRows
 from proconsul.util.steps import (
     ROWS_PER_STEP,
     SORTED_AT_ONCE,

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable
 from itertools import islice
 
-from proconsul.domain.catalog import (
-    TERMINATING_GATEWAY,
-)
+from proconsul.domain.catalog import TERMINATING_GATEWAY
 from proconsul.state.catalog import service_index
 from proconsul.state.tables import (
     CHECKS,
@@ -19,9 +17,7 @@ from proconsul.state.tables import (
     Tables,
 )
 from proconsul.state.watch import Watch, WatchRegistry
-from proconsul.util.steps import (
-    ROWS_PER_STEP,
-)
+from proconsul.util.steps import ROWS_PER_STEP
 from proconsul.util.untracked import untracked
 
 _SPELLINGS_KEPT_MIN = 1024

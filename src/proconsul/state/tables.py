@@ -6,6 +6,7 @@ case, as Consul's memdb indexes are.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from functools import partial
 from operator import attrgetter
@@ -192,11 +193,22 @@ class Tables:
 
 
 def released(table: dict[Any, Any]) -> Steps[None]:
-    """Empties a table in steps."""
+    """Empties a table in steps. Its large groups are emptied, too, unless something else refers to them."""
+    row: object = {}
+    unused, freed = (
+        sys.getrefcount(row),
+        0,
+    )  # the count of a group that only this variable refers to
     while table:
-        for _ in range(min(len(table), _RELEASE_ROWS)):
-            table.popitem()
-        yield
+        row = table.popitem()[1]
+        if isinstance(row, dict) and sys.getrefcount(row) == unused:
+            if len(row) > _RELEASE_ROWS:
+                yield from released(row)
+            freed += len(row)
+        freed += 1
+        if freed >= _RELEASE_ROWS or not table:
+            freed = 0
+            yield
 
 
 def _rows_of_node(

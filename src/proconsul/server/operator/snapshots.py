@@ -10,9 +10,9 @@ import asyncio
 import logging
 import tempfile
 import time
-from collections.abc import AsyncIterator
-from contextlib import ExitStack
-from typing import IO, TYPE_CHECKING, BinaryIO, cast
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import IO, TYPE_CHECKING, BinaryIO, TypeVar, cast
 
 from proconsul.core.raft.types import LeadershipLost
 from proconsul.domain import errors
@@ -39,6 +39,8 @@ if TYPE_CHECKING:
     from proconsul.server.routes import ServerRoutes
 
 log = logging.getLogger("proconsul.server.snapshot")
+
+File = TypeVar("File", bound=IO[bytes])
 
 RESTORE_S = 300.0
 """The time in which a quorum must receive a restored state."""
@@ -127,7 +129,7 @@ class Snapshots:
             ) from None
         with ExitStack() as undone:
             undone.callback(self._saves.release)
-            archive = undone.enter_context(tempfile.TemporaryFile(prefix="proconsul-snapshot-"))
+            archive = undone.enter_context(_closing(_temporary_file()))
             response = await self._archive(request, archive)
             held = undone.pop_all()
         return response, Answer(lambda: asyncio.to_thread(archive.read, READ_BYTES), held.close)
@@ -145,7 +147,7 @@ class Snapshots:
         except ProconsulError as error:
             raise DomainError(f"Raft error when taking snapshot: {error}") from error
         try:
-            with state:
+            with _closing(state):  # a newer snapshot may have replaced it meanwhile
                 await asyncio.to_thread(
                     write_archive,
                     cast("BinaryIO", archive),
@@ -167,11 +169,13 @@ class Snapshots:
         from proconsul.drivers.snapshot_archive import ArchiveError, read_archive
 
         with ExitStack() as stack:
-            spool = stack.enter_context(tempfile.SpooledTemporaryFile(SPOOL_MEMORY_BYTES))
+            spool = tempfile.SpooledTemporaryFile(SPOOL_MEMORY_BYTES)  # noqa: SIM115 - `_closing` closes it
+            stack.enter_context(_closing(spool))
             async for chunk in body:
                 await asyncio.to_thread(spool.write, chunk)
             spool.seek(0)
-            state = stack.enter_context(tempfile.TemporaryFile(prefix="proconsul-snapshot-"))
+            for_state = stack.enter_context(ExitStack())
+            state = for_state.enter_context(_closing(_temporary_file()))
             meta = await asyncio.to_thread(read_archive, cast("BinaryIO", spool), state)
             size = state.tell()
             if size != meta.size:
@@ -183,11 +187,10 @@ class Snapshots:
                 raise _failed(f"unsupported snapshot version {meta.version}")
             await self._check(state)
             state.seek(0)
-            stack.pop_all()  # the restore continues even if the caller disconnects
-            spool.close()
-            work = self._context.spawn("restore", self._replace(meta, state))
-            failure = await asyncio.shield(work)
-        if failure is not None:
+            # The restore continues even if the caller disconnects, so it takes over the file.
+            replacing = self._replace(meta, state, for_state.pop_all())
+            work = self._context.spawn("restore", replacing)
+        if (failure := await asyncio.shield(work)) is not None:
             raise failure
 
     async def _check(self, state: BinaryIO) -> None:
@@ -202,14 +205,16 @@ class Snapshots:
         if SERVICE_INTENTIONS in kinds and self._context.has_consul_servers():
             refuse_beside_consul(self._context)
 
-    async def _replace(self, meta: ArchiveMeta, state: BinaryIO) -> DomainError | None:
-        """Replaces the state, and begins the leader's duties again.
+    async def _replace(
+        self, meta: ArchiveMeta, state: BinaryIO, files: ExitStack
+    ) -> DomainError | None:
+        """Replaces the state, closes `files`, and begins the leader's duties again.
 
         Returns the error, since the caller may be gone.
         """
         failure: DomainError | None = None
         try:
-            with state, self._leadership.not_ready():
+            with files, self._leadership.not_ready():
                 try:
                     await self._raft.restore(meta.index, state, _now() + RESTORE_S)
                 except RestoreUndecided as error:
@@ -237,6 +242,31 @@ class Snapshots:
         except LeadershipLost as error:
             return failure or DomainError(str(error))
         return failure
+
+
+def _temporary_file() -> BinaryIO:
+    return tempfile.TemporaryFile(prefix="proconsul-snapshot-")
+
+
+@contextmanager
+def _closing(file: File) -> Iterator[File]:
+    """Closes a file on a thread at the end, without waiting for that.
+
+    Closing a file that has no name frees all its blocks, which takes 100 ms for 200 MB.
+    """
+    loop = asyncio.get_running_loop()
+    try:
+        yield file
+    finally:
+        try:
+            _ = loop.run_in_executor(None, _discard, file)
+        except RuntimeError:  # the loop's threads have ended
+            _discard(file)
+
+
+def _discard(file: IO[bytes]) -> None:
+    with suppress(OSError):  # it may fail to write bytes that are no longer needed
+        file.close()
 
 
 def _failed(reason: str) -> DomainError:

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import io
+import tempfile
+import threading
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from server_support import running, server_config
+from typing_extensions import override
 
 from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import AllowAll
@@ -278,3 +282,35 @@ def test_duties_that_end_late_are_taken_up_all_the_same() -> None:
             go.set()
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_temporary_files_are_closed_and_never_by_the_loop(
+    is_damaged: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The system frees the blocks of such a file while it is closed."""
+    closers: dict[io.BytesIO, threading.Thread | None] = {}
+
+    class Noting(io.BytesIO):
+        def __init__(self, *_size: object, **_options: object) -> None:
+            closers[self] = None
+
+        @override
+        def close(self) -> None:
+            closers[self] = closers[self] or threading.current_thread()
+
+    async def run() -> None:
+        server = Server(server_config("s1"), Metrics())
+        async with running(server):
+            await until(lambda: server.ready_for_consistent_reads)
+            monkeypatch.setattr(tempfile, "TemporaryFile", Noting)
+            monkeypatch.setattr(tempfile, "SpooledTemporaryFile", Noting)
+            _, answer = await server.snapshots.snapshot(SnapshotRequest(), nothing())
+            data = b"".join([chunk async for chunk in answer])
+            with pytest.raises(ArchiveError) if is_damaged else nullcontext():
+                await server.snapshots.snapshot(RESTORE, _bytes(data[:100] if is_damaged else data))
+            await until(lambda: all(closers.values()))
+
+    asyncio.run(run())
+    assert len(closers) == 3
+    assert threading.current_thread() not in closers.values()
