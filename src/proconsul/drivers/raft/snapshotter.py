@@ -108,12 +108,15 @@ class Snapshotter:
 
     @asynccontextmanager
     async def _sink(self, meta: SnapshotMeta) -> AsyncIterator[Sink]:
-        """Opens a sink that is deleted unless it is committed."""
+        """Opens a sink that is deleted unless it is committed.
+
+        A worker thread deletes it, because freeing a file of 200 MB takes 100 ms.
+        """
         sink = await _to_the_end(lambda: self._store.create(meta), lambda sink: sink.abort())
         try:
             yield sink
         except BaseException:
-            sink.abort()
+            await _to_the_end(sink.abort)
             raise
 
     @asynccontextmanager
@@ -277,10 +280,10 @@ class Snapshotter:
         As soon as it is durable, the next start would use it. It must therefore be checked before.
         """
         engine = self._engine
+        if not engine.running().snapshot_wanted(meta):
+            await _to_the_end(sink.abort)
+            return None
         with await asyncio.to_thread(sink.open) as reader:
-            if not engine.running().snapshot_wanted(meta):
-                sink.abort()
-                return None
             try:
                 replace = await engine.applier.load(reader)
             except OSError as error:
@@ -296,7 +299,7 @@ class Snapshotter:
                 engine.running().snapshot_installed(meta, engine.now())
                 engine.pump()
         except _Unwanted:
-            sink.abort()
+            await _to_the_end(sink.abort)
             return None
         log.info("installed remote snapshot up to index %d", meta.index)
         return snapshot

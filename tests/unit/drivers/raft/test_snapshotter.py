@@ -17,7 +17,12 @@ from proconsul.core.raft.types import Channel, LeadershipLost, Output, Role, Sen
 from proconsul.drivers.raft.applier import Replace
 from proconsul.drivers.raft.errors import Halted
 from proconsul.drivers.raft.node import NodeConfig, RaftNode, RestoreUndecided
-from proconsul.drivers.raft.snapshots import FileSnapshotStore, NotTakenBack, SnapshotError
+from proconsul.drivers.raft.snapshots import (
+    FileSink,
+    FileSnapshotStore,
+    NotTakenBack,
+    SnapshotError,
+)
 from proconsul.drivers.raft.store import LmdbStore
 from proconsul.drivers.raft.transport import Transport
 from proconsul.testing.waiting import until
@@ -210,6 +215,27 @@ def test_a_snapshot_that_cannot_be_read_is_refused_and_the_server_goes_on(tmp_pa
         node, _ = await _start(tmp_path)
         await node.aclose()
 
+    asyncio.run(run())
+
+
+def test_a_refused_snapshot_is_not_deleted_on_the_loop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    abort, on_a_loop = FileSink.abort, list[bool]()
+
+    def recorded(sink: FileSink) -> None:
+        on_a_loop.append(asyncio._get_running_loop() is not None)
+        abort(sink)
+
+    async def run() -> None:
+        node, _ = await _start(tmp_path)
+        await _append(node, L, (0, 0), 1, 1)
+        await _install(node, 6, b"bad")
+        assert _on_disk(tmp_path) == []
+        assert on_a_loop == [False]
+        await node.aclose()
+
+    monkeypatch.setattr(FileSink, "abort", recorded)
     asyncio.run(run())
 
 
