@@ -16,9 +16,14 @@ from proconsul.util.address import host_port
 
 _HIDDEN = "<hidden>"
 _SECRET_IN_PATH = re.compile(
-    r"(/v1/acl/+(?:create|update|destroy|info|clone|list)/).+", re.IGNORECASE
+    r"(/v1/acl/+(?:create|update|destroy|info|clone|list|token(?!/self$))/"
+    r"|(?:token|secret(?:id)?|password)=).+",
+    re.IGNORECASE,
 )
-"""Legacy tokens are identified by their secrets, which are therefore part of the path."""
+"""Legacy tokens are identified by their secrets, which are therefore part of the path.
+
+Clients also send a secret in place of an accessor, and escape or forget the `?` before `token=`.
+"""
 _SECRET_NAME = re.compile(r"token|secret|password", re.IGNORECASE)
 """Parameters that Consul does not know count, too: `?Token=` is a common mistake."""
 _SPACE = re.compile(r"[ \t\n\r]")
