@@ -15,7 +15,7 @@ from bench.hold.cluster import HTTP_PORT, Cluster
 from bench.hold.state import READER, Tokens
 
 SECONDS_MAX = 20.0
-"""Nobody waits longer for the answers to a hostile request."""
+"""A scenario waits this long for its answers, unless it names another time."""
 SENDER = "127.0.0.66"
 """Hostile requests come from here, honest ones from another address."""
 
@@ -91,12 +91,13 @@ def exchange(
     expected: int = 0,
     *,
     meanwhile: Callable[[], None] | None = None,
+    seconds: float = SECONDS_MAX,
 ) -> str:
     """Sends every payload on a connection of its own, all at once, and reads the answers.
 
     `payloads` is by host. A connection ends when the server closes it, or after `expected` answers.
     `meanwhile` is called as soon as everything has been sent. Returns how many answers of which
-    kind there were.
+    kind there were within `seconds`.
     """
     answers: collections.Counter[str] = collections.Counter()
     with ExitStack() as stack, selectors.DefaultSelector() as selector:
@@ -108,7 +109,7 @@ def exchange(
                 continue
             events = selectors.EVENT_READ | selectors.EVENT_WRITE
             selector.register(sock, events, _Exchange(sock, payload, marker, expected))
-        deadline = time.monotonic() + SECONDS_MAX
+        deadline = time.monotonic() + seconds
         while selector.get_map() and (left := deadline - time.monotonic()) > 0:
             for key, events in selector.select(left):
                 one: _Exchange = key.data

@@ -20,6 +20,8 @@ from proconsul.drivers.snapshot_archive import ArchiveError, read_archive, write
 
 _ITEMS = 60_000
 """Just below the limit for a list. A record may have four such lists."""
+_RESTORE_S_MAX = 180.0
+"""The honest client must keep asking until the restore has ended, also with ten times the state."""
 _UNKNOWN_TYPE = b"\x7f\x80"
 _NODE = {"Node": "forged", "Address": "10.255.0.7"}
 
@@ -49,7 +51,7 @@ def _restore(records: Callable[[], Iterable[bytes]]) -> Send:
         write_archive(archive, meta, state, int(time.time()))
         token = target.token(MANAGER)
         request = http("PUT", "/v1/snapshot", archive.getvalue(), token=token, close=True)
-        return exchange({target.leader: [request]})
+        return exchange({target.leader: [request]}, seconds=_RESTORE_S_MAX)
 
     return send
 
