@@ -22,8 +22,11 @@ V = TypeVar("V")
 
 CHANGES_PER_STEP = 256
 """A change costs about a microsecond, together with the code that decides on it."""
-_LARGE_ROWS = 1024
-"""In a table with more rows, new keys are hidden from the garbage collector."""
+_SMALL_ROWS_MAX = 8
+"""In a table with more rows, new keys are hidden from the garbage collector.
+
+The limit is low because the costs add up: between two collections, writes can reach hundreds of groups.
+"""
 
 
 class Unchanged:
@@ -153,7 +156,7 @@ class Transaction:
             self._undo.append((table.__setitem__, (key, table[key])))
         else:
             self._undo.append((table.pop, (key,)))
-            if len(table) > _LARGE_ROWS and isinstance(key, tuple):
+            if len(table) > _SMALL_ROWS_MAX and isinstance(key, tuple):
                 # Otherwise the collector would visit the whole table again and again.
                 untracked(key)
         table[key] = row

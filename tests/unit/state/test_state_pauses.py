@@ -233,6 +233,17 @@ def test_the_garbage_collector_visits_neither_long_answers_nor_large_indexes() -
     assert [gc.is_tracked(rows) for rows in large] == [False] * 4
 
 
+def test_a_new_instance_does_not_make_the_collector_visit_its_whole_service_again() -> None:
+    """With 400 services of 200 instances each, every collection during a restore took up to 30 ms."""
+    fsm = Fsm()
+    for number in range(20):
+        gc.collect()  # hides the index, whose keys it has all seen
+        service = NodeService(id=f"web-{number}", service="web")
+        request = RegisterRequest(node="n", address="10.0.0.1", service=service)
+        fsm.apply(1 + number, encode_command(MessageType.REGISTER, request))
+    assert not gc.is_tracked(fsm.store.tables.service_names["web"])
+
+
 @pytest.mark.parametrize(
     "query",
     [
