@@ -11,6 +11,7 @@ from msgspec import field
 
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.options import QueryMeta, WriteRequest
+from proconsul.util.gocase import go_lower
 
 META_WAN_FEDERATION = "consul-wan-federation"
 CONSUL_SERVICE = "consul"
@@ -36,9 +37,9 @@ GATEWAY_KINDS = frozenset({MESH_GATEWAY, TERMINATING_GATEWAY, INGRESS_GATEWAY})
 
 def is_reserved_check(check_id: str, service_id: str) -> bool:
     """Returns True if a check's ID is reserved for the node, or for another service than `service_id`."""
-    name = check_id.lower()
+    name = go_lower(check_id)
     if name.startswith(SERVICE_MAINTENANCE_PREFIX):
-        return name != f"{SERVICE_MAINTENANCE_PREFIX}{service_id}".lower()
+        return name != go_lower(f"{SERVICE_MAINTENANCE_PREFIX}{service_id}")
     return name in {SERF_CHECK_ID.lower(), NODE_MAINTENANCE}
 
 
@@ -214,8 +215,8 @@ class NodeService(GoStruct, frozen=True, gc=False):
 def connect_target(service: NodeService) -> str:
     """The service (lower case) that this instance answers for in the mesh, or ""."""
     if service.kind == CONNECT_PROXY:
-        return service.proxy.destination_service_name.lower()
-    return service.service.lower() if service.connect.native else ""
+        return go_lower(service.proxy.destination_service_name)
+    return go_lower(service.service) if service.connect.native else ""
 
 
 class ServiceNode(GoStruct, frozen=True, gc=False):

@@ -22,6 +22,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.intention_permissions import IntentionPermission
 from proconsul.domain.mesh_requests import IntentionMatchEntry
 from proconsul.domain.options import QueryMeta, WriteRequest
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
 
@@ -83,7 +84,7 @@ class Intention(GoStruct, frozen=True, gc=False):
             self.source_namespace, self.source_name,
             self.destination_namespace, self.destination_name,
         )  # fmt: skip
-        return tuple(map(str.lower, names))
+        return tuple(map(go_lower, names))
 
     @property
     def summary(self) -> str:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from proconsul.domain import intention as ixn
 from proconsul.domain.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.intention import Intention
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import ROWS_PER_STEP, Steps
 
 _ID_NAMESPACE = uuid.UUID("5f0c1e52-7b0d-4c56-9a53-1d6f3b8e2a47")
@@ -22,7 +23,7 @@ _ID_NAMESPACE = uuid.UUID("5f0c1e52-7b0d-4c56-9a53-1d6f3b8e2a47")
 
 def source_id(source: str, destination: str) -> str:
     """Returns the ID of a source of an entry. It is the same in all datacenters."""
-    return str(uuid.uuid5(_ID_NAMESPACE, ascii((source.lower(), destination.lower()))))
+    return str(uuid.uuid5(_ID_NAMESPACE, ascii((go_lower(source), go_lower(destination)))))
 
 
 def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -> Intention:

@@ -18,6 +18,7 @@ from proconsul.domain.catalog import DeregisterRequest, HealthCheck, NodeService
 from proconsul.domain.messages import MessageType
 from proconsul.domain.txn import TxnRequest, writes
 from proconsul.state.store import Store
+from proconsul.util.gocase import go_lower
 
 T = TypeVar("T")
 
@@ -121,11 +122,11 @@ def rows_of(
     if type_ is MessageType.TXN:
         return frozenset(_transacted(request, store, judged=judged))
     if type_ is MessageType.PREPARED_QUERY and request.query is not None:
-        return frozenset((("query", request.query.id.lower()),))
+        return frozenset((("query", go_lower(request.query.id)),))
     if type_ is MessageType.INTENTION and request.intention is not None:
-        return frozenset((("intention", request.intention.id.lower()),))
+        return frozenset((("intention", go_lower(request.intention.id)),))
     if type_ in (MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS):
-        return frozenset((("config entry", request.entry.kind, request.entry.name.lower()),))
+        return frozenset((("config entry", request.entry.kind, go_lower(request.entry.name)),))
     return _NO_ROWS
 
 
@@ -141,11 +142,11 @@ def _transacted(request: TxnRequest, store: Store, *, judged: bool) -> Iterator[
         elif op.service is not None:
             yield _service(op.service.node, op.service.service)
         elif op.check is not None:
-            yield from _checks(op.check.check.node.lower(), (op.check.check,), judged=judged)
+            yield from _checks(go_lower(op.check.check.node), (op.check.check,), judged=judged)
 
 
 def _registered(request: RegisterRequest, store: Store, *, judged: bool) -> Iterator[Hashable]:
-    node = request.node.lower()
+    node = go_lower(request.node)
     if judged or request.changes_node(store.tables.nodes.get(node)):
         yield from _node(request.node, request.id, store)
     if request.service is not None:
@@ -156,34 +157,34 @@ def _registered(request: RegisterRequest, store: Store, *, judged: bool) -> Iter
 
 
 def _deregistered(request: DeregisterRequest, *, judged: bool) -> Iterator[Hashable]:
-    node = request.node.lower()
+    node = go_lower(request.node)
     if request.service_id:
-        yield "service", node, request.service_id.lower()
+        yield "service", node, go_lower(request.service_id)
     elif request.check_id:
-        yield "check", node, request.check_id.lower()
+        yield "check", node, go_lower(request.check_id)
     if judged or not (request.service_id or request.check_id):
         yield "node", node
 
 
 def _service(node: str, service: NodeService) -> Hashable:
     """The name serves as the ID of an instance that has none."""
-    return "service", node.lower(), (service.id or service.service).lower()
+    return "service", go_lower(node), go_lower(service.id or service.service)
 
 
 def _checks(node: str, checks: Sequence[HealthCheck], *, judged: bool) -> list[Hashable]:
     rows: list[Hashable] = [
-        ("check", node, (each.check_id or each.name).lower()) for each in checks
+        ("check", node, go_lower(each.check_id or each.name)) for each in checks
     ]
     if judged:
         service_ids = {check.service_id for check in checks}
-        rows += [("service", node, each.lower()) for each in service_ids if each]
+        rows += [("service", node, go_lower(each)) for each in service_ids if each]
     return rows
 
 
 def _node(name: str, node_id: str, store: Store) -> Iterator[Hashable]:
     """Yields also the node that has this ID now, since it may lose its place to this one."""
-    yield "node", name.lower()
+    yield "node", go_lower(name)
     if node_id:
-        yield "node id", node_id.lower()
-        if (holder := store.tables.node_ids.get(node_id.lower())) is not None:
+        yield "node id", go_lower(node_id)
+        if (holder := store.tables.node_ids.get(go_lower(node_id))) is not None:
             yield "node", holder

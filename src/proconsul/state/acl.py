@@ -21,6 +21,7 @@ from proconsul.domain.unknown_fields import Unknown, decode_whole, each_with_unk
 from proconsul.state.errors import StateError
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, TOKENS, Table
 from proconsul.state.transaction import Transaction
+from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps
 
@@ -84,7 +85,7 @@ def _set_token(
 
 def _check_token(tx: Transaction, token: t.ACLToken, options: r.ACLTokenBatchSetRequest) -> None:
     method = token.auth_method
-    if method and not options.from_replication and method.lower() not in AUTH_METHODS.rows(tx.t):
+    if method and not options.from_replication and go_lower(method) not in AUTH_METHODS.rows(tx.t):
         raise StateError(f"No such auth method with Name: {method}")
     _check_identities(token, "Token")
     if options.prohibit_unprivileged and not _has_privileges(tx, token):
@@ -97,8 +98,8 @@ def _has_privileges(tx: Transaction, token: t.ACLToken) -> bool:
     return bool(
         token.service_identities
         or token.node_identities
-        or any(link.id.lower() in policies for link in token.policies or ())
-        or any(link.id.lower() in roles for link in token.roles or ())
+        or any(go_lower(link.id) in policies for link in token.policies or ())
+        or any(go_lower(link.id) in roles for link in token.roles or ())
     )
 
 
@@ -129,7 +130,7 @@ def _set_first_token(
 
 def _delete_tokens(tx: Transaction, body: bytes) -> Steps[None]:
     for accessor in decode(body, r.ACLTokenBatchDeleteRequest).token_ids or ():
-        _delete_token(tx, TOKENS.named(tx.t, accessor.lower()))
+        _delete_token(tx, TOKENS.named(tx.t, go_lower(accessor)))
         if tx.is_due(2):
             yield
 
@@ -169,7 +170,7 @@ def _set_policies(tx: Transaction, body: bytes) -> Steps[None]:
     request, unknown = decode_whole(body, r.ACLPolicyBatchSetRequest)
     for policy, rest in each_with_unknown(request.policies, unknown, b"Policies"):
         _need(POLICIES, ID=policy.id, Name=policy.name)
-        existing = POLICIES.rows(tx.t).get(policy.id.lower())
+        existing = POLICIES.rows(tx.t).get(go_lower(policy.id))
         if existing is not None and policy.id == t.POLICY_MANAGEMENT_ID:
             if policy.rules != t.MANAGEMENT_RULES:
                 raise StateError(f"Changing the Rules for the {_BUILTIN}")
@@ -185,7 +186,7 @@ def _delete_policies(tx: Transaction, body: bytes) -> Steps[None]:
     for policy_id in decode(body, r.ACLPolicyBatchDeleteRequest).policy_ids or ():
         if policy_id == t.POLICY_MANAGEMENT_ID and policy_id in POLICIES.rows(tx.t):
             raise StateError(f"Deletion of the {_BUILTIN}")
-        POLICIES.delete(tx, policy_id.lower())
+        POLICIES.delete(tx, go_lower(policy_id))
         if tx.is_due():
             yield
 
@@ -206,7 +207,7 @@ def _set_roles(tx: Transaction, body: bytes) -> Steps[None]:
 
 def _delete_roles(tx: Transaction, body: bytes) -> Steps[None]:
     for role_id in decode(body, r.ACLRoleBatchDeleteRequest).role_ids or ():
-        ROLES.delete(tx, role_id.lower())
+        ROLES.delete(tx, go_lower(role_id))
         if tx.is_due():
             yield
 
@@ -229,7 +230,7 @@ def _linked(
             raise StateError(
                 f"Encountered a {whose} with {plural} linked by Name in the state store"
             )
-        target = table.rows(tx.t).get(link.id.lower())
+        target = table.rows(tx.t).get(go_lower(link.id))
         if target is None and not allow_missing:
             raise StateError(f"No such {table.noun} with ID: {link.id}")
         found.append(link if target is None else t.ACLLink(link.id, target.name))
@@ -256,7 +257,7 @@ def _need(table: Table[Any], **fields: str) -> None:
 
 def _check_name(tx: Transaction, table: Table[Named], row: Named) -> None:
     """Names are unique in any case of letters."""
-    named = table.named(tx.t, row.name.lower())
+    named = table.named(tx.t, go_lower(row.name))
     if named is not None and named.id != row.id:
         raise StateError(f"A {table.noun} with name {go_quote(row.name)} already exists")
 
@@ -268,14 +269,14 @@ def _set_rules(tx: Transaction, body: bytes) -> None:
     request, unknown = decode_whole(body, r.ACLBindingRuleBatchSetRequest)
     for rule, rest in each_with_unknown(request.binding_rules, unknown, b"BindingRules"):
         _need(BINDING_RULES, **{"ID": rule.id, "Auth Method": rule.auth_method})
-        if rule.auth_method.lower() not in AUTH_METHODS.rows(tx.t):
+        if go_lower(rule.auth_method) not in AUTH_METHODS.rows(tx.t):
             raise StateError("failed inserting acl binding rule: auth method not found")
         BINDING_RULES.put(tx, rule, rest)
 
 
 def _delete_rules(tx: Transaction, body: bytes) -> None:
     for rule_id in decode(body, r.ACLBindingRuleBatchDeleteRequest).binding_rule_ids or ():
-        BINDING_RULES.delete(tx, rule_id.lower())
+        BINDING_RULES.delete(tx, go_lower(rule_id))
 
 
 def _set_methods(tx: Transaction, body: bytes) -> None:
@@ -288,19 +289,19 @@ def _set_methods(tx: Transaction, body: bytes) -> None:
 def _delete_methods(tx: Transaction, body: bytes) -> Steps[None]:
     """Delete auth methods with their binding rules, and their tokens of the locality that they give."""
     for name in decode(body, r.ACLAuthMethodBatchDeleteRequest).auth_method_names or ():
-        method = AUTH_METHODS.rows(tx.t).get(name.lower())
+        method = AUTH_METHODS.rows(tx.t).get(go_lower(name))
         if method is None:
             continue
         for rule in list(BINDING_RULES.rows(tx.t).values()):
-            if rule.auth_method.lower() == name.lower():
-                BINDING_RULES.delete(tx, rule.id.lower())
+            if go_lower(rule.auth_method) == go_lower(name):
+                BINDING_RULES.delete(tx, go_lower(rule.id))
         is_local = method.token_locality != "global"
         for token in list(TOKENS.rows(tx.t).values()):
             if token.auth_method == method.name and token.local is is_local:
                 TOKENS.delete(tx, token.secret_id)
             if tx.is_due(1):
                 yield
-        AUTH_METHODS.delete(tx, name.lower())
+        AUTH_METHODS.delete(tx, go_lower(name))
 
 
 COMMANDS: dict[int, Callable[[Transaction, bytes], Any]] = {

@@ -21,6 +21,7 @@ from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES, ROLES, TOKENS, Row, Table
 from proconsul.state.tables import Tables
 from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen_by_cost, ordered
 from proconsul.util.untracked import untracked
 
@@ -60,7 +61,7 @@ class AclQueries:
     def by_id(self, table: Table[Row], row_id: str) -> Answer[Row | None]:
         _check_id(row_id, table)
         return self._answer(
-            table, self._fresh(table, table.rows(self._tables()).get(row_id.lower()))
+            table, self._fresh(table, table.rows(self._tables()).get(go_lower(row_id)))
         )
 
     def by_ids(self, table: Table[Row], ids: Iterable[str]) -> Steps[Answer[list[Row]]]:
@@ -68,7 +69,7 @@ class AclQueries:
         answer, seen = self._answer(table, list[Row]()), set[str]()
         for count, row_id in enumerate(ids, start=1):
             _check_id(row_id, table)
-            if (key := row_id.lower()) not in seen:
+            if (key := go_lower(row_id)) not in seen:
                 t = self._tables()
                 is_token = table.record == TOKENS.record
                 row = table.named(t, key) if is_token else table.rows(t).get(key)
@@ -80,15 +81,15 @@ class AclQueries:
         return answer._replace(value=(yield from self.refreshed(table, answer.value)))
 
     def by_name(self, table: Table[Row], name: str) -> Answer[Row | None]:
-        return self._answer(table, self._fresh(table, table.named(self._tables(), name.lower())))
+        return self._answer(table, self._fresh(table, table.named(self._tables(), go_lower(name))))
 
     def stored(self, table: Table[Named], row_id: str) -> Named | None:
         """Returns a row cheaply: the ID is not checked, and the links are not brought up to date."""
-        return table.rows(self._tables()).get(row_id.lower())
+        return table.rows(self._tables()).get(go_lower(row_id))
 
     def stored_by_name(self, table: Table[Named], name: str) -> Named | None:
         """Returns a row cheaply: the links are not brought up to date."""
-        return table.named(self._tables(), name.lower())
+        return table.named(self._tables(), go_lower(name))
 
     def all(
         self, table: Table[Row], wanted: Callable[[Row], bool] = lambda _: True
@@ -212,7 +213,7 @@ class AclQueries:
         found = [
             link if link.name == target.name else ACLLink(link.id, target.name)
             for link in links
-            if (target := rows.get(link.id.lower())) is not None
+            if (target := rows.get(go_lower(link.id))) is not None
         ]
         return links if found == links else found
 

@@ -39,6 +39,7 @@ from proconsul.state.tables import (
     Tables,
 )
 from proconsul.state.transaction import Transaction
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import ROWS_PER_STEP, Steps
 
 _INDEXED_TAGS_MAX = 32
@@ -54,17 +55,17 @@ _linked_fields = attrgetter(
 
 def service_index(name: str) -> str:
     """The index table's key of a service name."""
-    return f"service.{name}"
+    return f"service.{go_lower(name)}"
 
 
 def kind_index(kind: str) -> str:
     """The index table's key of a service kind."""
-    return f"service_kind.{kind or 'typical'}"
+    return f"service_kind.{go_lower(kind) or 'typical'}"
 
 
 def ensure_registration(tx: Transaction, request: RegisterRequest) -> Steps[None]:
     """Registers a node with its service and checks. Rows that stay the same are not written."""
-    existing = tx.t.nodes.get(request.node.lower())
+    existing = tx.t.nodes.get(go_lower(request.node))
     if request.changes_node(existing):
         node = request.as_node()
         if not tx.preserve:
@@ -83,7 +84,7 @@ def ensure_registration(tx: Transaction, request: RegisterRequest) -> Steps[None
     for check in ([request.check] if request.check else []) + (request.checks or []):
         # Older snapshots may spell the name in two ways, because the node was registered in both.
         if check.node != request.node and not (
-            tx.preserve and check.node.lower() == request.node.lower()
+            tx.preserve and go_lower(check.node) == go_lower(request.node)
         ):
             raise StateError(f'check node "{check.node}" does not match node "{request.node}"')
         try:
@@ -105,7 +106,7 @@ def ensure_node(tx: Transaction, node: Node) -> Steps[None]:
     t = tx.t
     existing: Node | None = None
     if node.id:
-        key = t.node_ids.get(node.id.lower())
+        key = t.node_ids.get(go_lower(node.id))
         if key is not None:
             existing = t.nodes[key]
             if existing.node != node.node:
@@ -119,7 +120,7 @@ def ensure_node(tx: Transaction, node: Node) -> Steps[None]:
             reason = _name_conflict(t, node, clash_without_id=True)
             if reason:
                 raise StateError(f'Error while renaming Node ID: "{node.id}": {reason}')
-    key = node.node.lower()
+    key = go_lower(node.node)
     if existing is None:
         existing = t.nodes.get(key)
     if existing is not None:
@@ -129,10 +130,10 @@ def ensure_node(tx: Transaction, node: Node) -> Steps[None]:
     elif not tx.preserve or node.create_index == 0:
         node = replace(node, create_index=tx.index, modify_index=tx.index)
     stored = t.nodes.get(key)
-    if stored is not None and stored.id and stored.id.lower() != node.id.lower():
-        tx.remove(t.node_ids, stored.id.lower())
+    if stored is not None and stored.id and go_lower(stored.id) != go_lower(node.id):
+        tx.remove(t.node_ids, go_lower(stored.id))
     if node.id:
-        tx.put(t.node_ids, node.id.lower(), key)
+        tx.put(t.node_ids, go_lower(node.id), key)
     t.node_changes(key)
     if stored is None:
         tx.put_sorted(t.node_keys, key, True)
@@ -144,10 +145,10 @@ def ensure_node(tx: Transaction, node: Node) -> Steps[None]:
 
 def _name_conflict(t: Tables, node: Node, *, clash_without_id: bool) -> str | None:
     """Returns why `node` may not take its name. A failed or external node that has the name gives way."""
-    other = t.nodes.get(node.node.lower())
+    other = t.nodes.get(go_lower(node.node))
     if other is None or other.id == node.id or (not other.id and clash_without_id):
         return None
-    serf = t.checks.get(other.node.lower(), {}).get(SERF_CHECK_ID.lower())
+    serf = t.checks.get(go_lower(other.node), {}).get(SERF_CHECK_ID.lower())
     if serf is None or serf.status == CRITICAL:
         return None
     return (
@@ -158,7 +159,7 @@ def _name_conflict(t: Tables, node: Node, *, clash_without_id: bool) -> str | No
 
 def delete_node(tx: Transaction, name: str) -> Steps[None]:
     """Remove a node with its services, checks, coordinates and sessions."""
-    t, key = tx.t, name.lower()
+    t, key = tx.t, go_lower(name)
     node = t.nodes.get(key)
     if node is None:
         return
@@ -171,8 +172,8 @@ def delete_node(tx: Transaction, name: str) -> Steps[None]:
     t.node_changes(key)
     tx.remove_sorted(t.node_keys, key)
     tx.remove(t.nodes, key)
-    if node.id and t.node_ids.get(node.id.lower()) == key:
-        tx.remove(t.node_ids, node.id.lower())
+    if node.id and t.node_ids.get(go_lower(node.id)) == key:
+        tx.remove(t.node_ids, go_lower(node.id))
     tx.bump(NODES)
     tx.touch(NODES, ("node", key))
     yield from sessions.delete_of_node(tx, key)
@@ -182,7 +183,7 @@ def delete_node(tx: Transaction, name: str) -> Steps[None]:
 
 
 def get_service(t: Tables, node: str, service_id: str) -> NodeService | None:
-    return t.services.get(node.lower(), {}).get(service_id.lower())
+    return t.services.get(go_lower(node), {}).get(go_lower(service_id))
 
 
 def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[None]:
@@ -192,7 +193,7 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
         raise StateError(
             f"Invalid Service Meta for node {node} and serviceID {service.id}: {reason}"
         )
-    if node.lower() not in tx.t.nodes:
+    if go_lower(node) not in tx.t.nodes:
         raise StateError(MISSING_NODE)
     if not service.id:
         raise StateError("failed inserting service: object missing primary index")
@@ -203,7 +204,7 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
         weights=weights if weights is not None and weights.is_valid() else DEFAULT_WEIGHTS,
         locally_registered_as_sidecar=False,
     )
-    key = (node.lower(), service.id.lower())
+    key = (go_lower(node), go_lower(service.id))
     existing = get_service(tx.t, node, service.id)
     is_linked, effort = False, 0
     if existing is not None:
@@ -217,7 +218,7 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
         if not (is_linked := _linked_fields(existing) == _linked_fields(row)):
             _unlink_service(tx, key, existing)
             effort = _unlinking_effort(existing)
-            tx.touch(("service", existing.service.lower()))
+            tx.touch(("service", go_lower(existing.service)))
     elif not tx.preserve:
         row = replace(row, create_index=tx.index, modify_index=tx.index)
     tx.t.node_changes(key[0])
@@ -235,10 +236,10 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
 
 def _tagged(service: NodeService) -> set[tuple[str, str | None]]:
     """Returns the instance's keys in `Tables.service_tags`."""
-    name = service.service.lower()
+    name = go_lower(service.service)
     if len(service.tags or ()) > _INDEXED_TAGS_MAX:
         return {(name, None)}
-    return {(name, tag.lower()) for tag in service.tags or ()}
+    return {(name, go_lower(tag)) for tag in service.tags or ()}
 
 
 def _unlinking_effort(service: NodeService) -> int:
@@ -256,7 +257,7 @@ def own_addresses(service: NodeService) -> set[str]:
 def _link_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None:
     """Adds an instance to the tables in which queries look it up."""
     name = sys.intern(row.service)  # queries compare the names of all instances
-    tx.put(tx.group(tx.t.service_names, row.service.lower()), key, name)
+    tx.put(tx.group(tx.t.service_names, go_lower(row.service)), key, name)
     for tagged in _tagged(row):
         tx.put(tx.group(tx.t.service_tags, tagged), key, name)
     for address in own_addresses(row):
@@ -268,7 +269,7 @@ def _link_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None:
 
 
 def _unlink_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None:
-    tx.ungroup(tx.t.service_names, row.service.lower(), key)
+    tx.ungroup(tx.t.service_names, go_lower(row.service), key)
     for tagged in _tagged(row):
         tx.ungroup(tx.t.service_tags, tagged, key)
     for address in own_addresses(row):
@@ -282,7 +283,7 @@ def _unlink_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None
 
 def delete_service(tx: Transaction, node: str, service_id: str) -> Steps[None]:
     """Remove an instance and its checks."""
-    t, key = tx.t, (node.lower(), service_id.lower())
+    t, key = tx.t, (go_lower(node), go_lower(service_id))
     row = get_service(t, node, service_id)
     if row is None:
         return
@@ -296,7 +297,7 @@ def delete_service(tx: Transaction, node: str, service_id: str) -> Steps[None]:
     _unlink_service(tx, key, row)
     tx.bump(SERVICES)
     tx.raise_to(kind_index(row.kind), tx.index)
-    name = row.service.lower()
+    name = go_lower(row.service)
     tx.touch(SERVICES, ("node-services", key[0]), ("service", name), ("kind", row.kind))
     if name in t.service_names:
         tx.raise_to(service_index(row.service), tx.index)
@@ -315,8 +316,8 @@ def _checks_of_instance(tx: Transaction, node: str, service_id: str) -> Steps[li
     if service_id not in found:
         found = tx.checks_by_service[node] = {key: [] for key in (service_id, *tx.service_ids)}
         checks = tx.t.checks.get(node, {}).values()
-        for check in (yield from tx.chosen(checks, lambda row: row.service_id.lower() in found)):
-            found[check.service_id.lower()].append(check.check_id)
+        for check in (yield from tx.chosen(checks, lambda row: go_lower(row.service_id) in found)):
+            found[go_lower(check.service_id)].append(check.check_id)
     return found[service_id]
 
 
@@ -335,13 +336,9 @@ def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
     addresses: dict[str, list[InstanceKey]] = defaultdict(list)
     kinds: dict[str, list[InstanceKey]] = defaultdict(list)
     targets: dict[str, list[InstanceKey]] = defaultdict(list)
-    spelt: dict[str, str] = {}
-    """Each name as it is written -> in lower case; the last one removed comes last."""
     for service_id, row in rows.items():
-        member, name = (key, service_id), row.service.lower()
+        member, name = (key, service_id), go_lower(row.service)
         names[name].append(member)
-        spelt.pop(row.service, None)
-        spelt[row.service] = name
         kinds[row.kind].append(member)
         for tagged in _tagged(row) if row.tags else ():
             tags[tagged].append(member)
@@ -366,13 +363,12 @@ def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
     tx.bump(CHECKS)
     tx.bump(SERVICES)
     tx.touch(SERVICES, ("node-services", key))
-    last = {name: as_written for as_written, name in spelt.items()}
-    for as_written, name in spelt.items():
+    for name in names:
         tx.touch(("service", name))
-        if name in t.service_names or last[name] != as_written:
-            tx.raise_to(service_index(as_written), tx.index)
+        if name in t.service_names:
+            tx.raise_to(service_index(name), tx.index)
         else:
-            yield from _extinct(tx, as_written)
+            yield from _extinct(tx, name)
         if tx.is_due():
             yield
 
@@ -392,7 +388,7 @@ def _raise_service(tx: Transaction, row: NodeService, index: int | None = None) 
 def _raise(tx: Transaction, name: str, kind: str, index: int) -> None:
     tx.raise_to(service_index(name), index)
     tx.raise_to(kind_index(kind), index)
-    tx.touch(("service", name.lower()), ("kind", kind))
+    tx.touch(("service", go_lower(name)), ("kind", kind))
 
 
 def _raise_services_of_node(tx: Transaction, key: str) -> Steps[None]:
@@ -419,7 +415,7 @@ def _raise_services_of_node(tx: Transaction, key: str) -> Steps[None]:
 
 
 def get_check(t: Tables, node: str, check_id: str) -> HealthCheck | None:
-    return t.checks.get(node.lower(), {}).get(check_id.lower())
+    return t.checks.get(go_lower(node), {}).get(go_lower(check_id))
 
 
 def ensure_check(tx: Transaction, check: HealthCheck) -> Steps[None]:
@@ -427,7 +423,7 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> Steps[None]:
 
     Raises `StateError` if its node or service is missing.
     """
-    t, node = tx.t, check.node.lower()
+    t, node = tx.t, go_lower(check.node)
     existing = get_check(t, check.node, check.check_id)
     if existing is not None:
         check = replace(
@@ -459,15 +455,15 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> Steps[None]:
         yield from sessions.delete_of_check(tx, node, check.check_id)
     if existing is not None:
         _unlink_check(tx, existing)
-    key = (node, check.check_id.lower())
+    key = (node, go_lower(check.check_id))
     t.node_changes(node)
     tx.checks_by_service.pop(node, None)
     tx.put(tx.group(t.checks, node), key[1], check)
     if check.service_name:
-        tx.put(tx.group(t.check_services, check.service_name.lower()), key, None)
+        tx.put(tx.group(t.check_services, go_lower(check.service_name)), key, None)
     tx.bump(CHECKS)
     if modified:
-        tx.touch(CHECKS, ("node-checks", node), ("check-service", check.service_name.lower()))
+        tx.touch(CHECKS, ("node-checks", node), ("check-service", go_lower(check.service_name)))
     if (effort := _extra_effort(check)) and tx.is_due(effort):
         yield
 
@@ -480,14 +476,14 @@ def _extra_effort(check: HealthCheck) -> int:
 
 def _unlink_check(tx: Transaction, check: HealthCheck) -> None:
     if check.service_name:
-        key = (check.node.lower(), check.check_id.lower())
-        tx.ungroup(tx.t.check_services, check.service_name.lower(), key)
-        tx.touch(("check-service", check.service_name.lower()))
+        key = (go_lower(check.node), go_lower(check.check_id))
+        tx.ungroup(tx.t.check_services, go_lower(check.service_name), key)
+        tx.touch(("check-service", go_lower(check.service_name)))
 
 
 def delete_check(tx: Transaction, node: str, check_id: str) -> Steps[None]:
     """Remove a check and the sessions that depend on it."""
-    key = node.lower()
+    key = go_lower(node)
     existing = get_check(tx.t, node, check_id)
     if existing is None:
         return
@@ -500,7 +496,7 @@ def delete_check(tx: Transaction, node: str, check_id: str) -> Steps[None]:
         tx.bump(SERVICES)
     _unlink_check(tx, existing)
     tx.t.node_changes(key)
-    tx.ungroup(tx.t.checks, key, existing.check_id.lower())
+    tx.ungroup(tx.t.checks, key, go_lower(existing.check_id))
     tx.bump(CHECKS)
     tx.touch(CHECKS, ("node-checks", key))
     yield from sessions.delete_of_check(tx, key, check_id)
@@ -518,7 +514,7 @@ def _delete_checks_of(tx: Transaction, key: str) -> Steps[None]:
     has_node_check = False
     for check_id, check in checks.items():
         if check.service_name:
-            of_services[check.service_name.lower()].append((key, check_id))
+            of_services[go_lower(check.service_name)].append((key, check_id))
         if not check.service_id:
             has_node_check = True
         if tx.is_due(1 + len(check.service_name) // 32):

@@ -41,6 +41,7 @@ from proconsul.state.tables import (
 )
 from proconsul.state.watch import Answer, Watch, WatchRegistry
 from proconsul.util.distinct import DistinctTexts
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import (
     ROWS_PER_STEP,
     SORTED_AT_ONCE,
@@ -108,15 +109,15 @@ class CatalogQueries:
         rows = untracked(list(t.nodes.values())) if readable else []
         if meta:
             rows = yield from chosen(rows, lambda row: has_meta(row.meta, meta))
-        return Answer(index, (yield from ordered(rows, key=lambda row: row.node.lower())), watch)
+        return Answer(index, (yield from ordered(rows, key=lambda row: go_lower(row.node))), watch)
 
     def node(self, name: str) -> Answer[Node | None]:
-        index, watch = self._seen((NODES,), ("node", name.lower()))
-        return Answer(index, self._tables().nodes.get(name.lower()), watch)
+        index, watch = self._seen((NODES,), ("node", go_lower(name)))
+        return Answer(index, self._tables().nodes.get(go_lower(name)), watch)
 
     def node_by_id(self, node_id: str) -> Answer[Node | None]:
         t = self._tables()
-        key = t.node_ids.get(node_id.lower())
+        key = t.node_ids.get(go_lower(node_id))
         row = t.nodes[key] if key is not None else None
         index, watch = self._seen((NODES,), NODES)
         return Answer(index, row, watch)
@@ -128,7 +129,7 @@ class CatalogQueries:
 
         A node that is not `readable` is answered as if it did not exist, also with the same index.
         """
-        key = name_or_id.lower()
+        key = go_lower(name_or_id)
         missing = Watch(self._watches, (("node", key), NODES))
         if key not in self._tables().nodes:
             key = yield from self._with_id_prefix(key)
@@ -155,7 +156,7 @@ class CatalogQueries:
 
     def node_row(self, name: str) -> Node | None:
         """Returns a node, without the index and the watch that `node` adds."""
-        return self._tables().nodes.get(name.lower())
+        return self._tables().nodes.get(go_lower(name))
 
     def instance(self, node: str, service_id: str) -> NodeService | None:
         """A service of a node; both names in any case of letters, as writes find them."""
@@ -167,12 +168,12 @@ class CatalogQueries:
 
     def has_service(self, name: str) -> bool:
         """Whether a service has instances, in any case of letters."""
-        return bool(self._tables().service_names.get(name.lower()))
+        return bool(self._tables().service_names.get(go_lower(name)))
 
     def spelled(self, service: str) -> str:
         """A service's name as its first instance has it: queries find it in any case of letters."""
         t = self._tables()
-        for node, service_id in t.service_names.get(service.lower(), ()):
+        for node, service_id in t.service_names.get(go_lower(service), ()):
             return t.services[node][service_id].service
         return service
 
@@ -241,7 +242,7 @@ class CatalogQueries:
             return [service_node(node, service) for service in found]
 
         t = self._tables()
-        tags, rows_of = frozenset(map(str.lower, tags)), t.node_views.moment().get
+        tags, rows_of = frozenset(map(go_lower, tags)), t.node_views.moment().get
         if address and not name:
             tags, node_meta = frozenset(), None
             index, watch = self._seen((NODES, SERVICES), NODES, SERVICES)
@@ -269,7 +270,7 @@ class CatalogQueries:
         """
 
         t = self._tables()
-        tags, rows_of = frozenset(map(str.lower, tags)), t.node_views.moment().get
+        tags, rows_of = frozenset(map(go_lower, tags)), t.node_views.moment().get
         groups, names = self._lookup.instances(t, name, connect, readable, tags)
         index, watch = self._lookup.seen(name, names, connect, checks=True)
         rows = yield from by_node(groups, rows_of, instances_of)
@@ -325,8 +326,8 @@ class CatalogQueries:
 
     def node_checks(self, node: str, *, readable: bool = True) -> Steps[Answer[list[HealthCheck]]]:
         """The checks of a node and of its services; if they are not `readable`, only their index."""
-        index, watch = self._seen((CHECKS,), ("node-checks", node.lower()))
-        checks = self._tables().checks.get(node.lower(), {}) if readable else {}
+        index, watch = self._seen((CHECKS,), ("node-checks", go_lower(node)))
+        checks = self._tables().checks.get(go_lower(node), {}) if readable else {}
         return Answer(index, (yield from in_order(checks)), watch)
 
     def nodes_with_check(self, check_id: str) -> Steps[list[str]]:
@@ -340,14 +341,14 @@ class CatalogQueries:
     ) -> Steps[Answer[list[HealthCheck]]]:
         """The checks of all instances of a service; if they are not `readable`, only their index."""
         t = self._tables()
-        index, watch = self._seen((CHECKS,), ("check-service", name.lower()))
+        index, watch = self._seen((CHECKS,), ("check-service", go_lower(name)))
         if node_meta:
             index = t.index.get(service_index(name)) or self._index_of(NODES, SERVICES, CHECKS)
-            watch = Watch(self._watches, (("check-service", name.lower()), NODES))
+            watch = Watch(self._watches, (("check-service", go_lower(name)), NODES))
         if not readable:
             return Answer(index, [], watch)
         rows_of = t.node_views.moment().get
-        keys = yield from ordered(untracked(list(t.check_services.get(name.lower(), ()))))
+        keys = yield from ordered(untracked(list(t.check_services.get(go_lower(name), ()))))
         rows: list[HealthCheck] = untracked([])
         for count, (node_key, at) in enumerate(keys, start=1):
             node, _, checks, _ = present(rows_of(node_key))
@@ -389,7 +390,7 @@ class CatalogQueries:
             keys = untracked(list(t.node_keys))
             index, watch = self._seen(tables, *tables)
         else:
-            key = name.lower()
+            key = go_lower(name)
             keys = [key] if key in t.nodes else []
             watched = (("node", key), ("node-services", key), ("node-checks", key))
             index, watch = self._seen(tables, *watched)

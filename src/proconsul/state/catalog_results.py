@@ -20,6 +20,7 @@ from proconsul.domain.catalog import (
     Weights,
 )
 from proconsul.state.tables import InstanceKey, NodeRows
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import (
     ROWS_PER_STEP,
     SORTED_AT_ONCE,
@@ -51,7 +52,7 @@ def with_tags(
     """Returns the rows that have all `wanted` tags, which are in lower case."""
     return chosen_by_cost(
         rows,
-        lambda row: wanted.issubset(map(str.lower, tags_of(row) or ())),
+        lambda row: wanted.issubset(map(go_lower, tags_of(row) or ())),
         lambda row: tags_cost(tags_of(row)),
     )
 
@@ -109,7 +110,7 @@ def instances_of(rows: NodeRows, keys: list[str]) -> Steps[list[CheckServiceNode
     if missing:
         by_service: dict[str, list[HealthCheck]] = {"": []}
         for count, check in enumerate((yield from in_order(checks)), start=1):
-            by_service.setdefault(check.service_id.lower(), []).append(check)
+            by_service.setdefault(go_lower(check.service_id), []).append(check)
             if count % ROWS_PER_STEP == 0:
                 yield
         for count, (key, service) in enumerate(missing.items(), start=1):

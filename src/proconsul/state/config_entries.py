@@ -23,6 +23,7 @@ from proconsul.state.errors import StateError
 from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, entry_key
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, chosen, ordered
 from proconsul.wire import msgpack
@@ -158,9 +159,9 @@ class ConfigEntryQueries:
         callers: dict[str, list[str]] = {}
         for name in list(self._tables().config_references):
             keys = self._tables().config_references.get(name, ())
-            callers.setdefault(name.lower(), []).extend(caller for _, caller in keys)
+            callers.setdefault(go_lower(name), []).extend(caller for _, caller in keys)
             yield
-        found = [service.lower()]
+        found = [go_lower(service)]
         seen = set(found)
         for name in found:  # it grows meanwhile
             new = sorted(set(callers.get(name, ())) - seen)

@@ -10,6 +10,7 @@ from proconsul.domain.coordinate import Coordinate, NodeCoordinate
 from proconsul.state.tables import COORDINATES, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, ordered
 
 
@@ -26,7 +27,7 @@ def is_valid(coordinate: Coordinate | None) -> bool:
 def batch_update(tx: Transaction, updates: list[NodeCoordinate]) -> None:
     """Store a batch; invalid coordinates and unknown nodes are left out, without error."""
     for update in updates:
-        if update.node.lower() in tx.t.nodes:
+        if go_lower(update.node) in tx.t.nodes:
             insert(tx, update)
     tx.bump(COORDINATES)
 
@@ -35,7 +36,7 @@ def insert(tx: Transaction, update: NodeCoordinate) -> None:
     """Put a row if it is valid; the caller sets the table's index."""
     if not is_valid(update.coord):
         return
-    node = update.node.lower()
+    node = go_lower(update.node)
     tx.put(tx.group(tx.t.coordinates, node), update.segment, update)
     tx.touch(COORDINATES, ("coordinate", node))
 
@@ -56,17 +57,17 @@ class CoordinateQueries:
         found = (
             list(chain.from_iterable(map(dict.values, t.coordinates.values()))) if readable else []
         )
-        rows = yield from ordered(found, key=lambda row: (row.node.lower(), row.segment))
+        rows = yield from ordered(found, key=lambda row: (go_lower(row.node), row.segment))
         return Answer(index, rows, watch)
 
     def set_of(self, node: str) -> dict[str, Coordinate]:
         """A node's coordinates by segment."""
-        rows = self._tables().coordinates.get(node.lower(), {})
+        rows = self._tables().coordinates.get(go_lower(node), {})
         return {segment: row.coord for segment, row in rows.items() if row.coord is not None}
 
     def of_node(self, node: str) -> Answer[list[NodeCoordinate]]:
         """A node's coordinates, one for each segment."""
-        t, key = self._tables(), node.lower()
+        t, key = self._tables(), go_lower(node)
         found = t.coordinates.get(key, {})
         watch = Watch(self._watches, (("coordinate", key),))
         rows = [found[segment] for segment in sorted(found)]

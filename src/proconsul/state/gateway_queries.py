@@ -18,6 +18,7 @@ from proconsul.state.catalog_queries import CatalogQueries
 from proconsul.state.config_entries import ConfigEntryQueries
 from proconsul.state.tables import GATEWAY_SERVICES, Tables
 from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, chosen, ordered
 
 
@@ -41,7 +42,7 @@ class GatewayQueries:
         t = self._tables()
         index, watch = 1, Watch(self._watches, (GATEWAY_SERVICES,))
         names: dict[str, None] = {}
-        for key in sorted(t.gateway_names.get(service.lower(), ())):
+        for key in sorted(t.gateway_names.get(go_lower(service), ())):
             row = t.gateway_services[key]
             if row.gateway_kind == INGRESS_GATEWAY:
                 index = max(index, row.modify_index)
@@ -58,7 +59,7 @@ class GatewayQueries:
 
     def services_of(self, gateway: str) -> Steps[Answer[list[GatewayService]]]:
         """Returns the services behind a gateway. A wildcard means all that have the listener's protocol."""
-        t, name = self._tables(), gateway.lower()
+        t, name = self._tables(), go_lower(gateway)
         index = max(t.max_index(GATEWAY_SERVICES), 1)
         watch = Watch(self._watches, (GATEWAY_SERVICES,))
         entries = self._protocol(name)  # all entries have the same index and watch

@@ -18,6 +18,7 @@ from proconsul.domain.config_entries.kinds import (
 from proconsul.domain.gateways import GatewayService, services_behind
 from proconsul.state.tables import GATEWAY_SERVICES, InstanceKey
 from proconsul.state.transaction import Transaction
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, ordered
 
 _KINDS = (INGRESS_GATEWAY, TERMINATING_GATEWAY)
@@ -38,7 +39,11 @@ def entry_written(
     for row in services_behind(entry):
         if row.service.name == WILDCARD:
             for name in (yield from ordered(list((yield from _typical_names(tx))))):
-                if (row.gateway.name.lower(), name.lower(), row.port) not in tx.t.gateway_services:
+                if (
+                    go_lower(row.gateway.name),
+                    go_lower(name),
+                    row.port,
+                ) not in tx.t.gateway_services:
                     _put(tx, _from_wildcard(row, name), index)
                 if tx.is_due(_ROW_EFFORT):
                     yield
@@ -73,7 +78,7 @@ def service_written(tx: Transaction, service: NodeService) -> Steps[None]:
 
 def service_vanished(tx: Transaction, name: str) -> Steps[None]:
     """Must be called when a service has lost its last instance. Wildcards no longer lead there."""
-    for key in sorted(tx.t.gateway_names.get(name.lower(), ())):
+    for key in sorted(tx.t.gateway_names.get(go_lower(name), ())):
         if tx.t.gateway_services[key].from_wildcard:
             _remove(tx, key)
             _changed(tx, tx.index)
@@ -105,7 +110,7 @@ def _from_wildcard(row: GatewayService, name: str) -> GatewayService:
 
 def _put(tx: Transaction, row: GatewayService, index: int) -> bool:
     """Inserts or replaces a row. Returns False if nothing changes."""
-    key = (row.gateway.name.lower(), row.service.name.lower(), row.port)
+    key = (go_lower(row.gateway.name), go_lower(row.service.name), row.port)
     existing = tx.t.gateway_services.get(key)
     if existing is not None and existing.is_same(row):
         return False
@@ -116,7 +121,7 @@ def _put(tx: Transaction, row: GatewayService, index: int) -> bool:
 
 
 def _drop(tx: Transaction, gateway: str) -> Steps[None]:
-    name = gateway.lower()
+    name = go_lower(gateway)
     for key in (yield from tx.chosen(tx.t.gateway_services, lambda key: key[0] == name)):
         _remove(tx, key)
         if tx.is_due():

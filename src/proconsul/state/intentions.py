@@ -17,6 +17,7 @@ from proconsul.state.table import INTENTIONS
 from proconsul.state.tables import INTENTION_ENTRIES, Tables, entry_key
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, chosen
 
 T = TypeVar("T")
@@ -32,7 +33,7 @@ def apply(tx: Transaction, body: bytes) -> None:
         case ixn.CREATE | ixn.UPDATE:
             _set(tx, intention, unknown.get(b"Intention"))
         case ixn.DELETE:
-            INTENTIONS.delete(tx, intention.id.lower())
+            INTENTIONS.delete(tx, go_lower(intention.id))
         case other:
             raise StateError(f"Invalid Intention operation '{other}'")
 
@@ -121,7 +122,7 @@ class IntentionQueries:
         """Returns the source of an entry with the same sides as `pair`."""
         entry = self.entry(pair.destination_name) or ServiceIntentionsConfigEntry()
         for source in entry.sources or ():
-            if source.name.lower() == pair.source_name.lower():
+            if go_lower(source.name) == go_lower(pair.source_name):
                 intention = intention_of(entry, source)
                 return intention if intention.sides == pair.sides else None
         return None
@@ -131,11 +132,11 @@ class IntentionQueries:
         if (answer := self.get(intention_id)).value is not None:
             return answer
         index, ranked, watch = yield from self.all()
-        return Answer(index, ranked.by_id.get(intention_id.lower()), watch)
+        return Answer(index, ranked.by_id.get(go_lower(intention_id)), watch)
 
     def get(self, intention_id: str) -> Answer[Intention | None]:
         """Returns one row by its ID. The case of letters does not matter."""
-        return self._answer(INTENTIONS.rows(self._tables()).get(intention_id.lower()))
+        return self._answer(INTENTIONS.rows(self._tables()).get(go_lower(intention_id)))
 
     def _answer(self, value: T) -> Answer[T]:
         index = max(self._tables().max_index(*_INDEXES), 1)

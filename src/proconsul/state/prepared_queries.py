@@ -23,6 +23,7 @@ from proconsul.state.table import QUERIES
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
 
 T = TypeVar("T")
@@ -43,7 +44,7 @@ def apply(tx: Transaction, body: bytes) -> Steps[None]:
             yield from _check(tx.t, query)
             QUERIES.put(tx, query, unknown.get(b"Query"))
         case q.DELETE:
-            QUERIES.delete(tx, query.id.lower())
+            QUERIES.delete(tx, go_lower(query.id))
         case other:
             raise StateError(f"Invalid PreparedQuery operation '{other}'")
 
@@ -52,9 +53,9 @@ def _check(tables: Tables, query: PreparedQuery) -> Steps[None]:
     """Refuses what Consul's servers refuse. Templates that only we cannot render are stored nevertheless."""
     if not query.id:
         raise StateError("Missing Query ID")
-    own, name, rows = query.id.lower(), query.name.lower(), QUERIES.rows(tables)
+    own, name, rows = go_lower(query.id), go_lower(query.name), QUERIES.rows(tables)
     named = QUERIES.named(tables, name)
-    if named is not None and named.id.lower() != own:
+    if named is not None and go_lower(named.id) != own:
         raise StateError(f"name '{query.name}' aliases an existing query name")
     is_catch_all = query.is_template and not name
     if is_catch_all and any(
@@ -122,7 +123,7 @@ class PreparedQueries:
         """Returns one query. Raises `QueryError` if `query_id` does not look like an ID."""
         if problem := id_problem(query_id, "failed prepared query lookup"):
             raise QueryError(problem)
-        return self._answer(QUERIES.rows(self._tables()).get(query_id.lower()))
+        return self._answer(QUERIES.rows(self._tables()).get(go_lower(query_id)))
 
     def all(self) -> Steps[Answer[list[PreparedQuery]]]:
         """Returns all queries, sorted by ID."""
@@ -142,7 +143,7 @@ class PreparedQueries:
         if not id_or_name:
             raise QueryError("Missing Query ID")
         index = yield from self._current()
-        name = id_or_name.lower()
+        name = go_lower(id_or_name)
         if is_uuid(id_or_name) and (found := index.ids.get(name)) is not None:
             if found.query.is_template:
                 raise QueryError(_BY_ID)
@@ -160,7 +161,7 @@ class PreparedQueries:
 
     def unnamed_bytes(self, *, without: str) -> Steps[Counter[str]]:
         """Returns the bytes of the queries that need no rights, by session. `without` is an ID to skip."""
-        index, found, without = (yield from self._current()), Counter[str](), without.lower()
+        index, found, without = (yield from self._current()), Counter[str](), go_lower(without)
         for count, (key, kept) in enumerate(index.ids.items(), start=1):
             if kept.query.acl_prefix is None and key != without:
                 if not kept.counted_bytes:
@@ -181,9 +182,9 @@ class PreparedQueries:
             kept = known.get(key)
             kept = ids[key] = kept if kept is not None and kept.query is query else _Kept(query)
             if query.name:
-                names[query.name.lower()] = kept
+                names[go_lower(query.name)] = kept
             if query.is_template:
-                prefixes[query.name.lower()] = kept
+                prefixes[go_lower(query.name)] = kept
             if count % ROWS_PER_STEP == 0:
                 yield
         lengths = sorted({len(prefix) for prefix in prefixes}, reverse=True)

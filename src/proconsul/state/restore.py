@@ -41,6 +41,7 @@ from proconsul.state.tables import (
 )
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
 STEP_RECORDS = 1024
@@ -212,7 +213,7 @@ def _federation(tx: Transaction, request: FederationStateRequest) -> None:
 
 
 def _index(tx: Transaction, entry: IndexEntry) -> None:
-    tx.bump(entry.key, entry.value)
+    tx.bump(go_lower(entry.key), entry.value)
 
 
 _ROWS: dict[MessageType, tuple[type, Callable[[Transaction, Any], None]]] = {

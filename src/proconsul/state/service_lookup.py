@@ -17,6 +17,7 @@ from proconsul.state.tables import (
     Tables,
 )
 from proconsul.state.watch import Watch, WatchRegistry
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import ROWS_PER_STEP
 from proconsul.util.untracked import untracked
 
@@ -61,17 +62,17 @@ class ServiceLookup:
 
         With `tags`, instances without them may be left out.
         """
-        groups = [(t.connect_names if connect else t.service_names).get(name.lower())]
+        groups = [(t.connect_names if connect else t.service_names).get(go_lower(name))]
         if connect:  # terminating gateways answer for services without proxies
             groups += [
                 t.service_names.get(at[0])
-                for at in sorted(t.gateway_names.get(name.lower(), ()))
+                for at in sorted(t.gateway_names.get(go_lower(name), ()))
                 if t.gateway_services[at].gateway_kind == TERMINATING_GATEWAY
             ]
         found = [group for group in groups if group]
         names = {service: None for group in found for service in self._spellings(t, group)}
         if tags and not connect:  # anybody may ask for one tag after the other
-            lower, some = name.lower(), islice(tags, ROWS_PER_STEP)
+            lower, some = go_lower(name), islice(tags, ROWS_PER_STEP)
             tagged = (t.service_tags.get((lower, tag), {}) for tag in some)
             fewest, with_many = min(tagged, key=len), t.service_tags.get((lower, None))
             found = [fewest | with_many if with_many else fewest]
@@ -95,10 +96,10 @@ class ServiceLookup:
         def index_now() -> int:
             return self._service_index(self._tables(), name, names, connect, checks=checks)
 
-        own: list[Hashable] = [("connect" if connect else "service", name.lower())]
+        own: list[Hashable] = [("connect" if connect else "service", go_lower(name))]
         if connect:
             own.append(GATEWAY_SERVICES)
-        keys = (*own, *(("service", other.lower()) for other in names))
+        keys = (*own, *(("service", go_lower(other)) for other in names))
         is_known = bool(names) and not connect
         return index_now(), Watch(self._watches, keys, index_now if is_known else None)
 
@@ -113,7 +114,7 @@ class ServiceLookup:
         tables = (NODES, SERVICES, CHECKS) if checks else (NODES, SERVICES)
         least = 1
         if connect:
-            behind = (t.gateway_services[at] for at in t.gateway_names.get(name.lower(), ()))
+            behind = (t.gateway_services[at] for at in t.gateway_names.get(go_lower(name), ()))
             least = max((row.modify_index for row in behind), default=1)
         if not names and EXTINCTION in t.index:
             return max(t.index[EXTINCTION], least)

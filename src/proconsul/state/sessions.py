@@ -18,6 +18,7 @@ from proconsul.state.table import QUERIES
 from proconsul.state.tables import SESSIONS, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, ordered
 from proconsul.util.untracked import untracked
 
@@ -29,12 +30,12 @@ def create(tx: Transaction, session: Session) -> str:
     behavior = session.behavior or BEHAVIOR_RELEASE
     if behavior not in {BEHAVIOR_RELEASE, BEHAVIOR_DELETE}:
         raise StateError(f"Invalid session behavior: {behavior}")
-    node = session.node.lower()
+    node = go_lower(session.node)
     if node not in tx.t.nodes:
         raise StateError(MISSING_NODE)
     checks = tx.t.checks.get(node, {})
     for check_id in session.check_ids():
-        check = checks.get(check_id.lower())
+        check = checks.get(go_lower(check_id))
         if check is None:
             raise StateError(f"Missing check '{check_id}' registration")
         if check.status == CRITICAL:
@@ -49,20 +50,20 @@ def insert(tx: Transaction, session: Session) -> None:
     existing = tx.t.sessions.get(session.id)
     if existing is not None:
         _remove(tx, existing)
-    node = session.node.lower()
+    node = go_lower(session.node)
     tx.put(tx.t.sessions, session.id, session)
     tx.put(tx.group(tx.t.node_sessions, node), session.id, session)
     for check_id in session.check_ids():
-        tx.put(tx.group(tx.t.check_sessions, (node, check_id.lower())), session.id, None)
+        tx.put(tx.group(tx.t.check_sessions, (node, go_lower(check_id))), session.id, None)
     tx.touch(SESSIONS, ("session", session.id), ("node-sessions", node))
 
 
 def _remove(tx: Transaction, session: Session) -> None:
-    node = session.node.lower()
+    node = go_lower(session.node)
     tx.remove(tx.t.sessions, session.id)
     tx.ungroup(tx.t.node_sessions, node, session.id)
     for check_id in session.check_ids():
-        tx.ungroup(tx.t.check_sessions, (node, check_id.lower()), session.id)
+        tx.ungroup(tx.t.check_sessions, (node, go_lower(check_id)), session.id)
     tx.touch(SESSIONS, ("session", session.id), ("node-sessions", node))
 
 
@@ -106,7 +107,7 @@ def delete_of_node(tx: Transaction, node: str) -> Steps[None]:
 
 def delete_of_check(tx: Transaction, node: str, check_id: str) -> Steps[None]:
     """Remove the sessions of a node (lower case) that depend on a check."""
-    return destroy(tx, tx.t.check_sessions.get((node, check_id.lower()), ()))
+    return destroy(tx, tx.t.check_sessions.get((node, go_lower(check_id)), ()))
 
 
 def _of_node(t: Tables, node: str) -> list[Session]:
@@ -137,7 +138,7 @@ class SessionQueries:
 
     def of_node(self, node: str, *, readable: bool = True) -> Steps[Answer[list[Session]]]:
         """Those of one node, by ID; if they are not `readable`, only their index."""
-        t, key = self._tables(), node.lower()
+        t, key = self._tables(), go_lower(node)
         index = max(t.max_index(SESSIONS), 1)
         watch = Watch(self._watches, (("node-sessions", key),))
         found = _of_node(t, key) if readable else []

@@ -34,6 +34,7 @@ from proconsul.domain.unknown_fields import Unknown, decode_whole_record, encode
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
 Row = TypeVar(
@@ -111,45 +112,45 @@ TOKENS = Table(
     "token",
     "acl-tokens",
     key=lambda token: token.secret_id,
-    name=lambda token: token.accessor_id.lower(),
+    name=lambda token: go_lower(token.accessor_id),
 )
 POLICIES = Table(
     MessageType.ACL_POLICY_SET,
     ACLPolicy,
     "policy",
     "acl-policies",
-    key=lambda policy: policy.id.lower(),
-    name=lambda policy: policy.name.lower(),
+    key=lambda policy: go_lower(policy.id),
+    name=lambda policy: go_lower(policy.name),
 )
 ROLES = Table(
     MessageType.ACL_ROLE_SET,
     ACLRole,
     "role",
     "acl-roles",
-    key=lambda role: role.id.lower(),
-    name=lambda role: role.name.lower(),
+    key=lambda role: go_lower(role.id),
+    name=lambda role: go_lower(role.name),
 )
 BINDING_RULES = Table(
     MessageType.ACL_BINDING_RULE_SET,
     ACLBindingRule,
     "binding rule",
     "acl-binding-rules",
-    key=lambda rule: rule.id.lower(),
+    key=lambda rule: go_lower(rule.id),
 )
 AUTH_METHODS = Table(
     MessageType.ACL_AUTH_METHOD_SET,
     ACLAuthMethod,
     "auth method",
     "acl-auth-methods",
-    key=lambda method: method.name.lower(),
-    name=lambda method: method.name.lower(),
+    key=lambda method: go_lower(method.name),
+    name=lambda method: go_lower(method.name),
 )
 INTENTIONS = Table(
     MessageType.INTENTION,
     Intention,
     "intention",
     "connect-intentions",
-    key=lambda intention: intention.id.lower(),
+    key=lambda intention: go_lower(intention.id),
     name=lambda intention: "\0".join(intention.sides) if all(intention.sides) else "",
 )
 QUERIES = Table(
@@ -157,8 +158,8 @@ QUERIES = Table(
     PreparedQuery,
     "prepared query",
     "prepared-queries",
-    key=lambda query: query.id.lower(),
-    name=lambda query: query.name.lower(),
+    key=lambda query: go_lower(query.id),
+    name=lambda query: go_lower(query.name),
 )
 
 TABLES: dict[MessageType, Table[Any]] = {

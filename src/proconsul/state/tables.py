@@ -23,6 +23,7 @@ from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
 from proconsul.state.frozen import Views
 from proconsul.state.sorted_rows import SortedRows
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
 NODES = "nodes"
@@ -67,7 +68,7 @@ def successor(number: int) -> int:
 
 def entry_key(kind: str, name: str) -> tuple[str, str]:
     """The key of a config entry: its name is the same one in any case of letters."""
-    return kind, name.lower()
+    return kind, go_lower(name)
 
 
 class Tables:

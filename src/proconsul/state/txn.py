@@ -27,6 +27,7 @@ from proconsul.state import catalog, intentions, kv, sessions
 from proconsul.state.errors import StateError
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.transaction import Transaction
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, mapped
 
 _OPERATION_EFFORT = 8
@@ -75,7 +76,7 @@ def apply(tx: Transaction, ops: list[TxnOp]) -> Steps[Outcome]:
     """Apply to `tx`, which the caller must roll back if there are errors."""
     results: Results = []
     errors: list[TxnError] = []
-    tx.service_ids = [op.service.service.id.lower() for op in ops if op.service is not None]
+    tx.service_ids = [go_lower(op.service.service.id) for op in ops if op.service is not None]
     for at, op in enumerate(ops):
         try:
             results += yield from _dispatch(tx, op)
@@ -182,8 +183,8 @@ def _node(tx: Transaction, op: TxnNodeOp) -> Steps[Results]:
 
     def current() -> Node | None:
         if wanted.id:
-            return tx.t.nodes.get(tx.t.node_ids.get(wanted.id.lower(), ""))
-        return tx.t.nodes.get(wanted.node.lower())
+            return tx.t.nodes.get(tx.t.node_ids.get(go_lower(wanted.id), ""))
+        return tx.t.nodes.get(go_lower(wanted.node))
 
     match op.verb:
         case "get":
@@ -192,7 +193,7 @@ def _node(tx: Transaction, op: TxnNodeOp) -> Steps[Results]:
         case "set":
             yield from catalog.ensure_node(tx, wanted)
         case "cas":
-            existing = tx.t.nodes.get(wanted.node.lower())
+            existing = tx.t.nodes.get(go_lower(wanted.node))
             _cas(
                 existing.modify_index if existing else None,
                 wanted.modify_index,
@@ -203,7 +204,7 @@ def _node(tx: Transaction, op: TxnNodeOp) -> Steps[Results]:
             yield from catalog.delete_node(tx, wanted.node)
             return []
         case "delete-cas":
-            existing = tx.t.nodes.get(wanted.node.lower())
+            existing = tx.t.nodes.get(go_lower(wanted.node))
             if existing is None or existing.modify_index != wanted.modify_index:
                 raise StateError(f'failed to delete node "{wanted.node}", index is stale')
             yield from catalog.delete_node(tx, wanted.node)

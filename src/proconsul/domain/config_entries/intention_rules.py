@@ -18,6 +18,7 @@ from proconsul.domain.intention_permissions import (
     IntentionPermission,
 )
 from proconsul.domain.regexps.regexps import PROGRAM_MAX, RegexpError, regexp_in_steps
+from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
 
 PERMISSIONS_MAX = 100
@@ -44,9 +45,9 @@ def intention_problems(entry: c.ServiceIntentionsConfigEntry) -> Iterator[str | 
     for at, source in enumerate(entry.sources or ()):
         where = f"Sources[{at}]"
         yield from _source_problems(where, source)
-        if source.name.lower() in seen:
+        if go_lower(source.name) in seen:
             yield f"{where} defines {quote(source.name)} more than once"
-        seen.add(source.name.lower())
+        seen.add(go_lower(source.name))
         if source.permissions and entry.name == c.WILDCARD:
             yield f"{where}.Permissions cannot be specified on intentions with wildcarded destinations"
         for number, permission in enumerate(source.permissions or ()):

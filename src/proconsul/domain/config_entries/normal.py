@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.intention_permissions import SOURCE_CONSUL, IntentionPermission, precedence_of
+from proconsul.util.gocase import go_lower
 
 _WEIGHT_HUGE = 1e30
 
@@ -18,7 +19,7 @@ def normalize(entry: c.ConfigEntry) -> c.ConfigEntry:
     kind = c.kind_of(entry)
     match entry:
         case c.ServiceConfigEntry():
-            return replace(entry, kind=kind, protocol=entry.protocol.lower())
+            return replace(entry, kind=kind, protocol=go_lower(entry.protocol))
         case c.ProxyConfigEntry():
             return replace(entry, kind=kind, name=c.PROXY_CONFIG_GLOBAL)
         case c.ServiceRouterConfigEntry():
@@ -29,7 +30,7 @@ def normalize(entry: c.ConfigEntry) -> c.ConfigEntry:
             return replace(entry, kind=kind, splits=splits if entry.splits else entry.splits)
         case c.IngressGatewayConfigEntry():
             listeners = [
-                replace(listener, protocol=(listener.protocol or "tcp").lower())
+                replace(listener, protocol=go_lower(listener.protocol or "tcp"))
                 for listener in entry.listeners or ()
             ]
             return replace(

@@ -24,6 +24,7 @@ from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
 from proconsul.state.coordinates import is_valid
 from proconsul.state.watch import Answer
 from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, chosen
 
 log = logging.getLogger("proconsul.coordinate")
@@ -54,7 +55,7 @@ class Coordinates:
             raise RequestError("incompatible coordinate")
         if not call.authorizer.node_write(request.node):
             raise PermissionDeniedError
-        key = (request.node.lower(), request.segment)
+        key = (go_lower(request.node), request.segment)
         if request.segment:
             self._check_segment(*key)
         room = COORDINATE_BATCH * COORDINATE_BATCHES_MAX

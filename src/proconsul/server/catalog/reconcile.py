@@ -25,6 +25,7 @@ from proconsul.domain.catalog import (
     RegisterRequest,
     Weights,
 )
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, chosen, ordered
 
 if TYPE_CHECKING:
@@ -48,7 +49,7 @@ def servers_of(members: Iterable[Member]) -> Steps[list[tuple[Member, ServerMeta
     living = yield from chosen(servers, lambda member: member.status is MemberStatus.ALIVE)
     for member in gone + living:
         if (server := server_of(member)) is not None:
-            key = server.id.lower() or server.name
+            key = go_lower(server.id) or server.name
             before = found.pop(key, (member, server))
             is_copy = before[0].status is MemberStatus.ALIVE and before[0].address != member.address
             found[key] = before if is_copy else (member, server)
@@ -58,7 +59,7 @@ def servers_of(members: Iterable[Member]) -> Steps[list[tuple[Member, ServerMeta
 
 def live_owner(node_id: str, members: Iterable[Member]) -> Steps[Member | None]:
     """Returns the member that is alive and has this ID."""
-    wanted = node_id.lower()
+    wanted = go_lower(node_id)
     owners = yield from chosen(
         members,
         lambda member: (
@@ -77,19 +78,19 @@ class Spellings:
 
     def add(self, name: str) -> None:
         """Notes the name of a member."""
-        if (lower := name.lower()) != name:
+        if (lower := go_lower(name)) != name:
             self._names.setdefault(lower, set()).add(name)
 
     def discard(self, name: str) -> None:
         """Forgets the name of a member that was reaped."""
-        names = self._names.get(name.lower(), set())
+        names = self._names.get(go_lower(name), set())
         names.discard(name)
         if not names:
-            self._names.pop(name.lower(), None)
+            self._names.pop(go_lower(name), None)
 
     def of(self, name: str) -> list[str]:
         """Returns the name in lower case, and all its other spellings that were added."""
-        return [name.lower(), *self._names.get(name.lower(), ())]
+        return [go_lower(name), *self._names.get(go_lower(name), ())]
 
 
 def is_renamed(name: str, members: Iterable[Member]) -> Steps[bool]:
@@ -97,8 +98,8 @@ def is_renamed(name: str, members: Iterable[Member]) -> Steps[bool]:
 
     This happens if a machine changes only the case of its name, which the catalog ignores.
     """
-    lower = name.lower()
-    namesakes = yield from chosen(members, lambda other: other.name.lower() == lower)
+    lower = go_lower(name)
+    namesakes = yield from chosen(members, lambda other: go_lower(other.name) == lower)
     return any(other.status is MemberStatus.ALIVE and other.name != name for other in namesakes)
 
 
@@ -111,12 +112,12 @@ def succeeded_names(members: Iterable[Member], store: Store) -> Steps[set[str]]:
     names: dict[str, list[str]] = {}
     for member in members:
         if member.status is MemberStatus.ALIVE and (node_id := member.tags.get("id", "")):
-            names.setdefault(node_id.lower(), []).append(member.name)
+            names.setdefault(go_lower(node_id), []).append(member.name)
         yield
     found: set[str] = set()
     for node_id, twins in (yield from chosen(names.items(), lambda item: len(item[1]) > 1)):
         owner = store.catalog.node_by_id(node_id).value
-        registered = [name for name in twins if owner and name.lower() == owner.node.lower()]
+        registered = [name for name in twins if owner and go_lower(name) == go_lower(owner.node)]
         if registered:
             found.update(name for name in twins if registered != [name])
         yield
@@ -264,7 +265,7 @@ def reaped_nodes(store: Store, is_member: Callable[[str], bool]) -> Steps[list[s
 def _is_another(node: Node, member: Member) -> bool:
     """Returns True if the node has another ID than the member."""
     node_id = member.tags.get("id", "")
-    return bool(node_id and node.id) and node.id.lower() != node_id.lower()
+    return bool(node_id and node.id) and go_lower(node.id) != go_lower(node_id)
 
 
 def _serf_status(store: Store, node: str) -> str:

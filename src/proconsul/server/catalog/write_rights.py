@@ -13,6 +13,7 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.server.acl.vetting import require
 from proconsul.server.reads import RequestError
 from proconsul.state.catalog_queries import CatalogQueries
+from proconsul.util.gocase import go_lower
 
 
 class CatalogWriter:
@@ -91,7 +92,7 @@ def vet_register(
         writer.vet_node(request.node, request.id)
     if request.service is not None:
         writer.vet_service(request.node, request.service)
-    vetted = {request.service.id.lower()} if request.service is not None else set()
+    vetted = {go_lower(request.service.id)} if request.service is not None else set()
     for check in request.checks or ():
         if check.node != request.node:
             raise RequestError(
@@ -101,7 +102,7 @@ def vet_register(
         writer.vet_check_id(check.node, check.check_id, check.service_id)
         if not check.service_id:
             require(writer.may_write_node(check.node))
-        elif (service_id := check.service_id.lower()) not in vetted:
+        elif (service_id := go_lower(check.service_id)) not in vetted:
             service = catalog.instance(check.node, check.service_id)
             if service is None:
                 unknown = f"Unknown service '{check.service_id}' for check '{check.check_id}'"

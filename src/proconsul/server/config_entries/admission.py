@@ -21,6 +21,7 @@ from proconsul.domain.discovery_chain.graph import (
 from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.server.acl.vetting import require
 from proconsul.state.store import Store
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
 OF_CHAINS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
@@ -42,7 +43,7 @@ def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = Fal
         return
 
     def lookup(kind: str, name: str) -> c.ConfigEntry | None:
-        if kind == entry.kind and name.lower() == entry.name.lower():
+        if kind == entry.kind and go_lower(name) == go_lower(entry.name):
             return None if deleted else entry
         return store.config_entries.find(kind, name)
 

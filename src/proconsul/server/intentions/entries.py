@@ -24,6 +24,7 @@ from proconsul.domain.intention_entries import source_of
 from proconsul.domain.messages import MessageType
 from proconsul.server.reads import RequestError
 from proconsul.state.store import Store
+from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps
 
@@ -114,8 +115,8 @@ async def change_source(
         raise PermissionDeniedError
     if entry.name != name:
         raise RequestError(f"spell the destination {go_quote(entry.name)}, as its entry does")
-    changed = intention.source_name.lower()
-    sources = [source for source in entry.sources or () if source.name.lower() != changed]
+    changed = go_lower(intention.source_name)
+    sources = [source for source in entry.sources or () if go_lower(source.name) != changed]
     sources += [] if delete else [source_of(intention)]
     entry = replace(entry, sources=sources, namespace=intention.destination_namespace)
     if problem := excess_in_entry(entry):

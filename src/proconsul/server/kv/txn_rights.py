@@ -15,6 +15,7 @@ from proconsul.server.catalog.write_rights import CatalogWriter
 from proconsul.server.reads import RequestError
 from proconsul.state import txn as state
 from proconsul.state.store import Store
+from proconsul.util.gocase import go_lower
 
 GET = "get"
 _CHECKS = frozenset({kv.KV_CHECK_SESSION, kv.KV_CHECK_INDEX})
@@ -64,7 +65,7 @@ class TxnRights:
 
     def _node(self, op: TxnNodeOp) -> bool:
         wanted = op.node
-        name, by_id = ("node", wanted.node.lower()), ("node id", wanted.id.lower())
+        name, by_id = ("node", go_lower(wanted.node)), ("node id", go_lower(wanted.id))
         if op.verb != GET:
             self._writer.vet_node(wanted.node, wanted.id)
             self._written |= {name, by_id}
@@ -77,7 +78,7 @@ class TxnRights:
         )
 
     def _service(self, op: TxnServiceOp) -> bool:
-        row = ("service", op.node.lower(), op.service.id.lower())
+        row = ("service", go_lower(op.node), go_lower(op.service.id))
         if op.verb != GET:
             self._writer.vet_service(op.node, op.service)
             self._written.add(row)
@@ -88,7 +89,7 @@ class TxnRights:
 
     def _check(self, op: TxnCheckOp) -> bool:
         check, authorizer = op.check, self._authorizer
-        row = ("check", check.node.lower(), check.check_id.lower())
+        row = ("check", go_lower(check.node), go_lower(check.check_id))
         stored = self._store.catalog.check(check.node, check.check_id)
         if op.verb == GET:
             seen = stored is not None and (

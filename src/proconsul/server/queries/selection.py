@@ -11,6 +11,7 @@ from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
 from proconsul.state.catalog_results import has_meta, tags_cost
 from proconsul.state.store import Store
 from proconsul.util.clock import Rng
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import (
     ROWS_PER_STEP,
     SORTED_AT_ONCE,
@@ -49,9 +50,9 @@ def selector_for(query: ServiceQuery) -> Steps[Selector]:
     required, excluded = set[str](), set[str]()
     for at, tag in enumerate(query.tags or (), 1):
         if tag.startswith("!"):
-            excluded.add(tag[1:].lower())
+            excluded.add(go_lower(tag[1:]))
         else:
-            required.add(tag.lower())
+            required.add(go_lower(tag))
         if not at % ROWS_PER_STEP:
             yield
     return Selector(query, required, excluded)
@@ -88,7 +89,7 @@ class Selector:
             fails = check.status == "critical" or (query.only_passing and check.status != "passing")
             if fails and check.check_id not in self._ignored:
                 return False
-        own = set(map(str.lower, row.service.tags or ())) if query.tags else set()
+        own = set(map(go_lower, row.service.tags or ())) if query.tags else set()
         return (
             has_meta(row.node.meta, query.node_meta)
             and has_meta(row.service.meta, query.service_meta)
