@@ -19,7 +19,6 @@ from proconsul.domain.messages import MessageType
 from proconsul.drivers.snapshot_archive import ArchiveError, read_archive, write_archive
 
 _ITEMS = 60_000
-"""Just below the limit for a list. A record may have four such lists."""
 _RESTORE_S_MAX = 180.0
 """The honest client must keep asking until the restore has ended, also with ten times the state."""
 _UNKNOWN_TYPE = b"\x7f\x80"

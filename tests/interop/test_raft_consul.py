@@ -118,6 +118,10 @@ class Recorder:
         self.commands.append(data)
         return None
 
+    def rebuild(self) -> Callable[[], None]:
+        self.commands = []
+        return lambda: None
+
     def snapshot(self) -> Iterator[bytes]:
         return iter([self.restored])
 

@@ -62,14 +62,14 @@ MUTATIONS = [
     Mutation(
         "a vote for a shorter log",
         follower, "_grant",
-        "(log.last_term, log.last_index) > (request.last_log_term, request.last_log_index)",
-        "log.last_term > request.last_log_term",
+        "state.vote_position > (request.last_log_term, request.last_log_index)",
+        "state.log.last_term > request.last_log_term",
     ),
     Mutation(
         "a vote for a longer log of an older term",
         follower, "_grant",
-        "(log.last_term, log.last_index) > (request.last_log_term, request.last_log_index)",
-        "log.last_index > request.last_log_index",
+        "state.vote_position > (request.last_log_term, request.last_log_index)",
+        "state.log.last_index > request.last_log_index",
         ("mute candidates", "burst", "isolate leader"),
     ),
     Mutation(
@@ -142,7 +142,8 @@ MUTATIONS = [
     ),
     Mutation(
         "a snapshot from outside that no quorum got stays for ever",
-        machine.Raft, "snapshot_wanted", "meta.term > log.snapshot_term", "False", _RESTORES,
+        follower, "_append", "state.abandon_snapshot(request.leader_commit)", "return False, False",
+        _RESTORES,
     ),
     Mutation(
         "a snapshot from outside before an entry of the term is committed",

@@ -7,7 +7,8 @@ needs no conversion. A field that may be nil in Go is `| None` here, because Con
 distinguishes nil from empty.
 
 Go's strings may contain any bytes. msgspec refuses messages with text that is not UTF-8. They take a slower
-way through `msgpack` with surrogate escapes, so that such keys are not lost.
+way through `msgpack` with surrogate escapes, so that such keys are not lost. So do messages with nil in a
+field that is not optional here, because Go reads nil as the zero value of any type.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from msgspec import UNSET, Raw, UnsetType
 from proconsul.util.errors import WireError
 from proconsul.util.naming import go_name
 from proconsul.util.steps import Steps, Tally, finished
-from proconsul.wire.msgpack import unpack, unpack_text
+from proconsul.wire.msgpack import unpack_large, unpack_text
 
 T = TypeVar("T")
 
@@ -86,6 +87,14 @@ def non_optional(type_: Any) -> Any:
     if get_origin(type_) in {UnionType, Union}:
         return next(arg for arg in get_args(type_) if arg not in {NoneType, UnsetType})
     return type_
+
+
+def zero_value(type_: Any) -> Any:
+    """Returns what Go's decoders make of null for a value of this type."""
+    origin, arguments = _parts(type_)
+    if origin is Annotated:
+        return zero_value(arguments[0])
+    return None if type_ is Any or origin in {UnionType, Union} else type_()
 
 
 def raw_bytes(data: bytes | memoryview | None) -> Raw:
@@ -188,6 +197,8 @@ def decode(data: bytes | memoryview | Raw, type_: type[T]) -> T:
     except UnicodeDecodeError:
         return _decode_escaped(memoryview(data), type_)
     except (msgspec.MsgspecError, RecursionError) as error:
+        if "got `null` - at" in str(error):
+            return _decode_escaped(memoryview(data), type_)
         raise WireError(f"{getattr(type_, '__name__', type_)}: {str(error)[:160]}") from error
     return result
 
@@ -195,11 +206,10 @@ def decode(data: bytes | memoryview | Raw, type_: type[T]) -> T:
 def _decode_escaped(data: bytes | memoryview, type_: type[T]) -> T:
     try:
         return msgspec.convert(unpack_text(data), type_)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except (msgspec.MsgspecError, WireError, ValueError, RecursionError):
         pass  # `convert` takes a tenth of the time, but cannot fill byte fields
     try:
-        tree = unpack(data, items_max=len(data))
-        return cast("T", _shape(tree, type_))
+        return cast("T", _shape(unpack_large(data), type_))
     except (ValueError, TypeError, RecursionError) as error:
         raise WireError(f"malformed msgpack: {str(error)[:120]}") from error
 
@@ -211,15 +221,17 @@ def _shape(tree: object, type_: Any) -> object:
     origin, arguments = _parts(type_)
     if origin in {UnionType, Union}:
         return None if tree is None else _shape(tree, non_optional(type_))
-    if origin is Annotated:
-        return msgspec.convert(tree, type_)
     if type_ is Raw:
         return Raw(msgpack.packb(tree, use_bin_type=False))
+    if tree is None:
+        return zero_value(type_)
+    if origin is Annotated:
+        return msgspec.convert(tree, type_)
     if origin is list and isinstance(tree, list):
         return [_shape(item, arguments[0]) for item in tree]
     if (origin is dict or type_ is Any) and isinstance(tree, dict):
-        item_type = arguments[1] if origin is dict else Any
-        return {_shape(key, str): _shape(item, item_type) for key, item in tree.items()}
+        key_type, item_type = arguments or (Any, Any)
+        return {_shape(key, key_type): _shape(item, item_type) for key, item in tree.items()}
     if type_ is Any and isinstance(tree, list):
         return [_shape(item, Any) for item in tree]
     if type_ is Any:

@@ -135,7 +135,7 @@ class ConnectProxyConfig(GoStruct, frozen=True, gc=False):
 
 
 class ServiceConnect(GoStruct, frozen=True, gc=False):
-    """`sidecar_service` is a definition that only agents use. The catalog stores it unchanged."""
+    """`sidecar_service` is a definition that only agents use. In the catalog it is a `SidecarDefinition`."""
 
     native: bool = False
     sidecar_service: dict[str, Any] | None = None
@@ -249,12 +249,12 @@ class HealthCheckDefinition(GoStruct, frozen=True, gc=False):
 
     http: str = ""
     tls_skip_verify: bool = False
-    header: dict[str, list[str]] | None = None
+    header: dict[str, list[str] | None] | None = None
     method: str = ""
     body: str = ""
     tcp: str = ""
     interval_ns: Int64 = 0
-    output_max_size: Int64 = 0
+    output_max_size: Uint64 = 0
     timeout_ns: Int64 = 0
     deregister_critical_service_after_ns: Int64 = 0
     script_args: list[str] | None = None

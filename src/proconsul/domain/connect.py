@@ -75,7 +75,7 @@ class CARequest(WriteRequest, frozen=True, gc=False):
 
     op: str = ""
     datacenter: str = ""
-    index: Int64 = 0
+    index: Uint64 = 0
     roots: list[CARoot] | None = None
     config: CAConfiguration | None = None
     provider_state: CAConsulProviderState | None = None

@@ -22,7 +22,7 @@ from proconsul.util.errors import WireError
 from proconsul.util.nesting import nesting_of
 from proconsul.util.steps import Steps, Tally
 from proconsul.util.untracked import untracked
-from proconsul.wire.msgpack import LENGTH_BYTES, size_of_first, unpack, unpack_large
+from proconsul.wire.msgpack import LENGTH_BYTES, size_of_first, unpack
 
 T = TypeVar("T")
 
@@ -78,8 +78,6 @@ class Limits(msgspec.Struct, frozen=True):
     """The fields whose texts have another limit, in bytes."""
     free_text_bytes_max: int
     """For texts in free-form data."""
-    allows_any_keys: bool = False
-    """True if maps may have keys other than texts. Long free-form maps never may, as hashes can collide."""
 
 
 REQUESTS = Limits(
@@ -246,13 +244,6 @@ class Reader:
         for run in self._runs(size, is_map=is_map):
             if run is not None:
                 items = self._piece(run, type_, field, depth)
-                if (
-                    type_ is Any
-                    and is_map
-                    and self._limits
-                    and set(map(type, items)) - {str, bytes}
-                ):
-                    raise WireError(f"{field}: the keys of a long map must be texts")
                 (found.update if is_map else found.extend)(items)
             elif is_map:
                 key = yield from self.value(keys[0], field, depth + 1)
@@ -294,7 +285,7 @@ class Reader:
     def _piece(self, data: bytes | memoryview, type_: Any, field: str, depth: int) -> Any:
         """Decodes a small value at level `depth`, and counts its items."""
         if limits := self._limits:
-            items = _checked_items(data, limits.levels_max - depth, any_keys=limits.allows_any_keys)
+            items = _checked_items(data, limits.levels_max - depth)
             self._tally.size += items * ITEM_BYTES
             if not (field in _LONG_LISTS and type_ == list[str]):
                 self._values += items
@@ -360,9 +351,9 @@ def _text(data: memoryview) -> Steps[str]:
     return "".join(parts)
 
 
-def _checked_items(data: bytes | memoryview, levels_max: int, *, any_keys: bool = False) -> int:
+def _checked_items(data: bytes | memoryview, levels_max: int) -> int:
     """Returns the items of a small value. Raises `WireError` if it has more than `levels_max` levels."""
-    nesting = nesting_of(unpack_large(data) if any_keys else unpack(data, items_max=len(data)))
+    nesting = nesting_of(unpack(data, items_max=len(data)))
     if nesting.levels > levels_max:
         raise WireError("value nested too deeply")
     return nesting.items

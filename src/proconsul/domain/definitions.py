@@ -10,8 +10,17 @@ import ipaddress
 
 from msgspec import field
 
-from proconsul.domain.base import GoStruct
-from proconsul.domain.catalog import CRITICAL, HEALTH_STATES, HealthCheck, NodeService
+from proconsul.domain.base import GoStruct, Int64
+from proconsul.domain.catalog import (
+    CRITICAL,
+    HEALTH_STATES,
+    ConnectProxyConfig,
+    HealthCheck,
+    NodeService,
+    ServiceAddress,
+    ServiceConnect,
+    Weights,
+)
 from proconsul.util.errors import ProconsulError
 
 
@@ -36,7 +45,7 @@ class CheckType(GoStruct, frozen=True, gc=False):
     method: str = ""
     body: str = ""
     tcp: str = ""
-    interval_ns: int = 0
+    interval_ns: Int64 = 0
     alias_node: str = ""
     alias_service: str = ""
     docker_container_id: str = ""
@@ -53,15 +62,15 @@ class CheckType(GoStruct, frozen=True, gc=False):
     h2ping: str = field(default="", name="H2PING")
     h2ping_use_tls: bool = field(default=True, name="H2PingUseTLS")
     os_service: str = field(default="", name="OSService")
-    failures_before_warning: int = 0
-    timeout_ns: int = 0
-    ttl_ns: int = 0
-    success_before_passing: int = 0
-    failures_before_critical: int = 0
+    failures_before_warning: Int64 = 0
+    timeout_ns: Int64 = 0
+    ttl_ns: Int64 = 0
+    success_before_passing: Int64 = 0
+    failures_before_critical: Int64 = 0
     proxy_http: str = ""
     proxy_grpc: str = ""
-    deregister_critical_service_after_ns: int = 0
-    output_max_size: int = 0
+    deregister_critical_service_after_ns: Int64 = 0
+    output_max_size: Int64 = 0
 
     @property
     def is_alias(self) -> bool:
@@ -138,6 +147,26 @@ class ServiceDefinition(GoStruct, frozen=True, gc=False):
     service: NodeService
     checks: tuple[CheckType, ...] = ()
     token: str = ""
+
+
+class SidecarDefinition(GoStruct, frozen=True, gc=False):
+    """The type with which Consul's servers decode `Connect.SidecarService` (`structs.ServiceDefinition`)."""
+
+    kind: str = ""
+    id: str = ""
+    name: str = ""
+    tags: list[str] | None = None
+    address: str = ""
+    tagged_addresses: dict[str, ServiceAddress] | None = None
+    meta: dict[str, str] | None = None
+    port: Int64 = 0
+    check: CheckType = CheckType()
+    checks: list[CheckType] | None = None
+    weights: Weights | None = None
+    token: str = ""
+    enable_tag_override: bool = False
+    proxy: ConnectProxyConfig | None = None
+    connect: ServiceConnect | None = None
 
 
 def is_any_address(text: str) -> bool:

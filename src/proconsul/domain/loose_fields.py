@@ -2,7 +2,7 @@
 
 A server that cannot read a command in the log stops, and stops again after every start. Endpoints check only
 the fields that they use, but often commit the whole request. So all such fields of a write are checked here,
-before an endpoint gets it.
+before an endpoint gets it, and again before a command is proposed.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from typing import Any, get_args
 import msgspec
 from msgspec import Raw
 
-from proconsul.domain.base import bytes_of, is_byte_field, is_nil
+from proconsul.domain.base import bytes_of, decode, encode, is_byte_field, is_nil
+from proconsul.domain.definitions import SidecarDefinition
 from proconsul.domain.validate import free_form_steps
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps
@@ -39,12 +40,16 @@ def check_loose_fields(struct: msgspec.Struct, path: str = "") -> Steps[None]:
                 yield
         elif value and (problem := (yield from free_form_steps(value, path + key))):
             raise WireError(problem)
+        elif name == "sidecar_service":
+            yield from check_loose_fields(decode(encode(value), SidecarDefinition), f"{path}{key}.")
 
 
 def _check_raw(name: str, value: Raw, path: str) -> None:
     if not is_byte_field(value):
         raise WireError(f"{path} must be bytes")
     if name not in _BYTES and not is_nil(value):
+        if not bytes_of(value):
+            raise WireError(f"{path} is empty, but must be a time")
         try:
             decode_time(bytes_of(value))
         except WireError as error:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
 from proconsul.cluster.rate import Signal
+from proconsul.domain.commands import check_command
 from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.drivers.raft.errors import ApplyTimeout
@@ -21,6 +22,7 @@ from proconsul.server.large_values import LargeValues
 from proconsul.server.under_way import AWAITED_ONLY_WITH_ACLS, WritesUnderWay, rows_of
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
+from proconsul.util.errors import WireError
 
 if TYPE_CHECKING:
     from proconsul.cluster.server_meta import ServerMeta
@@ -141,6 +143,10 @@ class ServerContext:
                 f"request of {len(data)} bytes is too large: one Raft entry can hold "
                 f"{COMMAND_BYTES_MAX} bytes"
             )
+        try:
+            check_command(type_, data[1:])
+        except WireError as error:
+            raise DomainError(f"invalid request, nothing was written: {error}") from error
         marks_rows = self.config.acl.enabled or type_ not in AWAITED_ONLY_WITH_ACLS
         rows = rows_of(type_, request, self.store) if marks_rows else None
         write = self._raft.apply(data, self._clock() + APPLY_S)

@@ -58,6 +58,10 @@ class RaftFsm:
         """Returns the state of this moment, in pieces."""
         return self._fsm.snapshot()
 
+    def rebuild(self) -> Callable[[], None]:
+        """Continues with an empty state. Returns a function that shows it to readers."""
+        return self._fsm.rebuild()
+
     def restore(self, reader: BinaryIO) -> Generator[None, None, Callable[[], Iterator[None]]]:
         """Reads a snapshot in steps. Returns a function that replaces the state by it."""
         size = reader.seek(0, os.SEEK_END)

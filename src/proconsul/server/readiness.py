@@ -54,13 +54,13 @@ class Readiness:
     def has_caught_up(self) -> bool:
         """Returns True if this state has once been as new as a leader's. Stale reads need that."""
         if self._to_catch_up is None:
-            return True
+            return not self._raft.is_rebuilding
         if not self._heard_from_leader or self._raft.is_leader:
             return False
         self._to_catch_up = self._to_catch_up or self._raft.leader_commit
         if 0 < self._to_catch_up <= self._raft.applied_index:
             self._to_catch_up = None
-        return self._to_catch_up is None
+        return self._to_catch_up is None and not self._raft.is_rebuilding
 
     async def consistent_read(self, hold_s: float) -> None:
         """Returns once it is proved that this server leads and has applied all earlier writes.

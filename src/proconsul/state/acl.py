@@ -15,15 +15,17 @@ from msgspec.structs import replace
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL, token_of
-from proconsul.domain.base import decode, is_nil
+from proconsul.domain.base import bytes_of, decode, is_nil
 from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import Unknown, decode_whole, each_with_unknown
 from proconsul.state.errors import StateError
+from proconsul.state.keys import require_uuid, uuid_key
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, TOKENS, Table
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps
+from proconsul.wire.gotime import ZERO_TIME_NS, decode_time
 
 Named = TypeVar("Named", t.ACLPolicy, t.ACLRole)
 
@@ -88,6 +90,8 @@ def _check_token(tx: Transaction, token: t.ACLToken, options: r.ACLTokenBatchSet
     if method and not options.from_replication and go_lower(method) not in AUTH_METHODS.rows(tx.t):
         raise StateError(f"No such auth method with Name: {method}")
     _check_identities(token, "Token")
+    if ZERO_TIME_NS != decode_time(bytes_of(token.raw_expiration_time)) < 0:
+        raise StateError("token expiration time cannot be before the unix epoch")
     if options.prohibit_unprivileged and not _has_privileges(tx, token):
         raise StateError("Token has no privileges")
 
@@ -98,8 +102,8 @@ def _has_privileges(tx: Transaction, token: t.ACLToken) -> bool:
     return bool(
         token.service_identities
         or token.node_identities
-        or any(go_lower(link.id) in policies for link in token.policies or ())
-        or any(go_lower(link.id) in roles for link in token.roles or ())
+        or any(uuid_key(link.id) in policies for link in token.policies or ())
+        or any(uuid_key(link.id) in roles for link in token.roles or ())
     )
 
 
@@ -130,7 +134,7 @@ def _set_first_token(
 
 def _delete_tokens(tx: Transaction, body: bytes) -> Steps[None]:
     for accessor in decode(body, r.ACLTokenBatchDeleteRequest).token_ids or ():
-        _delete_token(tx, TOKENS.named(tx.t, go_lower(accessor)))
+        _delete_token(tx, TOKENS.named(tx.t, require_uuid(accessor, "acl token")))
         if tx.is_due(2):
             yield
 
@@ -170,7 +174,7 @@ def _set_policies(tx: Transaction, body: bytes) -> Steps[None]:
     request, unknown = decode_whole(body, r.ACLPolicyBatchSetRequest)
     for policy, rest in each_with_unknown(request.policies, unknown, b"Policies"):
         _need(POLICIES, ID=policy.id, Name=policy.name)
-        existing = POLICIES.rows(tx.t).get(go_lower(policy.id))
+        existing = POLICIES.rows(tx.t).get(uuid_key(policy.id))
         if existing is not None and policy.id == t.POLICY_MANAGEMENT_ID:
             if policy.rules != t.MANAGEMENT_RULES:
                 raise StateError(f"Changing the Rules for the {_BUILTIN}")
@@ -184,9 +188,10 @@ def _set_policies(tx: Transaction, body: bytes) -> Steps[None]:
 
 def _delete_policies(tx: Transaction, body: bytes) -> Steps[None]:
     for policy_id in decode(body, r.ACLPolicyBatchDeleteRequest).policy_ids or ():
-        if policy_id == t.POLICY_MANAGEMENT_ID and policy_id in POLICIES.rows(tx.t):
+        key = require_uuid(policy_id, "acl policy")
+        if key == t.POLICY_MANAGEMENT_ID and key in POLICIES.rows(tx.t):
             raise StateError(f"Deletion of the {_BUILTIN}")
-        POLICIES.delete(tx, go_lower(policy_id))
+        POLICIES.delete(tx, key)
         if tx.is_due():
             yield
 
@@ -207,7 +212,7 @@ def _set_roles(tx: Transaction, body: bytes) -> Steps[None]:
 
 def _delete_roles(tx: Transaction, body: bytes) -> Steps[None]:
     for role_id in decode(body, r.ACLRoleBatchDeleteRequest).role_ids or ():
-        ROLES.delete(tx, go_lower(role_id))
+        ROLES.delete(tx, require_uuid(role_id, "acl role"))
         if tx.is_due():
             yield
 
@@ -230,7 +235,7 @@ def _linked(
             raise StateError(
                 f"Encountered a {whose} with {plural} linked by Name in the state store"
             )
-        target = table.rows(tx.t).get(go_lower(link.id))
+        target = table.rows(tx.t).get(require_uuid(link.id, f"acl {table.noun}"))
         if target is None and not allow_missing:
             raise StateError(f"No such {table.noun} with ID: {link.id}")
         found.append(link if target is None else t.ACLLink(link.id, target.name))
@@ -253,6 +258,8 @@ def _need(table: Table[Any], **fields: str) -> None:
     for name, value in fields.items():
         if not value:
             raise StateError(f"Missing ACL {table.noun.title()} {name}")
+        if name in {"ID", "AccessorID"}:
+            require_uuid(value, f"acl {table.noun}")
 
 
 def _check_name(tx: Transaction, table: Table[Named], row: Named) -> None:
@@ -276,7 +283,7 @@ def _set_rules(tx: Transaction, body: bytes) -> None:
 
 def _delete_rules(tx: Transaction, body: bytes) -> None:
     for rule_id in decode(body, r.ACLBindingRuleBatchDeleteRequest).binding_rule_ids or ():
-        BINDING_RULES.delete(tx, go_lower(rule_id))
+        BINDING_RULES.delete(tx, uuid_key(rule_id))
 
 
 def _set_methods(tx: Transaction, body: bytes) -> None:
@@ -294,7 +301,7 @@ def _delete_methods(tx: Transaction, body: bytes) -> Steps[None]:
             continue
         for rule in list(BINDING_RULES.rows(tx.t).values()):
             if go_lower(rule.auth_method) == go_lower(name):
-                BINDING_RULES.delete(tx, go_lower(rule.id))
+                BINDING_RULES.delete(tx, uuid_key(rule.id))
         is_local = method.token_locality != "global"
         for token in list(TOKENS.rows(tx.t).values()):
             if token.auth_method == method.name and token.local is is_local:

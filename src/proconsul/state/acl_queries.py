@@ -18,6 +18,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.session import id_problem
 from proconsul.state.acl import BOOTSTRAP, Named
 from proconsul.state.errors import StateError
+from proconsul.state.keys import uuid_key
 from proconsul.state.table import POLICIES, ROLES, TOKENS, Row, Table
 from proconsul.state.tables import Tables
 from proconsul.state.watch import Answer, Watch, WatchRegistry
@@ -61,7 +62,7 @@ class AclQueries:
     def by_id(self, table: Table[Row], row_id: str) -> Answer[Row | None]:
         _check_id(row_id, table)
         return self._answer(
-            table, self._fresh(table, table.rows(self._tables()).get(go_lower(row_id)))
+            table, self._fresh(table, table.rows(self._tables()).get(uuid_key(row_id)))
         )
 
     def by_ids(self, table: Table[Row], ids: Iterable[str]) -> Steps[Answer[list[Row]]]:
@@ -69,7 +70,7 @@ class AclQueries:
         answer, seen = self._answer(table, list[Row]()), set[str]()
         for count, row_id in enumerate(ids, start=1):
             _check_id(row_id, table)
-            if (key := go_lower(row_id)) not in seen:
+            if (key := uuid_key(row_id)) not in seen:
                 t = self._tables()
                 is_token = table.record == TOKENS.record
                 row = table.named(t, key) if is_token else table.rows(t).get(key)
@@ -85,7 +86,7 @@ class AclQueries:
 
     def stored(self, table: Table[Named], row_id: str) -> Named | None:
         """Returns a row cheaply: the ID is not checked, and the links are not brought up to date."""
-        return table.rows(self._tables()).get(go_lower(row_id))
+        return table.rows(self._tables()).get(uuid_key(row_id))
 
     def stored_by_name(self, table: Table[Named], name: str) -> Named | None:
         """Returns a row cheaply: the links are not brought up to date."""
@@ -213,7 +214,7 @@ class AclQueries:
         found = [
             link if link.name == target.name else ACLLink(link.id, target.name)
             for link in links
-            if (target := rows.get(go_lower(link.id))) is not None
+            if (target := rows.get(uuid_key(link.id))) is not None
         ]
         return links if found == links else found
 

@@ -26,9 +26,10 @@ from proconsul.domain.catalog import (
     RegisterRequest,
     connect_target,
 )
-from proconsul.domain.validate import check_service_meta
+from proconsul.domain.validate import check_service_meta, wrong_uuid
 from proconsul.state import gateways, sessions
 from proconsul.state.errors import MISSING_NODE, MISSING_SERVICE, StateError
+from proconsul.state.keys import require_key
 from proconsul.state.tables import (
     CHECKS,
     COORDINATES,
@@ -106,9 +107,7 @@ def ensure_node(tx: Transaction, node: Node) -> Steps[None]:
     t = tx.t
     existing: Node | None = None
     if node.id:
-        key = t.node_ids.get(go_lower(node.id))
-        if key is not None:
-            existing = t.nodes[key]
+        if (existing := node_by_id(t, node.id)) is not None:
             if existing.node != node.node:
                 reason = _name_conflict(t, node, clash_without_id=False)
                 if reason:
@@ -121,6 +120,7 @@ def ensure_node(tx: Transaction, node: Node) -> Steps[None]:
             if reason:
                 raise StateError(f'Error while renaming Node ID: "{node.id}": {reason}')
     key = go_lower(node.node)
+    require_key(key, "node")
     if existing is None:
         existing = t.nodes.get(key)
     if existing is not None:
@@ -141,6 +141,13 @@ def ensure_node(tx: Transaction, node: Node) -> Steps[None]:
     tx.bump(NODES)
     tx.touch(NODES, ("node", key))
     yield from _raise_services_of_node(tx, key)
+
+
+def node_by_id(t: Tables, node_id: str) -> Node | None:
+    """Returns the node with this ID. Raises `StateError` if it is not a UUID."""
+    if problem := wrong_uuid(node_id):
+        raise StateError(f"node lookup by ID failed, wrong UUID: {problem} for '{node_id}'")
+    return t.nodes.get(t.node_ids.get(go_lower(node_id), ""))
 
 
 def _name_conflict(t: Tables, node: Node, *, clash_without_id: bool) -> str | None:
@@ -195,8 +202,7 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
         )
     if go_lower(node) not in tx.t.nodes:
         raise StateError(MISSING_NODE)
-    if not service.id:
-        raise StateError("failed inserting service: object missing primary index")
+    require_key(service.id, "service")
     yield from gateways.service_written(tx, service)
     weights = service.weights
     row = replace(
@@ -208,7 +214,9 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
     existing = get_service(tx.t, node, service.id)
     is_linked, effort = False, 0
     if existing is not None:
-        if existing.is_same(row):
+        if existing.is_same(row) and node == tx.t.node_spellings.get(key[0], {}).get(
+            key[1], key[0]
+        ):
             return
         row = replace(
             row,
@@ -223,6 +231,10 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
         row = replace(row, create_index=tx.index, modify_index=tx.index)
     tx.t.node_changes(key[0])
     tx.put(tx.group(tx.t.services, key[0]), key[1], row)
+    if node == key[0]:
+        tx.ungroup(tx.t.node_spellings, *key)
+    else:
+        tx.put(tx.group(tx.t.node_spellings, key[0]), key[1], node)
     if not is_linked:
         _link_service(tx, key, row)
     if target := connect_target(row):
@@ -293,7 +305,8 @@ def delete_service(tx: Transaction, node: str, service_id: str) -> Steps[None]:
             yield
     tx.bump(CHECKS)
     t.node_changes(key[0])
-    tx.ungroup(t.services, key[0], key[1])
+    tx.ungroup(t.services, *key)
+    tx.ungroup(t.node_spellings, *key)
     _unlink_service(tx, key, row)
     tx.bump(SERVICES)
     tx.raise_to(kind_index(row.kind), tx.index)
@@ -349,6 +362,7 @@ def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
         if tx.is_due(4 + _unlinking_effort(row)):
             yield
     t.node_changes(key)
+    services = list(names)
     tx.touched.update(("connect", target) for target in targets)
     yield from tx.ungroup_all(t.service_names, names)
     yield from tx.ungroup_all(t.service_tags, tags)
@@ -360,10 +374,12 @@ def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
     yield from tx.ungroup_all(t.service_kinds, kinds)
     yield from tx.ungroup_all(t.connect_names, targets)
     tx.remove_group(t.services, key)
+    if key in t.node_spellings:
+        tx.remove_group(t.node_spellings, key)
     tx.bump(CHECKS)
     tx.bump(SERVICES)
     tx.touch(SERVICES, ("node-services", key))
-    for name in names:
+    for name in services:
         tx.touch(("service", name))
         if name in t.service_names:
             tx.raise_to(service_index(name), tx.index)
@@ -451,6 +467,8 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> Steps[None]:
             check = replace(check, modify_index=tx.index)
     elif existing != check:  # `is_same` ignores the type of a check, but answers show it
         tx.touch_silently()
+    if not tx.preserve:  # a backup of an earlier version may have such a check
+        require_key(check.check_id, "check")
     if check.status == CRITICAL and t.check_sessions:
         yield from sessions.delete_of_check(tx, node, check.check_id)
     if existing is not None:

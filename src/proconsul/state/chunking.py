@@ -15,7 +15,6 @@ from proconsul.util.steps import Steps
 from proconsul.wire.varint import read_varint
 
 _CHUNKS_MAX = 4096
-_BYTES_MAX = 64 << 20
 
 
 class _Chunk(GoStruct, frozen=True, gc=False):
@@ -53,8 +52,6 @@ class Chunker:
         if len(chunks) != count:
             raise FsmError(f"chunk {sequence} of {count} does not fit its operation")
         chunks[sequence] = data
-        if sum(len(chunk or b"") for parts in self._ops.values() for chunk in parts) > _BYTES_MAX:
-            raise FsmError(f"chunked commands exceed {_BYTES_MAX} bytes")
         if any(chunk is None for chunk in chunks):
             return None
         del self._ops[op]

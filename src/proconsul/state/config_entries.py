@@ -20,6 +20,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import Unknown, decode_whole, decode_whole_record, encode_whole
 from proconsul.state import config_graph, gateways
 from proconsul.state.errors import StateError
+from proconsul.state.keys import require_key
 from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, entry_key
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
@@ -60,8 +61,7 @@ def _write(
     tx: Transaction, existing: c.ConfigEntry | None, entry: c.ConfigEntry, unknown: Unknown
 ) -> Steps[None]:
     yield from config_graph.check(tx.t, c.kind_of(entry), entry.name, entry)
-    if not entry.name:
-        raise StateError("failed inserting config entry: object missing primary index")
+    require_key(entry.name, "config entry")
     yield from gateways.entry_written(tx, existing, entry, tx.index)
     created = tx.index if existing is None else existing.create_index
     _insert(tx, replace(entry, create_index=created, modify_index=tx.index), unknown)

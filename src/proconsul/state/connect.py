@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from proconsul.domain import connect as domain
 from proconsul.domain.connect import CAConfiguration, CAConsulProviderState, CARequest, CARoot
 from proconsul.state.errors import MISSING_CA_ROOT_ID, StateError
+from proconsul.state.keys import require_key
 from proconsul.state.tables import (
     CA_CONFIG,
     CA_PROVIDER,
@@ -119,6 +120,7 @@ def insert_root(tx: Transaction, row: CARoot) -> None:
 
 
 def set_provider_state(tx: Transaction, state: CAConsulProviderState) -> None:
+    require_key(state.id, "built-in CA state")
     existing = tx.t.ca_provider_states.get(state.id)
     row = replace(
         state,

@@ -37,7 +37,7 @@ def insert(tx: Transaction, update: NodeCoordinate) -> None:
     if not is_valid(update.coord):
         return
     node = go_lower(update.node)
-    tx.put(tx.group(tx.t.coordinates, node), update.segment, update)
+    tx.put(tx.group(tx.t.coordinates, node), go_lower(update.segment), update)
     tx.touch(COORDINATES, ("coordinate", node))
 
 
@@ -63,7 +63,7 @@ class CoordinateQueries:
     def set_of(self, node: str) -> dict[str, Coordinate]:
         """A node's coordinates by segment."""
         rows = self._tables().coordinates.get(go_lower(node), {})
-        return {segment: row.coord for segment, row in rows.items() if row.coord is not None}
+        return {row.segment: row.coord for row in rows.values() if row.coord is not None}
 
     def of_node(self, node: str) -> Answer[list[NodeCoordinate]]:
         """A node's coordinates, one for each segment."""

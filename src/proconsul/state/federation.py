@@ -11,13 +11,14 @@ from proconsul.state.errors import StateError
 from proconsul.state.tables import FEDERATION_STATES, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.util.gocase import go_lower
 
 
 def upsert(tx: Transaction, state: FederationState) -> None:
     """Write a datacenter's state. One without a primary's index was written in the primary."""
     if not state.datacenter:
         raise StateError("missing datacenter on federation state")
-    existing = tx.t.federation_states.get(state.datacenter)
+    existing = tx.t.federation_states.get(go_lower(state.datacenter))
     row = replace(
         state,
         create_index=existing.create_index if existing else tx.index,
@@ -31,11 +32,12 @@ def upsert(tx: Transaction, state: FederationState) -> None:
 def insert(tx: Transaction, row: FederationState) -> None:
     """Put a finished row; the caller sets the table's index."""
     row = replace(row, raw_updated_at=row.raw_updated_at.copy())
-    tx.put(tx.t.federation_states, row.datacenter, row)
-    tx.touch(FEDERATION_STATES, ("federation", row.datacenter))
+    tx.put(tx.t.federation_states, go_lower(row.datacenter), row)
+    tx.touch(FEDERATION_STATES, ("federation", go_lower(row.datacenter)))
 
 
 def delete(tx: Transaction, datacenter: str) -> None:
+    datacenter = go_lower(datacenter)
     if datacenter not in tx.t.federation_states:
         return
     tx.remove(tx.t.federation_states, datacenter)
@@ -53,7 +55,7 @@ class FederationQueries:
         self._watches = watches
 
     def get(self, datacenter: str) -> Answer[FederationState | None]:
-        t = self._tables()
+        t, datacenter = self._tables(), go_lower(datacenter)
         row = t.federation_states.get(datacenter)
         watch = Watch(self._watches, (("federation", datacenter),))
         return Answer(max(t.max_index(FEDERATION_STATES), 1), row, watch)

@@ -15,14 +15,13 @@ from proconsul.domain import federation as federation_domain
 from proconsul.domain import kv as kv_domain
 from proconsul.domain import session as session_domain
 from proconsul.domain.base import decode
-from proconsul.domain.catalog import DeregisterRequest, RegisterRequest
-from proconsul.domain.connect import CA_LEAF_INCREMENT_INDEX, CALeafRequest, CARequest
-from proconsul.domain.coordinate import NodeCoordinate
+from proconsul.domain.catalog import DeregisterRequest
+from proconsul.domain.commands import COMMAND_TYPES
+from proconsul.domain.connect import CA_LEAF_INCREMENT_INDEX, CALeafRequest
 from proconsul.domain.decode_steps import AT_ONCE_BYTES_MAX, decode_answer
 from proconsul.domain.federation import FederationState, FederationStateRequest
 from proconsul.domain.kv import KVSRequest, TombstoneRequest
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
-from proconsul.domain.operator import AutopilotSetConfigRequest
 from proconsul.domain.session import SessionRequest
 from proconsul.domain.txn import TxnRequest
 from proconsul.state import (
@@ -61,6 +60,8 @@ class Fsm:
 
     def __init__(self) -> None:
         self.store = Store()
+        self._written = self.store
+        """The store that commands change. It differs from `store` only during a rebuild."""
         self._chunker = Chunker()
 
     def apply(self, index: int, data: bytes, extensions: bytes = b"", term: int = 0) -> object:
@@ -99,9 +100,11 @@ class Fsm:
                 request = yield from decode_answer(memoryview(data)[1:], type_)
             deletes_tree = type_ is KVSRequest and request.op == kv_domain.KV_DELETE_TREE
             if number in _AT_ONCE and not deletes_tree:
-                return self.store.write(index, lambda tx: _AT_ONCE[number](tx, request))
+                return self._written.write(index, lambda tx: _AT_ONCE[number](tx, request))
             return (
-                yield from self.store.write_steps(index, lambda tx: _IN_STEPS[number](tx, request))
+                yield from self._written.write_steps(
+                    index, lambda tx: _IN_STEPS[number](tx, request)
+                )
             )
         except StateError as error:
             return error
@@ -112,7 +115,17 @@ class Fsm:
 
     def snapshot(self) -> Iterator[bytes]:
         """The state of this moment in pieces, encoded while iterated; later writes do not show."""
-        return snapshot.dump(self.store.tables, self.store.last_index(), self._chunker)
+        return snapshot.dump(self._written.tables, self._written.last_index(), self._chunker)
+
+    def rebuild(self) -> Callable[[], None]:
+        """Continues with an empty state. Readers see the old one until the returned function is called."""
+        self._written, self._chunker = Store(), Chunker()
+
+        def publish() -> None:
+            self.store.replace_all(self._written.tables)
+            self._written = self.store
+
+        return publish
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Replace the whole state. Raises `FsmError` and keeps the old one if it is damaged."""
@@ -137,8 +150,8 @@ class Fsm:
         tables, chunker = yield from restore.load(pieces)
 
         def replace() -> Iterator[None]:
-            old, self._chunker = self.store.tables, chunker
-            self.store.replace_all(tables)
+            old, self._chunker = self._written.tables, chunker
+            self._written.replace_all(tables)
             return old.release()
 
         return replace
@@ -222,18 +235,13 @@ def _federation_state(tx: Transaction, request: FederationStateRequest) -> bool 
 
 
 _REQUESTS: dict[int, Any] = {
-    MessageType.REGISTER: RegisterRequest,
-    MessageType.DEREGISTER: DeregisterRequest,
-    MessageType.KVS: KVSRequest,
-    MessageType.SESSION: SessionRequest,
-    MessageType.TOMBSTONE: TombstoneRequest,
-    MessageType.TXN: TxnRequest,
-    MessageType.COORDINATE_BATCH_UPDATE: list[NodeCoordinate],
-    MessageType.AUTOPILOT: AutopilotSetConfigRequest,
-    MessageType.CONNECT_CA: CARequest,
-    MessageType.CONNECT_CA_LEAF: CALeafRequest,
-    MessageType.FEDERATION_STATE: FederationStateRequest,
-}
+    number: COMMAND_TYPES[number]
+    for number in (
+        MessageType.REGISTER, MessageType.DEREGISTER, MessageType.KVS, MessageType.SESSION,
+        MessageType.TOMBSTONE, MessageType.TXN, MessageType.COORDINATE_BATCH_UPDATE, MessageType.AUTOPILOT,
+        MessageType.CONNECT_CA, MessageType.CONNECT_CA_LEAF, MessageType.FEDERATION_STATE,
+    )
+}  # fmt: skip
 """These commands are decoded before they are applied, in steps if they are large. The handlers of the others
 get the bytes, because they keep the fields that our structs lack."""
 _IN_STEPS: dict[int, Callable[[Transaction, Any], Steps[Any]]] = {

@@ -33,7 +33,7 @@ def entry_written(
     """Must be called before a config entry is written. The gateway's services get `index`."""
     if kind_of(entry) not in _KINDS:
         return
-    if existing is not None and services_behind(existing) == services_behind(entry):
+    if existing is not None and _links(existing) == _links(entry):
         return
     yield from _drop(tx, entry.name)
     for row in services_behind(entry):
@@ -51,6 +51,11 @@ def entry_written(
         if tx.is_due(_ROW_EFFORT):
             yield
     _changed(tx, index)
+
+
+def _links(entry: ConfigEntry) -> object:
+    """Returns the part of a gateway's entry that Consul compares to find out if the table must change."""
+    return getattr(entry, "listeners" if kind_of(entry) == INGRESS_GATEWAY else "services")
 
 
 def entry_deleted(tx: Transaction, kind: str, name: str) -> Steps[None]:

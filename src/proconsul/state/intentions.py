@@ -13,6 +13,7 @@ from proconsul.domain.intention import Intention, Ranked
 from proconsul.domain.intention_entries import intention_of, intentions_of, merged
 from proconsul.domain.unknown_fields import Unknown, decode_whole
 from proconsul.state.errors import StateError
+from proconsul.state.keys import require_uuid, uuid_key
 from proconsul.state.table import INTENTIONS
 from proconsul.state.tables import INTENTION_ENTRIES, Tables, entry_key
 from proconsul.state.transaction import Transaction
@@ -33,7 +34,7 @@ def apply(tx: Transaction, body: bytes) -> None:
         case ixn.CREATE | ixn.UPDATE:
             _set(tx, intention, unknown.get(b"Intention"))
         case ixn.DELETE:
-            INTENTIONS.delete(tx, go_lower(intention.id))
+            INTENTIONS.delete(tx, require_uuid(intention.id, "intention"))
         case other:
             raise StateError(f"Invalid Intention operation '{other}'")
 
@@ -41,11 +42,11 @@ def apply(tx: Transaction, body: bytes) -> None:
 def _set(tx: Transaction, intention: Intention, unknown: Unknown | None) -> None:
     if not intention.id:
         raise StateError("Missing Intention ID")
-    existing = INTENTIONS.rows(tx.t).get(INTENTIONS.key(intention))
+    existing = INTENTIONS.rows(tx.t).get(require_uuid(intention.id, "intention"))
     if existing is not None:
         intention = replace(intention, raw_created_at=existing.raw_created_at)
     other = INTENTIONS.named(tx.t, INTENTIONS.name(intention))
-    if other is not None and INTENTIONS.key(other) != INTENTIONS.key(intention):
+    if other is not None and other.id != intention.id:
         raise StateError(f"duplicate intention found: {other.summary}")
     intention = replace(intention, precedence=ixn.precedence(intention), meta=intention.meta or {})
     INTENTIONS.put(tx, intention, unknown)
@@ -132,11 +133,11 @@ class IntentionQueries:
         if (answer := self.get(intention_id)).value is not None:
             return answer
         index, ranked, watch = yield from self.all()
-        return Answer(index, ranked.by_id.get(go_lower(intention_id)), watch)
+        return Answer(index, ranked.by_id.get(uuid_key(intention_id)), watch)
 
     def get(self, intention_id: str) -> Answer[Intention | None]:
         """Returns one row by its ID. The case of letters does not matter."""
-        return self._answer(INTENTIONS.rows(self._tables()).get(go_lower(intention_id)))
+        return self._answer(INTENTIONS.rows(self._tables()).get(uuid_key(intention_id)))
 
     def _answer(self, value: T) -> Answer[T]:
         index = max(self._tables().max_index(*_INDEXES), 1)

@@ -16,6 +16,7 @@ from proconsul.domain.acl.authorizer import Scope
 from proconsul.domain.base import has_same_bytes
 from proconsul.domain.kv import DirEntry
 from proconsul.state.errors import StateError
+from proconsul.state.keys import require_key, uuid_key
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import KVS, TOMBSTONES, Tables, successor
 from proconsul.state.transaction import Transaction
@@ -53,6 +54,7 @@ def set_entry(tx: Transaction, entry: DirEntry, *, update_session: bool = False)
 
     If the key already has this content, nothing changes, not even the index.
     """
+    require_key(entry.key, "kvs entry")
     existing = tx.t.kvs.get(entry.key)
     session = entry.session
     if not update_session:
@@ -83,7 +85,7 @@ def insert(tx: Transaction, row: DirEntry) -> None:
 
 def note_lock(tx: Transaction, key: str, session: str) -> None:
     """Notes which session holds the lock of `key` from now on; "" if none does."""
-    holder = tx.t.locks.get(key) or ""
+    holder, session = tx.t.locks.get(key) or "", uuid_key(session)
     if holder == session:
         return
     if holder:
@@ -166,7 +168,7 @@ def lock(tx: Transaction, entry: DirEntry) -> DirEntry | None:
     """Write and take the key's lock for `entry.session`; None if another session holds it."""
     if not entry.session:
         raise StateError("missing session")
-    if entry.session not in tx.t.sessions:
+    if uuid_key(entry.session) not in tx.t.sessions:
         raise StateError(f'invalid session "{entry.session}"')
     existing = tx.t.kvs.get(entry.key)
     lock_index = 1

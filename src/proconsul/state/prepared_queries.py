@@ -19,6 +19,7 @@ from proconsul.domain.session import id_problem
 from proconsul.domain.unknown_fields import decode_whole
 from proconsul.domain.validate import is_uuid
 from proconsul.state.errors import StateError
+from proconsul.state.keys import require_uuid, uuid_key
 from proconsul.state.table import QUERIES
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
@@ -44,7 +45,7 @@ def apply(tx: Transaction, body: bytes) -> Steps[None]:
             yield from _check(tx.t, query)
             QUERIES.put(tx, query, unknown.get(b"Query"))
         case q.DELETE:
-            QUERIES.delete(tx, go_lower(query.id))
+            QUERIES.delete(tx, uuid_key(query.id))
         case other:
             raise StateError(f"Invalid PreparedQuery operation '{other}'")
 
@@ -53,9 +54,13 @@ def _check(tables: Tables, query: PreparedQuery) -> Steps[None]:
     """Refuses what Consul's servers refuse. Templates that only we cannot render are stored nevertheless."""
     if not query.id:
         raise StateError("Missing Query ID")
-    own, name, rows = go_lower(query.id), go_lower(query.name), QUERIES.rows(tables)
+    own, name, rows = (
+        require_uuid(query.id, "prepared query"),
+        go_lower(query.name),
+        QUERIES.rows(tables),
+    )
     named = QUERIES.named(tables, name)
-    if named is not None and go_lower(named.id) != own:
+    if named is not None and uuid_key(named.id) != own:
         raise StateError(f"name '{query.name}' aliases an existing query name")
     is_catch_all = query.is_template and not name
     if is_catch_all and any(
@@ -64,7 +69,7 @@ def _check(tables: Tables, query: PreparedQuery) -> Steps[None]:
         raise StateError("a query template with an empty name already exists")
     if is_uuid(name) and name in rows:
         raise StateError(f"name '{query.name}' aliases an existing query ID")
-    if query.session and query.session not in tables.sessions:
+    if query.session and uuid_key(query.session) not in tables.sessions:
         raise StateError(f'invalid session "{query.session}"')
     if query.is_template:
         try:
@@ -123,7 +128,7 @@ class PreparedQueries:
         """Returns one query. Raises `QueryError` if `query_id` does not look like an ID."""
         if problem := id_problem(query_id, "failed prepared query lookup"):
             raise QueryError(problem)
-        return self._answer(QUERIES.rows(self._tables()).get(go_lower(query_id)))
+        return self._answer(QUERIES.rows(self._tables()).get(uuid_key(query_id)))
 
     def all(self) -> Steps[Answer[list[PreparedQuery]]]:
         """Returns all queries, sorted by ID."""
@@ -161,13 +166,13 @@ class PreparedQueries:
 
     def unnamed_bytes(self, *, without: str) -> Steps[Counter[str]]:
         """Returns the bytes of the queries that need no rights, by session. `without` is an ID to skip."""
-        index, found, without = (yield from self._current()), Counter[str](), go_lower(without)
+        index, found, without = (yield from self._current()), Counter[str](), uuid_key(without)
         for count, (key, kept) in enumerate(index.ids.items(), start=1):
             if kept.query.acl_prefix is None and key != without:
                 if not kept.counted_bytes:
                     kept.counted_bytes = q.counted_bytes(kept.query)
                     yield
-                found[kept.query.session] += kept.counted_bytes
+                found[uuid_key(kept.query.session)] += kept.counted_bytes
             if count % ROWS_PER_STEP == 0:
                 yield
         return found

@@ -9,6 +9,7 @@ second or two, so keys have a faster path than other rows.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
+from itertools import chain
 from typing import Any
 
 import msgpack
@@ -16,6 +17,7 @@ import msgspec
 
 from proconsul.domain.acl.legacy import ACL, ACLBootstrap, token_of
 from proconsul.domain.catalog import RegisterRequest
+from proconsul.domain.config_entries.messages import open_request
 from proconsul.domain.connect import CAConfiguration, CAConsulProviderState, CARoot
 from proconsul.domain.coordinate import NodeCoordinate
 from proconsul.domain.decode_steps import AT_ONCE_BYTES_MAX, decode_record
@@ -26,7 +28,7 @@ from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
 from proconsul.state import catalog, config_entries, connect, coordinates, federation, kv, sessions
 from proconsul.state.acl import BOOTSTRAP
-from proconsul.state.chunking import Chunker, ChunkState
+from proconsul.state.chunking import Chunker
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.snapshot import Header, IndexEntry
 from proconsul.state.table import TABLES, TOKENS
@@ -46,7 +48,6 @@ from proconsul.util.steps import Steps
 
 STEP_RECORDS = 1024
 """Keys that a step takes up: 1 to 3 ms. Other rows cost more each."""
-_VALUE_BYTES_MAX = 32 << 20
 
 
 def load(pieces: Iterable[bytes]) -> Generator[None, None, tuple[Tables, Chunker]]:
@@ -79,14 +80,22 @@ def _load(tx: Transaction, chunker: Chunker, groups: Iterator[list[bytes]]) -> S
         yield
 
 
+def config_entry_kinds(pieces: Iterable[bytes]) -> set[str]:
+    """Returns the kinds of the config entries in a snapshot. Raises `FsmError` if it is damaged."""
+    records = chain.from_iterable(split_records(pieces))
+    try:
+        return {open_request(r[1:])[1] for r in records if r[0] == MessageType.CONFIG_ENTRY}
+    except WireError as error:
+        raise FsmError(f"snapshot cannot be restored: {error}") from error
+
+
 def split_records(pieces: Iterable[bytes]) -> Iterator[list[bytes]]:
     """Yields the header alone, and then groups of records, each a type byte and a value.
 
     A type byte is also a msgpack number, so a snapshot is a sequence of values that one pass can split. While
     a record spans several pieces, it yields an empty group for each, so that the caller can pause.
     """
-    # Enlarging its buffer would copy megabytes in one call. Pages that are never used cost no memory.
-    unpacker = msgpack.Unpacker(read_size=_VALUE_BYTES_MAX + (1 << 20), max_buffer_size=0)
+    unpacker = msgpack.Unpacker(max_buffer_size=0)
     skip, tell = unpacker.skip, unpacker.tell
     begun: list[bytes] = []  # the parts of the next record that were in earlier pieces
     offset = record_offset = 0  # where the piece and the next record begin in the snapshot
@@ -115,8 +124,6 @@ def split_records(pieces: Iterable[bytes]) -> Iterator[list[bytes]]:
             raise WireError(f"malformed msgpack: {str(error)[:160]}") from error
         yield records
         offset += len(piece)
-        if offset - record_offset > _VALUE_BYTES_MAX:
-            raise FsmError(f"snapshot has a record of more than {_VALUE_BYTES_MAX} bytes")
     if begun or not record_offset:
         raise FsmError("snapshot is truncated")
 
@@ -229,12 +236,3 @@ _ROWS: dict[MessageType, tuple[type, Callable[[Transaction, Any], None]]] = {
     MessageType.ACL_BOOTSTRAP: (ACLBootstrap, _legacy_bootstrap),
 }
 """Maps each record type that holds one row to the row's class and its insert function."""
-RECORD_TYPES: dict[int, Any] = {
-    MessageType.KVS: DirEntry,
-    MessageType.REGISTER: RegisterRequest,
-    MessageType.COORDINATE_BATCH_UPDATE: list[NodeCoordinate],
-    MessageType.CHUNKING_STATE: ChunkState,
-    **{record: row_type for record, (row_type, _) in _ROWS.items()},
-    **{record: table.type for record, table in TABLES.items()},
-}
-"""Maps each record type to its class. Config entries are left out, since theirs depends on their kind."""

@@ -14,6 +14,7 @@ from proconsul.domain.catalog import CRITICAL
 from proconsul.domain.session import BEHAVIOR_DELETE, BEHAVIOR_RELEASE, Session
 from proconsul.state import kv
 from proconsul.state.errors import MISSING_NODE, MISSING_SESSION_ID, StateError
+from proconsul.state.keys import require_uuid, uuid_key
 from proconsul.state.table import QUERIES
 from proconsul.state.tables import SESSIONS, Tables
 from proconsul.state.transaction import Transaction
@@ -40,6 +41,7 @@ def create(tx: Transaction, session: Session) -> str:
             raise StateError(f"Missing check '{check_id}' registration")
         if check.status == CRITICAL:
             raise StateError(f"Check '{check_id}' is in {check.status} state")
+    require_uuid(session.id, "session")
     insert(tx, replace(session, behavior=behavior, create_index=tx.index, modify_index=tx.index))
     tx.bump(SESSIONS)
     return session.id
@@ -47,30 +49,31 @@ def create(tx: Transaction, session: Session) -> str:
 
 def insert(tx: Transaction, session: Session) -> None:
     """Put a finished row; the caller sets the table's index."""
-    existing = tx.t.sessions.get(session.id)
+    key = uuid_key(session.id)
+    existing = tx.t.sessions.get(key)
     if existing is not None:
         _remove(tx, existing)
     node = go_lower(session.node)
-    tx.put(tx.t.sessions, session.id, session)
-    tx.put(tx.group(tx.t.node_sessions, node), session.id, session)
+    tx.put(tx.t.sessions, key, session)
+    tx.put(tx.group(tx.t.node_sessions, node), key, session)
     for check_id in session.check_ids():
-        tx.put(tx.group(tx.t.check_sessions, (node, go_lower(check_id))), session.id, None)
-    tx.touch(SESSIONS, ("session", session.id), ("node-sessions", node))
+        tx.put(tx.group(tx.t.check_sessions, (node, go_lower(check_id))), key, None)
+    tx.touch(SESSIONS, ("session", key), ("node-sessions", node))
 
 
 def _remove(tx: Transaction, session: Session) -> None:
-    node = go_lower(session.node)
-    tx.remove(tx.t.sessions, session.id)
-    tx.ungroup(tx.t.node_sessions, node, session.id)
+    key, node = uuid_key(session.id), go_lower(session.node)
+    tx.remove(tx.t.sessions, key)
+    tx.ungroup(tx.t.node_sessions, node, key)
     for check_id in session.check_ids():
-        tx.ungroup(tx.t.check_sessions, (node, go_lower(check_id)), session.id)
-    tx.touch(SESSIONS, ("session", session.id), ("node-sessions", node))
+        tx.ungroup(tx.t.check_sessions, (node, go_lower(check_id)), key)
+    tx.touch(SESSIONS, ("session", key), ("node-sessions", node))
 
 
 def destroy(tx: Transaction, session_ids: Iterable[str]) -> Steps[None]:
     """Removes sessions with their prepared queries, and releases or deletes the keys that they locked."""
     ended = set[str]()
-    for session_id in list(session_ids):
+    for session_id in list(map(uuid_key, session_ids)):
         session = tx.t.sessions.get(session_id)
         if session is None:
             continue
@@ -85,7 +88,7 @@ def destroy(tx: Transaction, session_ids: Iterable[str]) -> Steps[None]:
         return
     tx.bump(SESSIONS)
     queries = QUERIES.rows(tx.t).values()
-    for query in (yield from tx.chosen(queries, lambda query: query.session in ended)):
+    for query in (yield from tx.chosen(queries, lambda query: uuid_key(query.session) in ended)):
         QUERIES.delete(tx, QUERIES.key(query))
         if tx.is_due():
             yield
@@ -93,7 +96,7 @@ def destroy(tx: Transaction, session_ids: Iterable[str]) -> Steps[None]:
 
 def delete_alone(tx: Transaction, session_id: str) -> None:
     """Remove a session and leave the keys that it locked as they are: what transactions do."""
-    session = tx.t.sessions.get(session_id)
+    session = tx.t.sessions.get(uuid_key(session_id))
     if session is None:
         raise StateError("failed to delete session: failed deleting session: not found")
     _remove(tx, session)
@@ -124,7 +127,7 @@ class SessionQueries:
         self._watches = watches
 
     def get(self, session_id: str) -> Answer[Session | None]:
-        t = self._tables()
+        t, session_id = self._tables(), uuid_key(session_id)
         watch = Watch(self._watches, (("session", session_id),))
         return Answer(max(t.max_index(SESSIONS), 1), t.sessions.get(session_id), watch)
 

@@ -31,6 +31,7 @@ from proconsul.domain.intention import Intention
 from proconsul.domain.messages import MessageType
 from proconsul.domain.prepared_query import PreparedQuery
 from proconsul.domain.unknown_fields import Unknown, decode_whole_record, encode_whole
+from proconsul.state.keys import uuid_key
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
@@ -112,14 +113,14 @@ TOKENS = Table(
     "token",
     "acl-tokens",
     key=lambda token: token.secret_id,
-    name=lambda token: go_lower(token.accessor_id),
+    name=lambda token: uuid_key(token.accessor_id),
 )
 POLICIES = Table(
     MessageType.ACL_POLICY_SET,
     ACLPolicy,
     "policy",
     "acl-policies",
-    key=lambda policy: go_lower(policy.id),
+    key=lambda policy: uuid_key(policy.id),
     name=lambda policy: go_lower(policy.name),
 )
 ROLES = Table(
@@ -127,7 +128,7 @@ ROLES = Table(
     ACLRole,
     "role",
     "acl-roles",
-    key=lambda role: go_lower(role.id),
+    key=lambda role: uuid_key(role.id),
     name=lambda role: go_lower(role.name),
 )
 BINDING_RULES = Table(
@@ -135,7 +136,7 @@ BINDING_RULES = Table(
     ACLBindingRule,
     "binding rule",
     "acl-binding-rules",
-    key=lambda rule: go_lower(rule.id),
+    key=lambda rule: uuid_key(rule.id),
 )
 AUTH_METHODS = Table(
     MessageType.ACL_AUTH_METHOD_SET,
@@ -150,7 +151,7 @@ INTENTIONS = Table(
     Intention,
     "intention",
     "connect-intentions",
-    key=lambda intention: go_lower(intention.id),
+    key=lambda intention: uuid_key(intention.id),
     name=lambda intention: "\0".join(intention.sides) if all(intention.sides) else "",
 )
 QUERIES = Table(
@@ -158,7 +159,7 @@ QUERIES = Table(
     PreparedQuery,
     "prepared query",
     "prepared-queries",
-    key=lambda query: go_lower(query.id),
+    key=lambda query: uuid_key(query.id),
     name=lambda query: go_lower(query.name),
 )
 

@@ -97,6 +97,7 @@ class Tables:
         "node_ids",
         "node_keys",
         "node_sessions",
+        "node_spellings",
         "node_views",
         "nodes",
         "rows",
@@ -116,6 +117,9 @@ class Tables:
         self.nodes: dict[str, Node] = {}
         self.node_ids: dict[str, str] = {}
         self.services: dict[str, dict[str, NodeService]] = {}
+        self.node_spellings: dict[str, dict[str, str]] = {}
+        """By node and service ID: the node's name as the instance was registered, unless that is the key. In
+        Consul, another spelling is a change of the instance."""
         self.service_names: dict[str, dict[InstanceKey, str]] = {}
         """By the service's name in lower case: its instances, each with the name as it is written."""
         self.service_tags: dict[tuple[str, str | None], dict[InstanceKey, str]] = {}

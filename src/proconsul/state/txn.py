@@ -1,11 +1,14 @@
 """Transactions over KV, nodes, services and checks (`agent/consul/state/txn.go`).
 
-Operations are applied in order; if any fails, none stays and every failure is reported.
+Operations are applied in order; if any fails, none stays and every failure is reported. There is one
+exception: once the index of a `cas` on a node or check fits, Consul ignores a failure of the write itself and
+commits the rest. Every replica has to do the same.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple, TypeAlias
 
 from msgspec.structs import replace
@@ -183,7 +186,7 @@ def _node(tx: Transaction, op: TxnNodeOp) -> Steps[Results]:
 
     def current() -> Node | None:
         if wanted.id:
-            return tx.t.nodes.get(tx.t.node_ids.get(go_lower(wanted.id), ""))
+            return catalog.node_by_id(tx.t, wanted.id)
         return tx.t.nodes.get(go_lower(wanted.node))
 
     match op.verb:
@@ -199,7 +202,8 @@ def _node(tx: Transaction, op: TxnNodeOp) -> Steps[Results]:
                 wanted.modify_index,
                 f'failed to set node "{wanted.node}", index is stale',
             )
-            yield from catalog.ensure_node(tx, wanted)
+            with suppress(StateError):
+                yield from catalog.ensure_node(tx, wanted)
         case "delete":
             yield from catalog.delete_node(tx, wanted.node)
             return []
@@ -262,7 +266,8 @@ def _check(tx: Transaction, op: TxnCheckOp) -> Steps[Results]:
                 wanted.modify_index,
                 f"failed to set {name}, index is stale",
             )
-            yield from catalog.ensure_check(tx, wanted)
+            with suppress(StateError):
+                yield from catalog.ensure_check(tx, wanted)
         case "delete":
             yield from catalog.delete_check(tx, wanted.node, wanted.check_id)
             return []

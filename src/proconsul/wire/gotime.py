@@ -41,8 +41,6 @@ def decode_time(data: bytes) -> int:
     if len(data) != _TIME.size or data[0] != _VERSION:
         raise WireError(f"not a Go time: {len(data)} bytes")
     _, seconds, ns, _ = _TIME.unpack(data)
-    if not 0 <= ns < _NS:
-        raise WireError("Go time with nanoseconds out of range")
     return (int(seconds) - _UNIX_TO_YEAR_1_S) * _NS + int(ns)
 
 

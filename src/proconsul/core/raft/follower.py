@@ -56,8 +56,8 @@ def _append(state: State, request: AppendEntriesRequest) -> tuple[bool, bool]:
     if prev > 0 and (prev > log.last_index or not _agrees(state, prev, request.prev_log_term)):
         return False, True
     if _diverges(state, request):
-        state.diverged()
-        return False, False
+        state.abandon_snapshot(request.leader_commit)
+        return False, True
     for i, entry in enumerate(entries):
         if entry.index <= log.snapshot_index or (
             entry.index <= log.last_index and log.term(entry.index) == entry.term
@@ -82,7 +82,7 @@ def _last_agreeable(state: State, request: AppendEntriesRequest) -> int:
     be skipped. Committed entries always agree. Leaders of both kinds continue after the returned index.
     """
     log = state.log
-    index = min(request.prev_log_index - 1, log.last_index)
+    index = max(min(request.prev_log_index - 1, log.last_index), 0)
     for _ in range(HINT_ENTRIES_MAX):
         if index <= state.commit_index or log.term(index) <= request.prev_log_term:
             break
@@ -136,10 +136,9 @@ def request_pre_vote(
     reason, the next one has a later term. hashicorp/raft also refuses servers that are not in its
     configuration. Here only the log decides, because this server may lack the entry that added the sender.
     """
-    log = state.log
     granted = (
         request.term >= state.term
-        and (request.last_log_term, request.last_log_index) >= (log.last_term, log.last_index)
+        and (request.last_log_term, request.last_log_index) >= state.vote_position
         and not has_other_leader(state, request, now)
     )
     term = request.term if granted else state.term
@@ -148,10 +147,10 @@ def request_pre_vote(
 
 
 def _grant(state: State, request: RequestVoteRequest) -> bool:
-    hard, log = state.hard, state.log
+    hard = state.hard
     if hard.vote_term == request.term and hard.candidate:
         return hard.candidate == request.candidate
-    if (log.last_term, log.last_index) > (request.last_log_term, request.last_log_index):
+    if state.vote_position > (request.last_log_term, request.last_log_index):
         return False
     state.set_hard(HardState(request.term, request.term, request.candidate))
     return True
@@ -169,8 +168,7 @@ def has_other_leader(
     """
     if state.leader is None or state.leader[1].encode() == request.candidate:
         return False
-    log = state.log
-    behind = (request.last_log_term, request.last_log_index) < (log.last_term, log.last_index)
+    behind = (request.last_log_term, request.last_log_index) < state.vote_position
     if state.role is Role.LEADER or behind:
         return True
     heard = state.last_contact

@@ -287,7 +287,7 @@ class Raft:
     def compact(self, index: int, term: int) -> None:
         """Deletes entries that a durable snapshot of this server contains, except the trailing ones."""
         state = self.state
-        if index <= state.log.snapshot_index:
+        if index <= state.log.snapshot_index or not state.log.contains(index, term):
             return
         upto = state.log.compact(index, term, state.config.trailing_logs)
         state.out.delete_to = max(state.out.delete_to, upto)
@@ -404,8 +404,8 @@ class Raft:
     # -- transitions
 
     def _may_campaign(self) -> bool:
-        members = self.state.members
-        if members.latest_index == 0:
+        members, log = self.state.members, self.state.log
+        if members.latest_index == 0 or (log.last_term, log.last_index) < self.state.vote_position:
             return False
         stable = members.latest_index == members.committed_index
         return not stable or has_vote(members.latest, self.state.local_id)

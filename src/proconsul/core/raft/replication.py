@@ -159,7 +159,7 @@ class Replication:
         progress.failures = max(progress.failures, progress.refusals)
         progress.failed(now)
         if progress.refusals >= REFUSALS_MAX and self._state.log.snapshot_index > progress.match:
-            # Its snapshot may belong to a different history, which only a later snapshot can replace
+            # It may be a Consul server whose restored snapshot reached no quorum. Only a snapshot repairs it
             self._send_snapshot(progress)
 
     def _matched(self, progress: Progress, index: int) -> None:

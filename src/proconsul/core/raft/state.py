@@ -19,6 +19,7 @@ from proconsul.core.raft.types import (
     Send,
     SnapshotMeta,
 )
+from proconsul.wire.raft import Configuration
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -58,7 +59,8 @@ class State:
         self._unsynced: deque[list[int]] = deque()
         """[seq, last log index] of outputs that are not durable yet."""
         self._rid = 0
-        self._diverged = False
+        self._abandoned = (0, 0)
+        """(term, index) of the latest snapshot that `abandon_snapshot` gave up."""
         if log.last_index and log.discard_needed():
             self.out.truncate_from = log.first_index
             log.restore(log.snapshot_index, log.snapshot_term)
@@ -112,11 +114,23 @@ class State:
         timeout = self.config.heartbeat_timeout_s
         self.election_at = now + self.rng.uniform(timeout, 2 * timeout)
 
-    def diverged(self) -> None:
-        """Reports that our snapshot does not belong to the leader's history, once for each snapshot."""
-        if not self._diverged:
-            self._diverged = True
-            self.out.events.append(Diverged(self.log.snapshot_index, self.log.snapshot_term))
+    def abandon_snapshot(self, leader_commit: int) -> None:
+        """Empties the log, because its snapshot was restored from outside and never reached a quorum.
+
+        Any leader then sends its whole history. Until that has arrived, this server lacks committed entries
+        that it once acknowledged, so it keeps voting by the snapshot's position (`vote_position`). The
+        snapshot stays on disk for the same reason, and counts again after a crash (ADR 17).
+        """
+        index, term = self.log.snapshot_index, self.log.snapshot_term
+        self._abandoned = max(self._abandoned, (term, index))
+        self.restore(SnapshotMeta(0, 0, Configuration(), 0))
+        self.leader_commit = leader_commit
+        self.out.events.append(Diverged(index, term))
+
+    @property
+    def vote_position(self) -> tuple[int, int]:
+        """The (term, index) that a candidate's log must have reached to get this server's vote."""
+        return max((self.log.last_term, self.log.last_index), self._abandoned)
 
     def append(self, entries: Sequence[Entry]) -> bool:
         """Appends to the log. Returns True if that changed the members."""
@@ -145,7 +159,6 @@ class State:
 
         Later entries stay if they fit, because entries that this server has confirmed must not be lost.
         """
-        self._diverged = False
         if self.log.contains(meta.index, meta.term):
             upto = self.log.compact(meta.index, meta.term, self.config.trailing_logs)
             self.out.delete_to = max(self.out.delete_to, upto)

@@ -190,7 +190,8 @@ class LeaderChanged(Struct, frozen=True):
 class Diverged(Struct, frozen=True):
     """A leader's log shows that our snapshot up to `index` of `term` belongs to a different history.
 
-    It was restored from outside and never reached a quorum. Only a snapshot with a later term repairs that.
+    It was restored from outside and never reached a quorum. The log is now empty. The state machine must
+    start again from nothing, and the snapshot must stay on disk.
     """
 
     index: int

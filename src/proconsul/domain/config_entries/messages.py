@@ -32,7 +32,6 @@ from proconsul.domain.decode_steps import (
     PIECE_BYTES,
     RECORD_PIECE_BYTES,
     REQUESTS,
-    Limits,
     Reader,
     decode_answer,
     decode_steps,
@@ -138,15 +137,13 @@ def open_request(data: bytes | memoryview) -> tuple[str, str, bytes]:
     return body.Op, kind, _struct(body.Entry)
 
 
-def open_record(data: memoryview, limits: Limits | None = None) -> Steps[tuple[str, bytes]]:
+def open_record(data: memoryview) -> Steps[tuple[str, bytes]]:
     """Returns the kind and the encoded entry in a snapshot's record, in steps. Raises `WireError`."""
-    values = Reader(view_of(data), RECORD_PIECE_BYTES, limits)
+    values = Reader(view_of(data), RECORD_PIECE_BYTES)
     try:
         kind = yield from values.value(str, "Kind")
         return kind, _struct((yield from values.value(_RequestBody)).Entry)
     except WireError:
-        if limits:
-            raise
         return open_request(data)[1:]  # it may have more levels than `Reader` allows
 
 

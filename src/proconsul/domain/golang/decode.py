@@ -16,7 +16,7 @@ from typing import Any, TypeVar, Union, get_args, get_origin
 import msgspec
 
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
-from proconsul.domain.base import Int64, Uint64
+from proconsul.domain.base import Int64, Uint64, zero_value
 from proconsul.domain.catalog import (
     ConnectProxyConfig,
     DeregisterRequest,
@@ -30,7 +30,12 @@ from proconsul.domain.catalog import (
     Upstream,
     Weights,
 )
-from proconsul.domain.definitions import CheckDefinition, CheckType, ServiceDefinition
+from proconsul.domain.definitions import (
+    CheckDefinition,
+    CheckType,
+    ServiceDefinition,
+    SidecarDefinition,
+)
 from proconsul.domain.golang.parse import (
     GoDecodeError,
     float_steps,
@@ -46,7 +51,7 @@ _Field = tuple[str, Any, str, type | None]
 
 _SNAKE_TYPES = (
     CheckType, CheckDefinition, ConnectProxyConfig, ExposeConfig, ExposePath, MeshGatewayConfig,
-    ServiceConnect, Upstream,
+    ServiceConnect, SidecarDefinition, Upstream,
 )  # fmt: skip
 _ALIASES: dict[type, dict[str, str]] = {
     CheckType: {"args": "script_args"},
@@ -197,7 +202,7 @@ def _convert(value: Any, annotation: Any, shown: str, name: str) -> Any:
     if annotation == Int64:
         annotation = int
     if value is None:
-        return _zero(annotation)
+        return zero_value(annotation)
     if name.endswith("_ns"):
         return _duration(value)
     annotation, origin = _shape(annotation)
@@ -261,15 +266,6 @@ def _duration(value: Any) -> int:
     if isinstance(value, (int, float)) and not isinstance(value, bool) and abs(value) < 1 << 63:
         return int(value)
     return 0  # Go's switch ignores other types
-
-
-def _zero(annotation: Any) -> Any:
-    """Returns Go's zero value, which replaces null in a list or map."""
-    if annotation in {str, int, bool, float}:
-        return annotation()
-    if isinstance(annotation, type) and issubclass(annotation, msgspec.Struct):
-        return annotation()
-    return None
 
 
 def _go_type(annotation: Any) -> str:

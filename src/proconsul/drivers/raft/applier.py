@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, BinaryIO
 
-from proconsul.core.raft.types import LeadershipLost, RaftError
+from proconsul.core.raft.types import Diverged, LeadershipLost, RaftError
 from proconsul.drivers.loops import EventLoop, settle
 from proconsul.drivers.raft.state_machine import (
     Committed,
@@ -87,14 +87,26 @@ class Applier:
 
         It may be older, if the present state never had a quorum.
         """
-        meta = snapshot.meta
-        until = max(self._commit, meta.index)
-        self._commit = self._handed = meta.index
+        self._continue_from(snapshot.meta.index)
+        self._home.post(self._machine.take, [Restored(snapshot.meta, replace)])
+
+    def rebuild(self, diverged: Diverged) -> None:
+        """Applies the log again from its start, because the present state never had a quorum."""
+        self._continue_from(0)
+        self._home.post(self._machine.take, [diverged])
+
+    @property
+    def is_rebuilding(self) -> bool:
+        """True while readers still see the state that `rebuild` replaces."""
+        return self._machine.rebuilding is not None
+
+    def _continue_from(self, index: int) -> None:
+        until = max(self._commit, index)
+        self._commit = self._handed = index
         self._ahead.clear()
         self._ahead_bytes = 0
-        for index in [i for i in self._waiting if i <= until]:
-            settle(self._waiting.pop(index)[1], error=LeadershipLost())
-        self._home.post(self._machine.take, [Restored(meta, replace)])
+        for lost in [i for i in self._waiting if i <= until]:
+            settle(self._waiting.pop(lost)[1], error=LeadershipLost())
 
     async def frozen(self) -> FrozenState:
         """Returns the present state with its index, to be written as a snapshot."""

@@ -289,12 +289,12 @@ class Engine:
                 if self._hooks.on_leader is not None:
                     self._home.post(self._hooks.on_leader, *(leader or ("", "")))
             case Diverged(index, term):
-                log.error(
-                    "this server's state is a restored snapshot (up to %d, term %d) that no quorum "
-                    "got: the leader's entries are refused until it sends a snapshot, which it can "
-                    "do once it has taken one (consul snapshot save); or stop this server and move "
-                    "its raft directory away", index, term,
+                log.warning(
+                    "the snapshot that was restored on this server (up to %d, term %d) never reached "
+                    "a quorum: fetching the leader's state instead; repeat the restore if you still "
+                    "want it", index, term,
                 )  # fmt: skip
+                self.applier.rebuild(event)
             case Verified(token, ok):
                 for future in cast("Sequence[asyncio.Future[bool]]", token):
                     settle(future, ok)

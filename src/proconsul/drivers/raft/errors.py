@@ -23,3 +23,14 @@ class ApplyTimeout(RaftError):
 
     def __init__(self, what: str) -> None:
         super().__init__(f"timed out waiting for raft {what}")
+
+
+class EntryNotApplied(RaftError):
+    """The state machine failed on a committed entry, and will fail again after every restart."""
+
+    def __init__(self, index: int, cause: Exception) -> None:
+        super().__init__(
+            f"log entry {index} cannot be applied ({cause}). To see the entry and replace it with a "
+            f"no-op, run `proconsul operator raft skip-entry -data-dir=DIR -index={index}` while this "
+            'server is stopped. Read "Skip an entry that halts the servers" in the operating guide first'
+        )

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import logging
 
-from proconsul.core.raft.log import Log
-from proconsul.core.raft.types import HardState
+from proconsul.core.raft.log import Log, LogStore
+from proconsul.core.raft.types import HardState, SnapshotMeta
 from proconsul.drivers.raft.snapshots import (
     FileSnapshotStore,
     Snapshot,
@@ -43,7 +43,7 @@ def _choose(store: Store, snapshots: FileSnapshotStore) -> Snapshot | None:
     apart: Snapshot | None = None
     for snapshot in snapshots.intact():
         meta = snapshot.meta
-        if _contradicted(store, snapshot):
+        if contradicts(store, meta):
             log.warning("snapshot %s never had a quorum, deleted", snapshot.path)
             snapshots.delete(snapshot)
         elif store.first_index() > meta.index + 1 and _last_term(store) >= meta.term:
@@ -65,13 +65,13 @@ def _choose(store: Store, snapshots: FileSnapshotStore) -> Snapshot | None:
     return None
 
 
-def _contradicted(store: Store, snapshot: Snapshot) -> bool:
+def contradicts(store: LogStore, meta: SnapshotMeta) -> bool:
     """Returns True if the log comes from a later leader that did not have the snapshot's last entry.
 
     The leader of a later term has all committed entries. If this log has that leader's entries, but ends
     before the snapshot's last entry or has a different one there, the snapshot was never committed.
     """
-    meta, last = snapshot.meta, store.last_index()
+    last = store.last_index()
     if not last or _last_term(store) <= meta.term:
         return False
     if last <= meta.index:
@@ -80,6 +80,6 @@ def _contradicted(store: Store, snapshot: Snapshot) -> bool:
     return entry is not None and entry.term != meta.term
 
 
-def _last_term(store: Store) -> int:
+def _last_term(store: LogStore) -> int:
     entry = store.get(store.last_index())
     return 0 if entry is None else entry.term

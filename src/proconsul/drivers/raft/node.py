@@ -180,6 +180,11 @@ class RaftNode:
         return self._applier.index
 
     @property
+    def is_rebuilding(self) -> bool:
+        """True while the state is a restored snapshot that is known to have reached no quorum."""
+        return self._applier.is_rebuilding
+
+    @property
     def leader_commit(self) -> int:
         """The highest commit index that a leader has sent since the start; 0 without one."""
         core = self._engine.core

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from proconsul.core.raft.membership import check, of_entry
 from proconsul.core.raft.types import Output, RaftError, SnapshotMeta
+from proconsul.drivers.raft.errors import EntryNotApplied
 from proconsul.drivers.raft.loading import load
 from proconsul.util.steps import finished
 from proconsul.wire.raft import Configuration, LogType
@@ -63,7 +64,10 @@ def recover(
         entry = raft_log.get(index)
         term = entry.term
         if entry.type is LogType.COMMAND:
-            finished(fsm.apply_steps(index, entry.data, entry.extensions, entry.term))
+            try:
+                finished(fsm.apply_steps(index, entry.data, entry.extensions, entry.term))
+            except Exception as error:
+                raise EntryNotApplied(index, error) from error
     sink = snapshots.create(SnapshotMeta(index, term, configuration, 1))
     try:
         for chunk in fsm.snapshot():

@@ -79,6 +79,8 @@ class Snapshotter:
             return None
         state = await engine.applier.frozen()
         meta = state.meta
+        if not engine.running().state.log.contains(meta.index, meta.term):
+            return None  # the log has abandoned this state meanwhile
         async with self._sink(meta) as sink:
             while piece := await engine.applier.read(state):
                 await asyncio.to_thread(sink.write, piece)

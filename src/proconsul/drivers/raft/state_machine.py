@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, BinaryIO, Protocol
 from msgspec import Struct
 
 from proconsul.core.raft.membership import of_entry
-from proconsul.core.raft.types import SnapshotMeta
+from proconsul.core.raft.types import Diverged, SnapshotMeta
 from proconsul.drivers.loops import settle
+from proconsul.drivers.raft.errors import EntryNotApplied
 from proconsul.drivers.worker_steps import finished_on_worker
 from proconsul.util.steps import Steps
 from proconsul.wire.raft import Configuration, LogType
@@ -70,6 +71,10 @@ class Fsm(Protocol):
         """
         ...
 
+    def rebuild(self) -> Callable[[], None]:
+        """Continues with an empty state. Readers see the old one until the returned function is called."""
+        ...
+
 
 class Committed(Struct, frozen=True):
     """An entry to apply, and the future that waits for its result."""
@@ -90,7 +95,7 @@ class StateMachine:
 
     def __init__(self, fsm: Fsm, on_failure: Callable[[Exception], None], metrics: Metrics) -> None:
         self._fsm, self._on_failure, self._metrics = fsm, on_failure, metrics
-        self._waiting: deque[Committed | Restored] = deque()
+        self._waiting: deque[Committed | Restored | Diverged] = deque()
         self._applying: Steps[object] | None = None
         """The remaining steps of the first waiting entry, once it has begun."""
         self._freezing: list[asyncio.Future[FrozenState]] = []
@@ -103,8 +108,10 @@ class StateMachine:
         """The index of the last applied entry."""
         self._configuration, self._configuration_index = Configuration(), 0
         """The members at `index`."""
+        self.rebuilding: tuple[Diverged, Callable[[], None]] | None = None
+        """The snapshot that readers still see, and the function that shows them the rebuilt state."""
 
-    def take(self, work: Sequence[Committed | Restored]) -> None:
+    def take(self, work: Sequence[Committed | Restored | Diverged]) -> None:
         """Applies `work` after earlier work. It begins at once, as far as a slice allows."""
         self._waiting.extend(work)
         if self._failure is not None:
@@ -133,9 +140,15 @@ class StateMachine:
                 if isinstance(work, Restored):
                     self._restore(work)
                     waiting.popleft()
+                elif isinstance(work, Diverged):
+                    self.rebuilding = (work, self._fsm.rebuild())
+                    self.index = self.term = 0
+                    waiting.popleft()
                 elif self._apply(work, loop):
                     applied += 1
                     waiting.popleft()
+                if self.rebuilding is not None:
+                    self._publish_if_rebuilt(*self.rebuilding)
                 # This applies even if nothing waits, because `take` may be called again in this turn.
                 if loop.time() > until:
                     self._scheduled = True
@@ -168,6 +181,8 @@ class StateMachine:
                 next(self._applying)
             except StopIteration as done:
                 result, self._applying = done.value, None
+            except Exception as error:
+                raise EntryNotApplied(entry.index, error) from error
             else:
                 return False
         elif (configuration := of_entry(entry)) is not None:
@@ -182,6 +197,12 @@ class StateMachine:
         while self._freezing:
             self._freeze(self._freezing.pop())
         return True
+
+    def _publish_if_rebuilt(self, abandoned: Diverged, publish: Callable[[], None]) -> None:
+        """Shows the rebuilt state once it has everything that was committed before the failed restore."""
+        if (self.term, self.index) >= (abandoned.term, abandoned.index):
+            self.rebuilding = None
+            publish()
 
     def _restore(self, restored: Restored) -> None:
         _draw(restored.replace())

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
+from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import astuple, fields, replace
 
 from proconsul.domain import catalog as c
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.bounds import excess_in_checks, excess_in_service
-from proconsul.domain.definitions import multierror
+from proconsul.domain.definitions import SidecarDefinition, multierror
+from proconsul.domain.golang.decode import decode_struct
+from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.validate import check_service
 from proconsul.server.reads import RequestError, refuse
 from proconsul.util.steps import ROWS_PER_STEP, Steps
@@ -28,7 +33,30 @@ def prepared_service(service: c.NodeService) -> Steps[c.NodeService]:
         raise RequestError("Must provide service name with ID")
     if service.address in _ANY_ADDRESSES:
         raise RequestError("Invalid service address")
+    if (sidecar := service.connect.sidecar_service) is not None:
+        connect = replace(service.connect, sidecar_service=_normal_sidecar(sidecar))
+        service = replace(service, connect=connect)
     return service
+
+
+def _normal_sidecar(given: dict[str, Any]) -> dict[str, Any]:
+    """Returns a definition with the names and types that Consul stores. JSON allows other spellings."""
+    try:
+        sidecar = decode_struct(given, SidecarDefinition)
+    except GoDecodeError as error:
+        raise RequestError(f"Connect.SidecarService: {error}") from error
+    if sidecar.connect is not None and sidecar.connect.sidecar_service is not None:
+        raise RequestError("A SidecarService cannot have a nested SidecarService")
+    return dict(_without_defaults(sidecar))
+
+
+def _without_defaults(value: Any) -> Any:
+    if isinstance(value, Struct):
+        pairs = zip(fields(value), astuple(value), strict=True)
+        return {f.encode_name: _without_defaults(item) for f, item in pairs if item != f.default}
+    if isinstance(value, dict):
+        return {key: _without_defaults(item) for key, item in value.items()}
+    return list(map(_without_defaults, value)) if isinstance(value, list) else value
 
 
 def prepared_registration(request: c.RegisterRequest) -> Steps[c.RegisterRequest]:

@@ -20,7 +20,7 @@ from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.vetting import allowed_instances
 from proconsul.server.context import ServerContext
-from proconsul.server.federation_states.port import FederationPort, require_restorable
+from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
 from proconsul.server.subject import Subject, Work
 from proconsul.state.watch import Answer
@@ -52,7 +52,6 @@ class FederationStates:
         elif request.op != f.FEDERATION_DELETE:
             raise RequestError(f"Invalid federation state operation: {request.op}")
         encoded = await self._context.turns.run(encode_joined(request))
-        await self._context.turns.run(require_restorable(encoded))
         result = await self._context.apply(MessageType.FEDERATION_STATE, request, encoded=encoded)
         return result if isinstance(result, bool) else False
 

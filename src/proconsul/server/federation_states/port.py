@@ -31,27 +31,15 @@ from proconsul.rpc.blocking import next_change
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
-from proconsul.server.reads import RequestError
 from proconsul.server.routes import ServerRoutes
-from proconsul.state.uploads import checked_row
 from proconsul.util.defaults import STATUS_S
-from proconsul.util.errors import ProconsulError, WireError
+from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, finished
 
 if TYPE_CHECKING:
     from proconsul.federation.status import WanServer
     from proconsul.federation.status_probe import TlsConnect
     from proconsul.rpc.dialer import Dialer
-
-
-def require_restorable(encoded: bytes) -> Steps[None]:
-    """Raises `RequestError` if a backup with this encoded `FederationStateRequest` could not be uploaded."""
-    try:
-        yield from checked_row(encoded, FederationStateRequest)
-    except WireError as error:
-        raise RequestError(
-            f"the federation state is too large: {error}. Remove tags or checks from the mesh gateways"
-        ) from error
 
 
 class FederationPort:
@@ -114,8 +102,6 @@ class FederationPort:
 
     async def apply_locally(self, request: FederationStateRequest) -> None:
         encoded = await in_slices(encode_joined(request))
-        if self.datacenter == self.primary_datacenter:  # a secondary must accept what it replicates
-            await in_slices(require_restorable(encoded))
         await self._context.apply(MessageType.FEDERATION_STATE, request, encoded=encoded)
 
     async def fetch_from_primary(self, min_index: int) -> IndexedFederationStates:

@@ -50,8 +50,7 @@ from proconsul.util.goquote import go_quote
 from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen
 
 TEXTS_CHARS_MAX = 1 << 20
-"""The limit for a key, and for all texts of a check. It matters only if `txn_max_req_len` is raised: a backup
-with much longer texts could not be uploaded."""
+"""The limit for a key, and for all texts of a check. It matters only if `txn_max_req_len` is raised."""
 TREES_KEYS_MAX = 200_000
 """The most keys that several `get-tree` operations of a transaction may return. One alone has no limit."""
 REPEATED_BYTES_MAX = 64 << 20

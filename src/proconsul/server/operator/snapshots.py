@@ -23,12 +23,11 @@ from proconsul.drivers.loading import load
 from proconsul.drivers.raft.node import RaftNode, RestoreUndecided
 from proconsul.drivers.raft.snapshots import Snapshot
 from proconsul.drivers.stream import PushStream
-from proconsul.drivers.worker_steps import finished_on_worker
 from proconsul.rpc.dialer import Dialer, HopError
 from proconsul.rpc.snapshot_stream import Answer, SnapshotRelay, serve
 from proconsul.server.intentions.entries import refuse_beside_consul
 from proconsul.state.errors import FsmError
-from proconsul.state.uploads import check_upload
+from proconsul.state.restore import config_entry_kinds
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import SNAPSHOT_VERSION
 
@@ -185,7 +184,8 @@ class Snapshots:
                 )
             if meta.version > SNAPSHOT_VERSION:
                 raise _failed(f"unsupported snapshot version {meta.version}")
-            await self._check(state)
+            if self._context.has_consul_servers():
+                await self._check_for_consul(state)
             state.seek(0)
             # The restore continues even if the caller disconnects, so it takes over the file.
             replacing = self._replace(meta, state, for_state.pop_all())
@@ -193,16 +193,15 @@ class Snapshots:
         if (failure := await asyncio.shield(work)) is not None:
             raise failure
 
-    async def _check(self, state: BinaryIO) -> None:
-        """Refuses a snapshot with an oversized record, or with service-intentions beside Consul servers."""
+    async def _check_for_consul(self, state: BinaryIO) -> None:
+        """Refuses a snapshot with service-intentions, which the Consul servers could not restore."""
         state.seek(0)
         try:
-            kinds = await finished_on_worker(
-                check_upload(iter(lambda: state.read(READ_BYTES), b""))
-            )
+            chunks = iter(lambda: state.read(READ_BYTES), b"")
+            kinds = await asyncio.to_thread(config_entry_kinds, chunks)
         except FsmError as error:
             raise _failed(f"failed to restore snapshot: {error}") from error
-        if SERVICE_INTENTIONS in kinds and self._context.has_consul_servers():
+        if SERVICE_INTENTIONS in kinds:
             refuse_beside_consul(self._context)
 
     async def _replace(

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from proconsul.core.raft.types import HardState, Output, SnapshotMeta
+from proconsul.drivers.raft.loading import contradicts
 from proconsul.util.clock import Rng
 from proconsul.wire.raft import Entry
 
@@ -32,6 +33,9 @@ class SimDisk:
         self._first = self._last = 0
         self.hard = HardState()
         self.image: Image | None = None
+        """The snapshot that belongs to the running server's log."""
+        self._abandoned: list[Image] = []
+        """Snapshots that reached no quorum, but are still on the disk."""
         self.slowness = 1.0
         """The factor by which writes are slower."""
         self.full = False
@@ -70,18 +74,38 @@ class SimDisk:
         """Loses power during a write: any number of its outputs is on the disk."""
         self.write(writing[: self._rng.randint(0, len(writing))])
 
+    def abandon_image(self) -> None:
+        """Continues without a snapshot, but leaves it on the disk."""
+        assert self.image is not None
+        self._abandoned.append(self.image)
+        self.image = None
+
+    def choose_image(self) -> None:
+        """Selects the snapshot from which the server boots."""
+        self.image, self._abandoned = self._boot_image(), []
+
+    def _boot_image(self) -> Image | None:
+        """Returns the newest snapshot that the log does not contradict, as `drivers.raft.loading` does."""
+        if not self._abandoned:
+            return self.image
+        images = [image for image in self._abandoned if not contradicts(self, image.meta)]
+        if self.image is not None:
+            images.append(self.image)
+        return max(images, key=lambda image: (image.meta.term, image.meta.index), default=None)
+
     def holds(self, index: int, term: int) -> bool:
         """Returns True if the entry at `index` with `term` would survive a crash now."""
-        if self.image is not None and self.image.meta.index >= index:
+        image = self._boot_image()
+        if image is not None and image.meta.index >= index:
             # A restored snapshot that reached no quorum may end behind entries of later terms
-            return self.image.meta.term >= term
+            return image.meta.term >= term
         entry = self._entries.get(index)
         return entry is not None and entry.term == term
 
     def last(self) -> tuple[int, int]:
         """Returns (term, index) of the last durable entry. After a crash, votes depend on it."""
         last = (self._entries[self._last].term, self._last) if self._last else (0, 0)
-        meta = self.image.meta if self.image is not None else None
+        meta = image.meta if (image := self._boot_image()) is not None else None
         if meta is not None and (meta.index >= self._last or meta.term > last[0]):
             return meta.term, meta.index
         return last

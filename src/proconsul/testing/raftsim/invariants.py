@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from proconsul.core.raft.log import Compacted
 from proconsul.core.raft.membership import quorum, voters
-from proconsul.core.raft.types import Output, Role, RoleChanged
+from proconsul.core.raft.types import Diverged, Output, Role, RoleChanged
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     AppendEntriesResponse,
@@ -81,6 +81,8 @@ class Invariants:
         for event in out.events:
             if isinstance(event, RoleChanged) and event.role is Role.LEADER:
                 self._elected(server, event.term)
+            elif isinstance(event, Diverged):
+                self._commit_seen[server.name] = 0
         name, pending = server.name, self._pending_changes[server.name]
         if out.truncate_from:
             # A snapshot that does not match the log replaces it. This may also happen at boot

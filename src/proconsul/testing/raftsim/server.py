@@ -52,6 +52,7 @@ class Answer:
 
 Answerer = Callable[[Answer], None]
 UNKNOWN = Answer(None)
+_NOTHING = SnapshotMeta(0, 0, Configuration(), 0)
 
 
 class SimServer:
@@ -82,11 +83,10 @@ class SimServer:
         self._waiting: dict[int, tuple[int, bytes, Answerer]] = {}
         """Index -> (term, data, client) for entries whose clients wait for the commit."""
         self._taking = False
-        self.has_diverged = False
-        """True if it has reported that its restored snapshot reached no quorum."""
         self.read_only = False
         """True if the last write found the disk full."""
-        meta = SnapshotMeta(0, 0, Configuration(), 0) if disk.image is None else disk.image.meta
+        disk.choose_image()
+        meta = _NOTHING if disk.image is None else disk.image.meta
         self._restore(disk.image, meta)
         log = Log(disk, meta.index, meta.term)
         snapshot = meta if disk.image is not None else None
@@ -100,13 +100,6 @@ class SimServer:
         """Turns off the power. Some, all or none of the data being written is on the disk."""
         self.life.alive = False
         self.disk.crashed(self._writing)
-
-    def start_empty(self) -> None:
-        """Restarts without log and snapshot. It keeps its term and vote, which must never go back."""
-        self.crash()
-        hard, self.disk = self.disk.hard, SimDisk(self.world.rng)
-        self.disk.hard = hard
-        self.boot()
 
     def pause(self, duration_s: float) -> None:
         """Stops the process (SIGSTOP) for a while."""
@@ -129,7 +122,8 @@ class SimServer:
                 if isinstance(event, RoleChanged):
                     self._role_changed(event)
                 elif isinstance(event, Diverged):
-                    self.has_diverged = True
+                    self.disk.abandon_image()
+                    self._restore(None, _NOTHING)
                 elif isinstance(event, Verified):
                     assert callable(event.token)
                     event.token(event.ok)
@@ -314,8 +308,8 @@ class SimServer:
 
         def durable() -> None:
             self._taking = False
-            old = self.disk.image.meta if self.disk.image is not None else None
-            if old is None or (meta.index > old.index and meta.term >= old.term):
+            log = self.core.state.log
+            if meta.index > log.snapshot_index and log.contains(meta.index, meta.term):
                 self.disk.image = image
                 self.core.compact(meta.index, meta.term)
                 self.pump()

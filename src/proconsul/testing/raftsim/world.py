@@ -145,27 +145,10 @@ class World:
         while not self._is_well(accepted):
             assert self.time.now < until, "not well again after the faults ended"
             leader = self.leader()
-            if leader is not None:
-                if not any(answer.ok for answer in accepted):
-                    leader.propose(b"set final  1", accepted.append)
-                # This brings back servers that have a restored snapshot which reached no quorum
-                leader.take_snapshot()
-                if self.time.now > until - HEALED_S_MAX / 2:
-                    self._empty_diverged(leader)
+            if leader is not None and not any(answer.ok for answer in accepted):
+                leader.propose(b"set final  1", accepted.append)
             self.time.run(0.5)
         return self.time.now
-
-    def _empty_diverged(self, leader: SimServer) -> None:
-        """Acts as the operator whom such servers ask for help, if the leader can commit nothing without them.
-
-        If it can commit, or has any snapshot to send them, they must recover without help.
-        """
-        if leader.core.state.commit_index:
-            return
-        for server in self.servers.values():
-            if server.has_diverged:
-                self.note(f"{server.name} is emptied by the operator")
-                server.start_empty()
 
     def _read_all(self) -> None:
         """Reads all keys at the end, since acknowledged writes must still exist."""
@@ -191,6 +174,7 @@ class World:
             leader.applied_index - 50
             <= self.servers[server.id].applied_index
             <= leader.applied_index
+            and self.servers[server.id].core.state.log.last_term == leader.core.state.term
             for server in members.latest.servers
         )
 

@@ -41,6 +41,10 @@ class Recorder:
         self.commands.append(data)
         return (index, data)
 
+    def rebuild(self) -> Callable[[], None]:
+        self.commands = []
+        return lambda: None
+
     def snapshot(self) -> Iterator[bytes]:
         return iter([b"%s\n" % command for command in list(self.commands)])
 

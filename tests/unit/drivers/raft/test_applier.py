@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
@@ -25,6 +25,9 @@ class _Fsm:
     ) -> Steps[object]:
         yield from ()
         return data
+
+    def rebuild(self) -> Callable[[], None]:
+        return lambda: None
 
     def snapshot(self) -> Iterator[bytes]:
         raise NotImplementedError
@@ -88,6 +91,9 @@ class _Counter(_Fsm):
             self.steps += 1
             yield
         return self.steps
+
+    def rebuild(self) -> Callable[[], None]:
+        return lambda: None
 
     def snapshot(self) -> Iterator[bytes]:
         return iter([str(self.steps).encode()])

@@ -34,7 +34,7 @@ def test_it_stops_with_an_error_that_says_what_to_do(tmp_path: Path) -> None:
         with pytest.raises(Halted):
             await member.node.apply(UNKNOWN, soon())
         (failure,) = member.failures
-        assert isinstance(failure, FsmError)
+        assert isinstance(failure.__cause__, FsmError)
         assert "has unknown type 99: upgrade this server" in str(failure)
         assert not member.node.is_leader
         await member.stop()

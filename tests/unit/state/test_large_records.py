@@ -1,4 +1,4 @@
-"""Uploaded snapshots with large records: what is refused, and what is restored without loss."""
+"""A snapshot restores every row that the state can hold, however large it is."""
 
 from __future__ import annotations
 
@@ -11,13 +11,10 @@ from hypothesis import strategies as st
 
 from proconsul.domain import decode_steps
 from proconsul.domain.acl.types import ACLToken
-from proconsul.domain.bounds import excess_in_checks
-from proconsul.domain.catalog import HealthCheck
 from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import decode_whole, decode_whole_record
-from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
-from proconsul.state.uploads import check_upload
+from proconsul.state.restore import config_entry_kinds
 from proconsul.util.steps import finished
 
 HEADER = b"\x80"
@@ -48,33 +45,12 @@ def nested(levels: int) -> Any:
     return value
 
 
-OVERSIZED = {
-    "ACL_TOKEN_SET .* 65537 items": lambda: record(MessageType.ACL_TOKEN_SET, {"Later": [{}] * 65_537}),
-    "CONFIG_ENTRY .* items and fields in all": lambda: entry("service-intentions", Sources=[{}] * 60_000),
-    "INTENTION .* SourceName: a text": lambda: record(MessageType.INTENTION, {"SourceName": "Σ" * 140_000}),
-    "KVS .* 250000 items in all": lambda: record(MessageType.KVS, {"Later": [[0] * 100] * 2500}),
-    "REGISTER .* Tags: a list or map of 8193": lambda: service(Tags=["t"] * 8193),
-    "REGISTER .* Service: a text": lambda: service(Service="Σ" * 140_000),
-    "ACL_POLICY_SET .* Name: 270000": lambda: record(MessageType.ACL_POLICY_SET, {"Name": "n" * 270_000}),
-    "ACL_POLICY_SET .* Rules: a text": lambda: record(MessageType.ACL_POLICY_SET, {"Rules": bytes(5 << 20)}),
-    "CONNECT_CA .* at most 10485760": lambda: record(MessageType.CONNECT_CA, {"NotAfter": bytes(11 << 20)}),
-    "CONFIG_ENTRY .* nested too deeply": lambda: entry("proxy-defaults", Config={"a": nested(130)}),
-    "CONFIG_ENTRY .* must be texts": lambda: entry("proxy-defaults", Config={"": dict.fromkeys(range(5000))}),
-    "CONFIG_ENTRY .* more than 32768": lambda: entry(
-        "ingress-gateway", Listeners=[{"Services": [{}] * 8000}] * 5
-    ),
-}  # fmt: skip
-
-
-@pytest.mark.parametrize("problem", OVERSIZED)
-def test_an_oversized_record_is_refused_and_named(problem: str) -> None:
-    with pytest.raises(FsmError, match=f"record 2 of type {problem}.* save it again"):
-        finished(check_upload([HEADER + service() + OVERSIZED[problem]()]))
-
-
 LARGE = {
-    "more tags than a request may have": lambda: service(Tags=[f"tag-{n}" for n in range(8000)]),
-    "a value of 12 MiB": lambda: record(MessageType.KVS, {"Key": "k", "Value": bytes(12 << 20)}),
+    "9,000 tags": lambda: service(Tags=[f"tag-{n}" for n in range(9000)]),
+    "300,000 tags": lambda: service(Tags=["t"] * 300_000),
+    "a long name": lambda: service(Service="Σ" * 140_000),
+    "deeply nested settings": lambda: entry("proxy-defaults", Config={"a": nested(130)}),
+    "a value of 70 MiB": lambda: record(MessageType.KVS, {"Key": "k", "Value": bytes(70 << 20)}),
     "rules that are not UTF-8": lambda: record(
         MessageType.ACL_POLICY_SET, {"ID": "p", "Rules": b"\xff" * (3 << 20)}
     ),
@@ -88,22 +64,15 @@ LARGE = {
 @pytest.mark.parametrize("name", LARGE)
 def test_a_large_row_of_consul_is_accepted_and_saved_again(name: str) -> None:
     data, fsm = HEADER + LARGE[name](), Fsm()
-    finished(check_upload([data]))
     fsm.restore([data])
     saved = b"".join(fsm.snapshot())
     assert len(saved) >= len(data)
-    finished(check_upload([saved]))
-
-
-def test_a_server_reads_its_own_snapshot_whatever_the_limits_for_uploads_are() -> None:
-    fsm = Fsm()
-    fsm.restore([HEADER + entry("proxy-defaults", Config={"a": nested(130)})])
-    assert fsm.store.tables.config_entries
+    Fsm().restore([saved])
 
 
 def test_the_kinds_of_entries_are_reported() -> None:
     data = HEADER + entry("service-intentions") + entry("of-a-later-version")
-    assert finished(check_upload([data])) == {"service-intentions"}
+    assert config_entry_kinds([data]) == {"service-intentions", "of-a-later-version"}
 
 
 @pytest.mark.parametrize(
@@ -146,8 +115,3 @@ def test_settings_with_an_extension_can_be_saved_again(extension: object, paddin
     settings = {"a": extension, "b": "x" * padding, "c": b"\xff"}
     fsm.restore([HEADER + entry("proxy-defaults", Config=settings)])
     assert packed(extension) in b"".join(fsm.snapshot())
-
-
-def test_no_request_can_store_a_service_name_that_an_upload_may_not_have() -> None:
-    problem = excess_in_checks([HealthCheck(check_id="c", service_name="Σ" * 1025)])
-    assert problem == "ServiceName: 1025 characters are too many, at most 1024 are allowed"

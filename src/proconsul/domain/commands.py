@@ -1,0 +1,110 @@
+"""The request type of each Raft command, and the check that a leader makes before it proposes one.
+
+A server that cannot decode a committed command halts, and halts again after every restart. So the leader
+decodes the very bytes that it is about to propose, and adds the rules in which Consul's decoder is stricter
+than ours. Whether the state accepts the command is decided later, when it is applied.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from proconsul.domain import connect as ca
+from proconsul.domain.acl import requests as acl
+from proconsul.domain.base import decode, is_nil
+from proconsul.domain.catalog import DeregisterRequest, RegisterRequest
+from proconsul.domain.config_entries.kinds import (
+    DELETE,
+    ENTRY_TYPES,
+    ProxyConfigEntry,
+    ServiceSplitterConfigEntry,
+)
+from proconsul.domain.config_entries.messages import ConfigEntryRequest, open_request
+from proconsul.domain.coordinate import NodeCoordinate
+from proconsul.domain.federation import FederationStateRequest
+from proconsul.domain.intention import IntentionRequest
+from proconsul.domain.kv import KVSRequest, TombstoneRequest
+from proconsul.domain.loose_fields import check_loose_fields
+from proconsul.domain.messages import MessageType
+from proconsul.domain.operator import AutopilotSetConfigRequest
+from proconsul.domain.prepared_query import PreparedQueryRequest
+from proconsul.domain.session import SessionRequest
+from proconsul.domain.txn import TxnRequest
+from proconsul.domain.validate import free_form_problem
+from proconsul.util.errors import WireError
+from proconsul.util.steps import finished
+
+_FLOAT32_MAX = 3.4e38
+
+COMMAND_TYPES: dict[int, Any] = {
+    MessageType.REGISTER: RegisterRequest,
+    MessageType.DEREGISTER: DeregisterRequest,
+    MessageType.KVS: KVSRequest,
+    MessageType.SESSION: SessionRequest,
+    MessageType.ACL: acl.ACLRequest,
+    MessageType.TOMBSTONE: TombstoneRequest,
+    MessageType.COORDINATE_BATCH_UPDATE: list[NodeCoordinate],
+    MessageType.PREPARED_QUERY: PreparedQueryRequest,
+    MessageType.TXN: TxnRequest,
+    MessageType.AUTOPILOT: AutopilotSetConfigRequest,
+    MessageType.ACL_BOOTSTRAP: acl.ACLTokenBootstrapRequest,
+    MessageType.INTENTION: IntentionRequest,
+    MessageType.CONNECT_CA: ca.CARequest,
+    MessageType.ACL_TOKEN_SET: acl.ACLTokenBatchSetRequest,
+    MessageType.ACL_TOKEN_DELETE: acl.ACLTokenBatchDeleteRequest,
+    MessageType.ACL_POLICY_SET: acl.ACLPolicyBatchSetRequest,
+    MessageType.ACL_POLICY_DELETE: acl.ACLPolicyBatchDeleteRequest,
+    MessageType.CONNECT_CA_LEAF: ca.CALeafRequest,
+    MessageType.CONFIG_ENTRY: ConfigEntryRequest,
+    MessageType.ACL_ROLE_SET: acl.ACLRoleBatchSetRequest,
+    MessageType.ACL_ROLE_DELETE: acl.ACLRoleBatchDeleteRequest,
+    MessageType.ACL_BINDING_RULE_SET: acl.ACLBindingRuleBatchSetRequest,
+    MessageType.ACL_BINDING_RULE_DELETE: acl.ACLBindingRuleBatchDeleteRequest,
+    MessageType.ACL_AUTH_METHOD_SET: acl.ACLAuthMethodBatchSetRequest,
+    MessageType.ACL_AUTH_METHOD_DELETE: acl.ACLAuthMethodBatchDeleteRequest,
+    MessageType.FEDERATION_STATE: FederationStateRequest,
+    MessageType.SERVICE_INTENTIONS: ConfigEntryRequest,
+}
+
+
+def check_command(type_: MessageType, body: bytes) -> None:
+    """Raises `WireError`, which names the field, if some server could not decode this encoded request."""
+    request_type = COMMAND_TYPES[type_]
+    if request_type is ConfigEntryRequest:
+        op, kind, body = open_request(body)
+        request = decode(body, ENTRY_TYPES[kind])
+        if op != DELETE and request.kind != kind:
+            raise WireError(f"Kind must be {kind}")
+    else:
+        request = decode(body, request_type)
+    for struct in request if isinstance(request, list) else (request,):
+        finished(check_loose_fields(struct))
+        _check_for_consul(struct)
+
+
+def _check_for_consul(request: object) -> None:
+    """Refuses values that our types allow, but on which Consul's state machine panics."""
+    match request:
+        case TxnRequest(ops=ops):
+            for op in ops or ():
+                if not is_nil(op.intention):
+                    check_command(MessageType.INTENTION, bytes(op.intention))
+        case ProxyConfigEntry(config=config) if config:
+            if problem := free_form_problem(config, "Config", nulls=False):
+                raise WireError(problem)
+        case ServiceSplitterConfigEntry(splits=splits):
+            if any(abs(split.weight) > _FLOAT32_MAX for split in splits or ()):
+                raise WireError("Splits: a Weight is too large")
+        case (
+            IntentionRequest(intention=None)
+            | PreparedQueryRequest(query=None)
+            | FederationStateRequest(state=None)
+            | NodeCoordinate(coord=None)
+            | ca.CARequest(op=ca.CA_SET_CONFIG | ca.CA_SET_ROOTS_AND_CONFIG, config=None)
+            | ca.CARequest(
+                op=ca.CA_SET_PROVIDER_STATE | ca.CA_DELETE_PROVIDER_STATE, provider_state=None
+            )
+        ):
+            raise WireError(f"{type(request).__name__} lacks the row that it should write")
+        case _:
+            pass

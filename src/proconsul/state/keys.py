@@ -1,0 +1,33 @@
+"""The rules of Consul's database (`hashicorp/go-memdb`) for the keys of rows.
+
+A server beside Consul must take the same keys for equal, and refuse the same ones, or the replicas diverge.
+Names are keyed by `util.gocase.go_lower`.
+"""
+
+from __future__ import annotations
+
+from proconsul.domain.session import id_problem
+from proconsul.state.errors import StateError
+
+_UUID_LENGTH = 36
+
+
+def uuid_key(uuid: str) -> str:
+    """Returns the usual spelling of a UUID. Neither case nor the positions of its hyphens matter."""
+    if len(uuid) != _UUID_LENGTH or uuid.count("-") != 4:
+        return uuid.lower()
+    digits = uuid.lower().replace("-", "")
+    return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
+
+
+def require_uuid(uuid: str, noun: str) -> str:
+    """Returns the key of a row's ID. Raises `StateError` if it is not a UUID."""
+    if problem := id_problem(uuid, f"failed {noun} lookup"):
+        raise StateError(problem)
+    return uuid_key(uuid)
+
+
+def require_key(key: str, noun: str) -> None:
+    """Raises `StateError` if the key of a new row is empty."""
+    if not key:
+        raise StateError(f"failed inserting {noun}: object missing primary index")

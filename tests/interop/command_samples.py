@@ -1,0 +1,174 @@
+"""Valid requests of every command type, which `command_mutations` changes field by field.
+
+They name the same few rows, so that mutated commands collide with the state and with each other.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from proconsul.domain.messages import MessageType as M
+
+ID, OTHER_ID = "abcdef01-0000-4000-8000-00000000000a", "abcdef01-0000-4000-8000-00000000000b"
+
+
+class Sample(NamedTuple):
+    """A request as msgpack has it, and the ways in which it reaches the log."""
+
+    command: M | None
+    """None if it is only the request of an RPC."""
+    body: Any
+    rpc: str = ""
+    http: str = ""
+    """Method, path, and the field of `body` that is sent, if not all of it."""
+
+
+NODE = {"Node": "izmir", "Address": "127.0.0.9", "ID": ID}
+SERVICE = {"ID": "api", "Service": "api", "Tags": ["mini"], "Port": 80}
+_UPSTREAM = {"DestinationName": "redis", "LocalBindPort": 1}
+_PROXY = {
+    "Kind": "connect-proxy", "ID": "api-proxy", "Service": "api-proxy", "Port": 81,
+    "Proxy": {"DestinationServiceName": "api", "Upstreams": [_UPSTREAM]},
+}  # fmt: skip
+CHECK = {"Node": "izmir", "CheckID": "ping", "Status": "passing", "ServiceID": "api"}
+_NODE_CHECK = {"Node": "izmir", "CheckID": "serfHealth", "Status": "passing"}
+_KEY = {"Key": "dir/item", "Value": "dGVzdA==", "Session": ID}
+_SESSION = {"ID": ID, "Node": "izmir", "NodeChecks": ["ping"]}
+_QUERY = {"ID": ID, "Name": "find", "Session": ID, "Service": {"Service": "api"}}
+_TEMPLATE = {
+    "ID": OTHER_ID, "Name": "prefix", "Template": {"Type": "name_prefix_match", "Regexp": "^(.*)$"},
+    "Service": {"Service": "${match(1)}"},
+}  # fmt: skip
+_INTENTION = {
+    "ID": ID, "SourceNS": "default", "SourceName": "api", "DestinationNS": "default",
+    "DestinationName": "redis", "SourceType": "consul", "Action": "deny",
+}  # fmt: skip
+_RULES = 'key "a" { policy = "read" }'
+_POLICY = {"ID": ID, "Name": "policy", "Rules": _RULES}
+_ROLE = {"ID": ID, "Name": "admin", "Policies": [{"ID": ID}]}
+_TOKEN = {"AccessorID": ID, "SecretID": OTHER_ID}
+_LOGIN = {
+    **_TOKEN,
+    "Policies": [{"ID": ID}],
+    "Roles": [{"ID": ID}],
+    "AuthMethod": "login",
+    "Local": True,
+}
+_LEGACY = {"ID": "antique", "Type": "client", "Rules": _RULES}
+_COORDINATE = {"Node": "izmir", "Coord": {"Vec": [0.5] * 8, "Error": 1.5}}
+_STATE = {
+    "Datacenter": "asia",
+    "MeshGateways": [{"Node": NODE, "Service": SERVICE, "Checks": [CHECK]}],
+}
+_CA_CONFIG = {
+    "Provider": "consul",
+    "Config": {"LeafCertTTL": "72h", "IntermediateCertTTL": "8760h"},
+}
+_CA = {
+    "Roots": [{"ID": "first", "Active": True}],
+    "Config": _CA_CONFIG,
+    "ProviderState": {"ID": "first"},
+}
+_ROUTE = {"Match": {"HTTP": {"PathPrefix": "/"}}, "Destination": {"Service": "redis"}}
+_LISTENER = {"Port": 80, "Protocol": "http", "Services": [{"Name": "api"}]}
+_ENTRIES: tuple[dict[str, Any], ...] = (
+    {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}},
+    {"Kind": "service-defaults", "Name": "api", "Protocol": "http"},
+    {"Kind": "service-resolver", "Name": "api", "Subsets": {"mini": {}},
+     "Failover": {"*": {"Service": "redis"}}},
+    {"Kind": "service-splitter", "Name": "api", "Splits": [{"Weight": 100.0, "ServiceSubset": "mini"}]},
+    {"Kind": "service-router", "Name": "api", "Routes": [_ROUTE]},
+    {"Kind": "ingress-gateway", "Name": "in", "Listeners": [_LISTENER]},
+    {"Kind": "terminating-gateway", "Name": "exit", "Services": [{"Name": "api"}, {"Name": "*"}]},
+)  # fmt: skip
+_KV_VERBS = ("set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree")
+_CATALOG_VERBS = ("get", "set", "cas", "delete", "delete-cas")
+
+
+def _register(**fields: Any) -> Sample:
+    return Sample(M.REGISTER, NODE | fields, "Catalog.Register", "PUT /v1/catalog/register")
+
+
+def _transaction(**op: Any) -> Sample:
+    """Returns a transaction whose second operation shows whether it was committed."""
+    witness = {"KV": {"Verb": "set", "DirEnt": {"Key": f"witness/{op}"[:50]}}}
+    return Sample(M.TXN, {"Ops": [op, witness]}, "Txn.Apply", "PUT /v1/txn Ops")
+
+
+def _new(row: dict[str, Any]) -> dict[str, Any]:
+    return row | {"ID": ""}
+
+
+SETUP = (
+    _register(Service=SERVICE, Check=CHECK),
+    _register(Service=_PROXY, Checks=[_NODE_CHECK]),
+    Sample(M.SESSION, {"Op": "create", "Session": _SESSION}, "Session.Apply",
+           "PUT /v1/session/create Session"),
+    Sample(M.KVS, {"Op": "lock", "DirEnt": _KEY}, "KVS.Apply"),
+    Sample(M.COORDINATE_BATCH_UPDATE, [_COORDINATE]),
+    Sample(M.PREPARED_QUERY, {"Op": "update", "Query": _QUERY}, "PreparedQuery.Apply"),
+    Sample(M.PREPARED_QUERY, {"Op": "create", "Query": _TEMPLATE}),
+    Sample(M.INTENTION, {"Op": "update", "Intention": _INTENTION}, "Intention.Apply"),
+    Sample(M.AUTOPILOT, {"Config": {"MaxTrailingLogs": 250}}, "Operator.AutopilotSetConfiguration",
+           "PUT /v1/operator/autopilot/configuration Config"),
+    Sample(M.ACL_POLICY_SET, {"Policies": [_POLICY]}),
+    Sample(M.ACL_ROLE_SET, {"Roles": [_ROLE]}),
+    Sample(M.ACL_AUTH_METHOD_SET, {"AuthMethods": [{"Name": "login", "Type": "jwt"}]}),
+    Sample(M.ACL_BINDING_RULE_SET, {"BindingRules": [{"ID": ID, "AuthMethod": "login"}]}),
+    Sample(M.ACL_TOKEN_SET, {"Tokens": [_LOGIN]}),
+    Sample(M.ACL, {"Op": "set", "ACL": _LEGACY}, "ACL.Apply", "PUT /v1/acl/create ACL"),
+    Sample(M.FEDERATION_STATE, {"Op": "upsert", "State": _STATE}, "FederationState.Apply"),
+    *(Sample(M.CONFIG_ENTRY, {"Op": "upsert", "Entry": entry}, "ConfigEntry.Apply", "PUT /v1/config Entry")
+      for entry in _ENTRIES),
+)  # fmt: skip
+"""These commands build, in this order, the state that the others refer to."""
+
+SAMPLES = (
+    *SETUP,
+    _register(Service=SERVICE, SkipNodeUpdate=True),
+    *(Sample(M.DEREGISTER, {"Node": "izmir", **part}, "Catalog.Deregister", "PUT /v1/catalog/deregister")
+      for part in ({}, {"ServiceID": "api"}, {"CheckID": "ping"})),
+    *(Sample(M.KVS, {"Op": verb, "DirEnt": _KEY}, "KVS.Apply") for verb in _KV_VERBS),
+    *(_transaction(KV={"Verb": verb, "DirEnt": _KEY})
+      for verb in (*_KV_VERBS, "get", "get-tree", "check-session", "check-index", "check-not-exists")),
+    *(_transaction(Node={"Verb": verb, "Node": NODE}) for verb in _CATALOG_VERBS),
+    *(_transaction(Service={"Verb": verb, "Node": "izmir", "Service": SERVICE}) for verb in _CATALOG_VERBS),
+    *(_transaction(Check={"Verb": verb, "Check": CHECK}) for verb in _CATALOG_VERBS),
+    _transaction(Check={"Verb": "cas", "Check": CHECK | {"CheckID": "first"}}),
+    _transaction(Session={"Verb": "delete", "Session": _SESSION}),
+    _transaction(Intention={"Op": "update", "Intention": _INTENTION}),
+    Sample(M.SESSION, {"Op": "destroy", "Session": _SESSION}, "Session.Apply"),
+    Sample(M.TOMBSTONE, {"Op": "reap", "ReapIndex": 1 << 40}),
+    Sample(M.PREPARED_QUERY, {"Op": "delete", "Query": _QUERY}, "PreparedQuery.Apply"),
+    Sample(M.INTENTION, {"Op": "delete", "Intention": _INTENTION}, "Intention.Apply"),
+    Sample(M.FEDERATION_STATE, {"Op": "delete", "State": {"Datacenter": "asia"}}, "FederationState.Apply"),
+    *(Sample(M.CONFIG_ENTRY, {"Op": "delete", "Entry": entry}, "ConfigEntry.Delete") for entry in _ENTRIES),
+    Sample(M.CONFIG_ENTRY, {"Op": "upsert-cas", "Entry": _ENTRIES[1]}, "ConfigEntry.Apply"),
+    *(Sample(M.CONNECT_CA, {"Op": op, **_CA}) for op in (
+        "set-config", "set-roots", "set-roots-config", "set-provider-state", "delete-provider-state",
+        "increment-provider-serial")),
+    Sample(M.CONNECT_CA_LEAF, {"Op": "increment-index"}),
+    *(Sample(M.ACL, {"Op": op, "ACL": _LEGACY}, "ACL.Apply")
+      for op in ("delete", "force-set", "bootstrap-init", "bootstrap-now")),
+    Sample(M.ACL_BOOTSTRAP, {"Token": _TOKEN}),
+    Sample(M.ACL_TOKEN_DELETE, {"TokenIDs": [ID]}),
+    Sample(M.ACL_POLICY_DELETE, {"PolicyIDs": [ID]}),
+    Sample(M.ACL_ROLE_DELETE, {"RoleIDs": [ID]}),
+    Sample(M.ACL_BINDING_RULE_DELETE, {"BindingRuleIDs": [ID]}),
+    Sample(M.ACL_AUTH_METHOD_DELETE, {"AuthMethodNames": ["login"]}),
+    Sample(None, _COORDINATE, "Coordinate.Update", "PUT /v1/coordinate/update"),
+    *(Sample(None, {"Op": "create", "Query": _new(query)}, "PreparedQuery.Apply", "POST /v1/query Query")
+      for query in (_QUERY, _TEMPLATE)),
+    Sample(None, {"Op": "create", "Intention": _new(_INTENTION)}, "Intention.Apply",
+           "POST /v1/connect/intentions Intention"),
+    Sample(None, {"Config": _CA_CONFIG}, "ConnectCA.ConfigurationSet",
+           "PUT /v1/connect/ca/configuration Config"),
+    Sample(None, {"ACLToken": _TOKEN}, "ACL.TokenSet"),
+    Sample(None, {"ACLToken": {"Policies": [{"ID": ID}]}, "Create": True}, "ACL.TokenSet",
+           "PUT /v1/acl/token ACLToken"),
+    Sample(None, {"Policy": _POLICY}, "ACL.PolicySet", f"PUT /v1/acl/policy/{ID} Policy"),
+    Sample(None, {"Role": _ROLE}, "ACL.RoleSet", f"PUT /v1/acl/role/{ID} Role"),
+    Sample(None, {"TokenID": ID}, "ACL.TokenDelete"),
+    Sample(None, {"PolicyID": ID}, "ACL.PolicyDelete"),
+    Sample(None, {"RoleID": ID}, "ACL.RoleDelete"),
+)  # fmt: skip

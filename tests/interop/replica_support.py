@@ -1,0 +1,134 @@
+"""Compares replicas by their snapshots, and feeds a real Consul server a log of the test's choice."""
+
+from __future__ import annotations
+
+import io
+import socket
+from collections.abc import Sequence
+from typing import Any
+
+import msgpack
+from agent_support import THEIRS, AgentProcess, Agents, ready
+
+from proconsul.domain.messages import MessageType
+from proconsul.drivers.snapshot_archive import read_archive
+from proconsul.util.gocase import go_lower
+from proconsul.wire import raft
+from proconsul.wire.gotime import ZERO_TIME_NS, encode_time
+
+_ZERO_TIME = encode_time(ZERO_TIME_NS)
+_RAFT, _TERM, _LEADER = b"\x01", 100, "127.0.0.1:1"
+
+
+def saved_state(server: AgentProcess) -> tuple[int, bytes]:
+    """Returns the index and the content of a snapshot of this server's own state."""
+    status, _, archive = server.ask("GET", "/v1/snapshot?stale")
+    assert status == 200, archive
+    state = io.BytesIO()
+    return read_archive(io.BytesIO(archive), state).index, state.getvalue()
+
+
+def _values(data: bytes) -> list[Any]:
+    return list(msgpack.Unpacker(io.BytesIO(data), raw=True, strict_map_key=False))
+
+
+def rows_of(state: bytes) -> set[str]:
+    """Returns the rows of a snapshot, with their indexes, in a form that is the same for both programs."""
+    values = _values(state)[1:]
+    return {
+        f"{MessageType(type_).name} {_without_zeros(_row(type_, record))}"
+        for type_, record in zip(values[::2], values[1::2], strict=True)
+    }
+
+
+def _row(type_: int, record: Any) -> Any:
+    if type_ == MessageType.CONFIG_ENTRY:
+        entry = _values(record)[1][b"Entry"]
+        return _values(entry)[0] if isinstance(entry, bytes) else entry
+    if type_ == MessageType.INDEX:  # Consul's table of indexes ignores case
+        return [go_lower(record[b"Key"].decode(errors="surrogateescape")), record[b"Value"]]
+    if type_ == MessageType.REGISTER and record[b"Service"]:
+        return [record[b"Node"], record[b"Service"]]
+    if type_ == MessageType.REGISTER and record[b"Check"]:
+        return record[b"Check"]
+    return record
+
+
+def _without_zeros(value: Any) -> Any:
+    """Go writes all fields of a struct, and reads a missing one as zero."""
+    if isinstance(value, dict):
+        items = ((key, _without_zeros(value[key])) for key in sorted(value, key=repr))
+        return {key: item for key, item in items if item is not None} or None
+    if isinstance(value, list):
+        return list(map(_without_zeros, value)) or None
+    if isinstance(value, float) and value:
+        return f"{value:.6g}"  # some fields are float32 in Go
+    return None if value == _ZERO_TIME else value or None
+
+
+def differences(ours: bytes, theirs: bytes) -> list[str]:
+    """Returns the rows that only one of two snapshots has."""
+    mine, other = rows_of(ours), rows_of(theirs)
+    if any(row.startswith("ACL_AUTH_METHOD") for row in other):
+        # Consul 1.8.7 writes only its first auth method into a snapshot.
+        mine = {row for row in mine if row in other or not row.startswith("ACL_AUTH_METHOD")}
+    return [
+        *(f"ours:   {r}" for r in sorted(mine - other)),
+        *(f"Consul: {r}" for r in sorted(other - mine)),
+    ]
+
+
+def exchange(address: str, data: bytes) -> tuple[Any, Any]:
+    """Sends a request of Raft or RPC to a server. Returns the two values that it answers with."""
+    with socket.create_connection((address, 8300), timeout=60) as connection:
+        connection.sendall(data)
+        with connection.makefile("rb", buffering=0) as stream:
+            values = msgpack.Unpacker(stream, raw=True, strict_map_key=False)
+            return next(values, None), next(values, None)
+
+
+class ConsulFollower:
+    """A real Consul server whose leader is the test. It has no vote, so it never calls an election."""
+
+    def __init__(self, agents: Agents) -> None:
+        self.agent = agents.make(THEIRS, f"follower{len(agents.all)}", log_level="error")
+        del self.agent.config["data_dir"]
+        ready(self.agent.start("-dev"))
+        self.index = 1000
+
+    def restore(self, state: bytes) -> None:
+        """Replaces the server's state."""
+        self.index += 1
+        members = raft.Configuration((raft.Server(raft.Suffrage.VOTER, "test", _LEADER),))
+        request = raft.InstallSnapshotRequest(
+            _TERM,
+            _LEADER.encode(),
+            self.index,
+            _TERM,
+            raft.encode_configuration(members),
+            1,
+            len(state),
+        )
+        self._send(raft.encode_request(request) + state)
+
+    def apply(self, commands: Sequence[bytes]) -> None:
+        """Commits the commands, from `index + 1` on."""
+        previous, self.index = self.index, self.index + len(commands)
+        entries = tuple(
+            raft.Entry(index, _TERM, raft.LogType.COMMAND, data)
+            for index, data in enumerate(commands, previous + 1)
+        )
+        request = raft.AppendEntriesRequest(
+            _TERM, _LEADER.encode(), previous, _TERM, entries, self.index
+        )
+        self._send(raft.encode_request(request))
+
+    def state(self) -> bytes:
+        """Returns a snapshot that includes all commands."""
+        while (saved := saved_state(self.agent))[0] < self.index:
+            pass
+        return saved[1]
+
+    def _send(self, request: bytes) -> None:
+        error, response = exchange(self.agent.address, _RAFT + request)
+        assert (response or {}).get(b"Success"), f"Consul refused: {error}"
