@@ -63,6 +63,8 @@ def compile_template(query: PreparedQuery) -> Steps[CompiledTemplate]:
     if template.type != NAME_PREFIX_MATCH:
         raise TemplateError(f"Bad Template.Type '{template.type}'")
     texts = yield from _parsed(query.service)
+    if re.search("[\udc80-\udcff]", template.regexp):
+        raise TemplateError("Bad Regexp: error parsing regexp: invalid UTF-8")
     try:
         regexp = (yield from regexp_in_steps(template.regexp)) if template.regexp else None
     except RegexpError as error:

@@ -17,6 +17,7 @@ from proconsul.cluster.rate import Signal
 from proconsul.domain.catalog import DeregisterRequest, HealthCheck, NodeService, RegisterRequest
 from proconsul.domain.messages import MessageType
 from proconsul.domain.txn import TxnRequest, writes
+from proconsul.state.keys import uuid_key
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
 
@@ -122,9 +123,9 @@ def rows_of(
     if type_ is MessageType.TXN:
         return frozenset(_transacted(request, store, judged=judged))
     if type_ is MessageType.PREPARED_QUERY and request.query is not None:
-        return frozenset((("query", go_lower(request.query.id)),))
+        return frozenset((("query", uuid_key(request.query.id)),))
     if type_ is MessageType.INTENTION and request.intention is not None:
-        return frozenset((("intention", go_lower(request.intention.id)),))
+        return frozenset((("intention", uuid_key(request.intention.id)),))
     if type_ in (MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS):
         return frozenset((("config entry", request.entry.kind, go_lower(request.entry.name)),))
     return _NO_ROWS

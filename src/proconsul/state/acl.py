@@ -19,7 +19,7 @@ from proconsul.domain.base import bytes_of, decode, is_nil
 from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import Unknown, decode_whole, each_with_unknown
 from proconsul.state.errors import StateError
-from proconsul.state.keys import require_uuid, uuid_key
+from proconsul.state.keys import uuid_key
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, TOKENS, Table
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
@@ -134,7 +134,7 @@ def _set_first_token(
 
 def _delete_tokens(tx: Transaction, body: bytes) -> Steps[None]:
     for accessor in decode(body, r.ACLTokenBatchDeleteRequest).token_ids or ():
-        _delete_token(tx, TOKENS.named(tx.t, require_uuid(accessor, "acl token")))
+        _delete_token(tx, TOKENS.named(tx.t, uuid_key(accessor)))
         if tx.is_due(2):
             yield
 
@@ -188,7 +188,7 @@ def _set_policies(tx: Transaction, body: bytes) -> Steps[None]:
 
 def _delete_policies(tx: Transaction, body: bytes) -> Steps[None]:
     for policy_id in decode(body, r.ACLPolicyBatchDeleteRequest).policy_ids or ():
-        key = require_uuid(policy_id, "acl policy")
+        key = uuid_key(policy_id)
         if key == t.POLICY_MANAGEMENT_ID and key in POLICIES.rows(tx.t):
             raise StateError(f"Deletion of the {_BUILTIN}")
         POLICIES.delete(tx, key)
@@ -212,7 +212,7 @@ def _set_roles(tx: Transaction, body: bytes) -> Steps[None]:
 
 def _delete_roles(tx: Transaction, body: bytes) -> Steps[None]:
     for role_id in decode(body, r.ACLRoleBatchDeleteRequest).role_ids or ():
-        ROLES.delete(tx, require_uuid(role_id, "acl role"))
+        ROLES.delete(tx, uuid_key(role_id))
         if tx.is_due():
             yield
 
@@ -235,7 +235,7 @@ def _linked(
             raise StateError(
                 f"Encountered a {whose} with {plural} linked by Name in the state store"
             )
-        target = table.rows(tx.t).get(require_uuid(link.id, f"acl {table.noun}"))
+        target = table.rows(tx.t).get(uuid_key(link.id))
         if target is None and not allow_missing:
             raise StateError(f"No such {table.noun} with ID: {link.id}")
         found.append(link if target is None else t.ACLLink(link.id, target.name))
@@ -258,8 +258,6 @@ def _need(table: Table[Any], **fields: str) -> None:
     for name, value in fields.items():
         if not value:
             raise StateError(f"Missing ACL {table.noun.title()} {name}")
-        if name in {"ID", "AccessorID"}:
-            require_uuid(value, f"acl {table.noun}")
 
 
 def _check_name(tx: Transaction, table: Table[Named], row: Named) -> None:

@@ -19,7 +19,7 @@ from proconsul.domain.session import id_problem
 from proconsul.domain.unknown_fields import decode_whole
 from proconsul.domain.validate import is_uuid
 from proconsul.state.errors import StateError
-from proconsul.state.keys import require_uuid, uuid_key
+from proconsul.state.keys import uuid_key
 from proconsul.state.table import QUERIES
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
@@ -55,7 +55,7 @@ def _check(tables: Tables, query: PreparedQuery) -> Steps[None]:
     if not query.id:
         raise StateError("Missing Query ID")
     own, name, rows = (
-        require_uuid(query.id, "prepared query"),
+        uuid_key(query.id),
         go_lower(query.name),
         QUERIES.rows(tables),
     )

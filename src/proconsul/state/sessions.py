@@ -14,7 +14,7 @@ from proconsul.domain.catalog import CRITICAL
 from proconsul.domain.session import BEHAVIOR_DELETE, BEHAVIOR_RELEASE, Session
 from proconsul.state import kv
 from proconsul.state.errors import MISSING_NODE, MISSING_SESSION_ID, StateError
-from proconsul.state.keys import require_uuid, uuid_key
+from proconsul.state.keys import uuid_key
 from proconsul.state.table import QUERIES
 from proconsul.state.tables import SESSIONS, Tables
 from proconsul.state.transaction import Transaction
@@ -41,7 +41,6 @@ def create(tx: Transaction, session: Session) -> str:
             raise StateError(f"Missing check '{check_id}' registration")
         if check.status == CRITICAL:
             raise StateError(f"Check '{check_id}' is in {check.status} state")
-    require_uuid(session.id, "session")
     insert(tx, replace(session, behavior=behavior, create_index=tx.index, modify_index=tx.index))
     tx.bump(SESSIONS)
     return session.id

@@ -26,6 +26,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.queries.execution import Execution, QueryNotFoundError
 from proconsul.server.reads import RequestError, Sharing, meta, read, scan
 from proconsul.server.subject import Subject
+from proconsul.state.keys import uuid_key
 from proconsul.state.prepared_queries import QueryError
 from proconsul.state.watch import Answer
 from proconsul.util.steps import Steps, mapped
@@ -85,7 +86,7 @@ class PreparedQueries:
         stored = self._context.store.queries.unnamed_bytes(without=query.id)
         used, needed = await self._context.turns.run(stored), q.counted_bytes(query)
         for owner, size, size_max in (
-            ("this session", used[query.session], q.SESSION_BYTES_MAX),
+            ("this session", used[uuid_key(query.session)], q.SESSION_BYTES_MAX),
             ("all sessions", used.total(), q.UNNAMED_BYTES_MAX),
         ):
             if size + needed > size_max:

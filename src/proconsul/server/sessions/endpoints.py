@@ -52,6 +52,7 @@ class Sessions:
                 if existing is None:
                     return ""
                 _require_write(call.authorizer, existing.node)
+                session = existing
             case s.SESSION_CREATE:
                 _require_write(call.authorizer, session.node)
                 request = replace(request, session=self._completed(session))
