@@ -8,10 +8,11 @@ from collections.abc import Sequence
 from typing import Any
 
 import msgpack
-from agent_support import THEIRS, AgentProcess, Agents, ready
+from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, ready, synced, until
+from quorum_support import leader_of
 
 from proconsul.domain.messages import MessageType
-from proconsul.drivers.snapshot_archive import read_archive
+from proconsul.drivers.snapshot_archive import ArchiveMeta, read_archive, write_archive
 from proconsul.util.gocase import go_lower
 from proconsul.wire import raft
 from proconsul.wire.gotime import ZERO_TIME_NS, encode_time
@@ -26,6 +27,50 @@ def saved_state(server: AgentProcess) -> tuple[int, bytes]:
     assert status == 200, archive
     state = io.BytesIO()
     return read_archive(io.BytesIO(archive), state).index, state.getvalue()
+
+
+def archive_of(index: int, state: bytes) -> bytes:
+    """Returns the file that `snapshot restore` takes."""
+    archive = io.BytesIO()
+    meta = ArchiveMeta("test", index, 1, raft.Configuration(), 1, len(state))
+    write_archive(archive, meta, io.BytesIO(state), 0)
+    return archive.getvalue()
+
+
+def mixed_pair(agents: Agents, *, ours_leads: bool) -> tuple[AgentProcess, AgentProcess]:
+    """Starts a quorum of two voters, ours and Consul's, with default deny. `root` is the default token."""
+    acl = {
+        "enabled": True,
+        "default_policy": "deny",
+        "tokens": {"master": "root", "default": "root"},
+    }
+    ours, theirs = pair = [
+        agents.make(
+            program, name, server=True, bootstrap_expect=2, primary_datacenter="dc1", acl=acl,
+            connect={"enabled": True}, log_level="info",
+            performance=STEADY | {"raft_multiplier": 3 if leads else 10},
+        )
+        for program, name, leads in ((OURS, "ours", ours_leads), (THEIRS, "theirs", not ours_leads))
+    ]  # fmt: skip
+    theirs.start()
+    ours.start("-retry-join", theirs.address)
+    while (leader := leader_of(pair)).ours is not ours_leads:
+        leader.stop()
+        leader.start()
+    for server in pair:
+        until(lambda server=server: synced(server).get("/v1/acl/token/self")["AccessorID"])
+    return ours, theirs
+
+
+def assert_equal_replicas(ours: AgentProcess, theirs: AgentProcess) -> tuple[bytes, bytes]:
+    """Waits until both servers have the same rows. Returns their snapshots."""
+
+    def equal() -> tuple[bytes, bytes]:
+        states = saved_state(ours)[1], saved_state(theirs)[1]
+        assert not (found := differences(*states)), "\n".join(found)
+        return states
+
+    return until(equal, seconds=30)
 
 
 def _values(data: bytes) -> list[Any]:

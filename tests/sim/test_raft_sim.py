@@ -33,6 +33,11 @@ def test_safety_under_faults(part: int) -> None:
         print(f"longest until all was well again: {max(r.healed_s for r in reports)} s")
 
 
+@pytest.mark.parametrize("seed", range(BASE_SEED, BASE_SEED + 20))
+def test_restores_that_reach_only_a_minority_heal_without_an_operator(seed: int) -> None:
+    assert run_seed(seed, VIRTUAL_S, ("restore", "isolate leader", "crash")).commits
+
+
 def test_a_seed_decides_everything() -> None:
     program = (
         "from proconsul.testing.raftsim.world import run_seed; "

@@ -114,6 +114,10 @@ COMMANDS: dict[str, tuple[str, str]] = {
         ".operator:REMOVE_PEER",
         "Remove a Consul server from the Raft configuration",
     ),
+    "operator raft skip-entry": (
+        ".skip_entry:COMMAND",
+        "Shows or skips a log entry on which the servers halt",
+    ),
     "operator raft transfer-leader": (
         ".operator:TRANSFER_LEADER",
         "Transfer raft leadership to another server",

@@ -6,30 +6,18 @@ and follows the Unicode version of the interpreter, so servers would disagree ab
 
 from __future__ import annotations
 
-from functools import cache
+import re
 
-_CASED_END = 0x1E922
-"""No capital letter has a higher code point."""
-_AFTER_UNICODE_12 = (
-    (0x1C89, 0x1C89), (0x2C2F, 0x2C2F), (0xA7C0, 0xA7C0), (0xA7C7, 0xA7F5), (0x10570, 0x10595),
-    (0x10D50, 0x10D65), (0x16EA0, 0x16EB8),
-)  # fmt: skip
-"""These ranges have capital letters that Consul 1.8 does not know. They stay unchanged."""
+_BEFORE_UNICODE_13 = re.compile(
+    r"[^\u1c89\u2c2f\ua7c0\ua7c7-\ua7f5\U00010570-\U00010595\U00010d50-\U00010d65\U00016ea0-\U00016eb8]+"
+)
+"""This matches everything except the capital letters that Consul 1.8 does not know."""
 _ESCAPED_BYTES = range(0xDC80, 0xDD00)
-_REPLACEMENT = "\ufffd"
+_EXCEPTIONS = {ord("İ"): "i", ord("Σ"): "\u03c3"} | dict.fromkeys(_ESCAPED_BYTES, "\ufffd")
 
 
 def go_lower(name: str) -> str:
     """Returns the name in lower case. Each byte that is not UTF-8 becomes U+FFFD."""
-    return name.lower() if name.isascii() else name.translate(_simple_mapping())
-
-
-@cache
-def _simple_mapping() -> dict[int, str]:
-    mapping = {
-        ord(char): char.lower()[0] for char in map(chr, range(_CASED_END)) if char.lower() != char
-    }
-    for first, last in _AFTER_UNICODE_12:
-        for code in range(first, last + 1):
-            mapping.pop(code, None)
-    return mapping | dict.fromkeys(_ESCAPED_BYTES, _REPLACEMENT)
+    if name.isascii():
+        return name.lower()
+    return _BEFORE_UNICODE_13.sub(lambda run: run[0].lower(), name.translate(_EXCEPTIONS))

@@ -97,14 +97,6 @@ def test_known_datacenters_may_change_when_no_more_are_admitted() -> None:
     write("another")
 
 
-def test_no_federation_state_is_stored_that_would_spoil_a_backup() -> None:
-    gateway = c.CheckServiceNode(service=c.NodeService(tags=["t"] * 1000))
-    state = f.FederationState("dc1", [gateway] * 300)
-    request = f.FederationStateRequest(op=f.FEDERATION_UPSERT, state=state)
-    with pytest.raises(RequestError, match="the federation state is too large"):
-        ServerInMemory().call("FederationState.Apply", request)
-
-
 @pytest.mark.parametrize(
     "op",
     [

@@ -29,6 +29,8 @@ from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.util.metrics import Metrics
 from proconsul.util.steps import finished
 
+OTHER_ID = "abcd0001-0000-4000-8000-000000000000"
+
 
 @pytest.fixture(autouse=True)
 def _quick_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -431,10 +433,10 @@ def test_a_client_that_lost_its_id_takes_over_its_name_before_it_was_missed() ->
             await killed.aclose()
             fast = gossip("c1")
             same_place = GossipSettings(replace(fast.memberlist, advertise=address), address)
-            returned = client("c1", identity=identity("c1", node_id="another"), lan=same_place)
+            returned = client("c1", identity=identity("c1", node_id=OTHER_ID), lan=same_place)
             async with running(returned):
                 await returned.lan.join([host_port(server.lan.local().address)])
-                await until(lambda: _node_id(server, "c1") == "another")
+                await until(lambda: _node_id(server, "c1") == OTHER_ID)
                 await until(lambda: statuses(server, "c1").get("serfHealth") == c.PASSING)
 
     _run(test)

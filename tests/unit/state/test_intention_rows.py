@@ -9,20 +9,26 @@ from state_support import World, refused
 from proconsul.domain.messages import MessageType
 from proconsul.state.table import INTENTIONS
 
+ID_1 = "abcd0001-0000-4000-8000-000000000000"
+ID_2 = "abcd0002-0000-4000-8000-000000000000"
+ID_3 = "abcd0003-0000-4000-8000-000000000000"
+ID_4 = "abcd0004-0000-4000-8000-000000000000"
+ID_5 = "abcd0005-0000-4000-8000-000000000000"
+
 
 def test_intentions_in_transactions() -> None:
     """So a real leader of a secondary datacenter replicates them."""
     world = World()
     names = {"SourceNS": "default", "SourceName": "*", "DestinationNS": "default"}
-    row = {"ID": "i", **names, "DestinationName": "db", "Action": "deny", "Precedence": 0}
+    row = {"ID": ID_1, **names, "DestinationName": "db", "Action": "deny", "Precedence": 0}
 
     def change(op: str, **fields: Any) -> Any:
         intention = {"Op": op, "Intention": {**row, **fields}}
         return world.apply(MessageType.TXN, Ops=[{"Intention": intention}])
 
     assert change("create") == ([], [])
-    assert world.rows(INTENTIONS)["i"].precedence == 8
-    failed = change("create", ID="j")
+    assert world.rows(INTENTIONS)[ID_1].precedence == 8
+    failed = change("create", ID=ID_2)
     assert "duplicate intention found: DENY default/* => default/db" in failed.errors[0].what
     assert change("delete") == ([], [])
     assert not world.rows(INTENTIONS)
@@ -37,18 +43,18 @@ def test_intentions_are_between_two_services_once_whatever_the_case() -> None:
         row = {"ID": row_id, **names, "SourceName": source, "DestinationName": destination}
         return world.apply(MessageType.INTENTION, Op=op, Intention=row)
 
-    assert intention("create", "i", "web") is None
-    assert "duplicate intention found: " in refused(intention("create", "j", "WEB"))
-    assert intention("update", "i", "Web") is None, "its own name"
-    assert intention("update", "i", "api") is None
-    assert intention("create", "j", "web") is None, "the name is free again"
+    assert intention("create", ID_1, "web") is None
+    assert "duplicate intention found: " in refused(intention("create", ID_2, "WEB"))
+    assert intention("update", ID_1, "Web") is None, "its own name"
+    assert intention("update", ID_1, "api") is None
+    assert intention("create", ID_2, "web") is None, "the name is free again"
     ops = [
-        {"Intention": {"Op": "delete", "Intention": {"ID": "j"}}},
-        {"Intention": {"Op": "rubbish", "Intention": {"ID": "i"}}},
+        {"Intention": {"Op": "delete", "Intention": {"ID": ID_2}}},
+        {"Intention": {"Op": "rubbish", "Intention": {"ID": ID_1}}},
     ]
     assert world.apply(MessageType.TXN, Ops=ops).errors
-    assert "duplicate intention found: " in refused(intention("create", "k", "web"))
-    assert intention("create", "l", "", "") is None
-    assert intention("create", "m", "", "") is None, "no names, no index"
-    assert intention("delete", "j", "") is None
-    assert intention("create", "k", "web") is None
+    assert "duplicate intention found: " in refused(intention("create", ID_3, "web"))
+    assert intention("create", ID_4, "", "") is None
+    assert intention("create", ID_5, "", "") is None, "no names, no index"
+    assert intention("delete", ID_2, "") is None
+    assert intention("create", ID_3, "web") is None

@@ -23,6 +23,9 @@ from proconsul.testing.durations import assert_brief
 from proconsul.util import distinct
 from proconsul.util.steps import Steps, finished
 
+ID_1 = "abcd0001-0000-4000-8000-000000000000"
+ID_2 = "abcd0002-0000-4000-8000-000000000000"
+
 
 class World:
     def __init__(self) -> None:
@@ -184,21 +187,21 @@ def test_deleting_a_node_deletes_everything_on_it(world: World) -> None:
 
 def test_name_conflicts(world: World) -> None:
     alive = HealthCheck(node="n", check_id="serfHealth", status="passing")
-    world.register("n", id="id-1", check=alive)
-    refused = world.register("N", id="id-2")
+    world.register("n", id=ID_1, check=alive)
+    refused = world.register("N", id=ID_2)
     assert isinstance(refused, StateError)
-    assert "Node name N is reserved by node id-1 with name n (1.2.3.4)" in str(refused)
+    assert f"Node name N is reserved by node {ID_1} with name n (1.2.3.4)" in str(refused)
     assert len(finished(world.catalog.nodes()).value) == 1
     dead = HealthCheck(node="n", check_id="serfHealth", status="critical")
-    world.register("n", id="id-1", check=dead)
-    assert world.register("n", id="id-2") is None
-    assert world.catalog.node_by_id("id-1").value is None
-    assert world.catalog.node_by_id("id-2").value.node == "n"
+    world.register("n", id=ID_1, check=dead)
+    assert world.register("n", id=ID_2) is None
+    assert world.catalog.node_by_id(ID_1).value is None
+    assert world.catalog.node_by_id(ID_2).value.node == "n"
 
 
 def test_rename_keeps_the_create_index(world: World) -> None:
-    world.register("old", _service("web"), id="id-1")
-    world.register("new", id="id-1")
+    world.register("old", _service("web"), id=ID_1)
+    world.register("new", id=ID_1)
     (node,) = finished(world.catalog.nodes()).value
     assert (node.node, node.create_index, node.modify_index) == ("new", 10, 11)
     assert finished(world.catalog.services()).value == {}
@@ -256,9 +259,9 @@ def test_renamed_service_wakes_both_names(world: World) -> None:
 
 
 def test_node_services_by_id_prefix(world: World) -> None:
-    world.register("n", _service("web"), id="abcd-1")
-    world.register("m", id="abcd-2")
-    assert finished(world.catalog.node_services("abcd-1")).value.node.node == "n"
+    world.register("n", _service("web"), id=ID_1)
+    world.register("m", id=ID_2)
+    assert finished(world.catalog.node_services(ID_1)).value.node.node == "n"
     assert finished(world.catalog.node_services("abcd")).value is None
     assert list(finished(world.catalog.node_services("n")).value.services) == ["web"]
 

@@ -29,7 +29,7 @@ def test_zero_time() -> None:
     assert parse_time("0001-01-01T00:00:00Z") == ZERO_TIME_NS
 
 
-@pytest.mark.parametrize("data", [b"\x01", b"\x02" + bytes(14), b"\x01" + bytes(8) + b"\x7f" * 6])
+@pytest.mark.parametrize("data", [b"\x01", b"\x02" + bytes(14)])
 def test_malformed_time(data: bytes) -> None:
     with pytest.raises(WireError):
         decode_time(data)

@@ -24,6 +24,7 @@ from proconsul.wire.raft import (
     Entry,
     InstallSnapshotRequest,
     LogType,
+    RequestVoteRequest,
     RequestVoteResponse,
     Response,
     Server,
@@ -71,20 +72,19 @@ def _replies(found: list[Output]) -> list[Response | None]:
 
 
 def test_entries_of_another_history_are_not_acknowledged() -> None:
-    raft = _server("a", MemoryLogStore(), OUTSIDE)
-    refused = AppendEntriesResponse(3, 1000, success=False)
-    told = []
+    refused = AppendEntriesResponse(3, 0, success=False, no_retry_backoff=True)
     for prev, prev_term, entries in (
         (100, 2, _entries(101, 104, 3)),
         (104, 3, ()),
         (98, 2, (*_entries(99, 100, 2), *_entries(101, 102, 3))),
     ):
+        raft = _server("a", MemoryLogStore(), OUTSIDE)
         raft.request(0, AppendEntriesRequest(3, b"b", prev, prev_term, entries, 104), 1.0)
         found = _outputs(raft, 1.0)
         assert _replies(found) == [refused], (prev, prev_term)
-        told += [e for out in found for e in out.events if isinstance(e, Diverged)]
-    assert told == [Diverged(1000, 2)]
+        assert Diverged(1000, 2) in found[0].events
     # What it has in common with the leader it may confirm
+    raft = _server("a", MemoryLogStore(), OUTSIDE)
     raft.request(0, AppendEntriesRequest(3, b"b", 98, 2, _entries(99, 100, 2), 100), 1.0)
     assert _replies(_outputs(raft, 1.0)) == [AppendEntriesResponse(3, 1000, success=True)]
 
@@ -153,17 +153,23 @@ def _ask(leader: Raft, follower: Raft, until: float) -> list[str]:
         leader.handle_timer(now)
 
 
-def test_a_leader_backs_off_from_it_and_sends_a_snapshot_once_one_reaches_beyond() -> None:
+def test_it_catches_up_with_a_leader_that_has_no_snapshot() -> None:
     leader, follower = _leader(), _server("a", MemoryLogStore(), OUTSIDE)
-    passed = _ask(leader, follower, 60.0)
-    assert passed.count("refused") < 60
-    assert "snapshot" not in passed
-    leader.propose([(LogType.COMMAND, b"x")], 60.0)
-    leader.compact(101, 3)
-    passed = _ask(leader, follower, 70.0)
-    assert passed.count("snapshot") == 1
-    assert passed[-1] == "taken"
-    assert follower.state.log.last_index == leader.state.log.last_index
+    assert "snapshot" not in _ask(leader, follower, 1.0)
+    assert follower.state.commit_index == leader.state.log.last_index
+
+
+def test_until_it_has_caught_up_it_votes_as_before_and_does_not_campaign() -> None:
+    raft = _server("a", MemoryLogStore(), OUTSIDE)
+    raft.request(0, AppendEntriesRequest(3, b"b", 104, 3, (), 104), 1.0)
+    first = Entry(1, 1, LogType.CONFIGURATION, encode_configuration(THREE))
+    raft.request(0, AppendEntriesRequest(3, b"b", 0, 0, (first,), 104), 1.0)
+    raft.handle_timer(60.0)
+    assert not _sent(_outputs(raft, 60.0))
+    raft.request(0, RequestVoteRequest(4, b"c", 50, 2), 60.0)
+    raft.request(0, RequestVoteRequest(5, b"b", 104, 3), 60.0)
+    votes = [RequestVoteResponse(4, granted=False), RequestVoteResponse(5, granted=True)]
+    assert _replies(_outputs(raft, 60.0)) == votes
 
 
 def test_snapshots_that_do_not_help_are_not_sent_over_and_over() -> None:

@@ -104,8 +104,8 @@ def test_a_snapshot_that_only_this_server_has_is_not_built_upon() -> None:
     raft.request(0, AppendEntriesRequest(2, b"b", 9, 2, tuple(_entries(10, 2)), 10), 0.0)
     assert _answer(raft) == AppendEntriesResponse(2, 8, success=False, no_retry_backoff=True)
     raft.request(0, AppendEntriesRequest(2, b"b", 8, 2, tuple(_entries(9, 2, 2)), 10), 0.0)
-    assert _answer(raft) == AppendEntriesResponse(2, 9, success=False)
-    assert (raft.state.log.last_index, raft.state.commit_index) == (9, 9)
+    assert _answer(raft) == AppendEntriesResponse(2, 0, success=False, no_retry_backoff=True)
+    assert (raft.state.log.last_index, raft.state.commit_index) == (0, 0)
     assert raft.snapshot_wanted(SnapshotMeta(10, 2, THREE, 1))
 
 

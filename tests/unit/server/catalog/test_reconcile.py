@@ -20,6 +20,9 @@ from proconsul.util.steps import finished
 
 CONFIG = server_config("s1", bootstrap_expect=3)
 
+ONE_ID = "abcd0001-0000-4000-8000-000000000000"
+OTHER_ID = "abcd0002-0000-4000-8000-000000000000"
+
 
 def _member(
     name: str, tags: Mapping[str, str], status: MemberStatus = MemberStatus.ALIVE
@@ -47,7 +50,7 @@ class _State:
 
 def test_a_copy_of_a_machine_does_not_take_its_place_in_the_catalog() -> None:
     state = _State()
-    original, copy = _server("a", id="one"), _server("b", id="one")
+    original, copy = _server("a", id=ONE_ID), _server("b", id=ONE_ID)
     copy = msgspec.structs.replace(copy, address=("10.9.9.9", 8301))
 
     async def run() -> None:
@@ -137,7 +140,7 @@ def test_a_machine_with_a_new_id_takes_over_its_name_though_nobody_missed_it() -
     """The catalog reserves a name for the ID whose serf check is passing."""
     state = _State()
     old = _member("c1", client_tags(CONFIG.identity))
-    new = _member("c1", {**old.tags, "id": "another"})
+    new = _member("c1", {**old.tags, "id": OTHER_ID})
 
     async def run() -> None:
         for member in (old, new):
@@ -147,14 +150,14 @@ def test_a_machine_with_a_new_id_takes_over_its_name_though_nobody_missed_it() -
             assert reconcile.alive(member, state.store, "dc1") is None
         node = state.store.catalog.node("c1").value
         assert node is not None
-        assert node.id == "another"
+        assert node.id == OTHER_ID
 
     asyncio.run(run())
 
 
 def test_a_machine_keeps_its_new_name_while_gossip_still_believes_in_the_old_one() -> None:
     state = _State()
-    old, new = _server("old", id="one"), _server("new", id="one")
+    old, new = _server("old", id=ONE_ID), _server("new", id=ONE_ID)
     members = [new, old]
 
     async def run() -> None:

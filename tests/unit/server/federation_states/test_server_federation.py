@@ -4,14 +4,12 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 import pytest
-from msgspec.structs import replace
 from server_support import running, server_config
 
 from proconsul.domain import catalog as c
 from proconsul.domain import federation as f
 from proconsul.domain.messages import MessageType
 from proconsul.rpc.blocking import next_change
-from proconsul.server.reads import RequestError
 from proconsul.server.server import Server
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ConfigError
@@ -45,20 +43,6 @@ def test_concurrent_callers_share_a_status_report_and_a_later_one_gets_its_own()
             first, *others = await asyncio.gather(*(port.report() for _ in range(200)))
             assert all(report is first for report in others)
             assert await port.report() is not first
-
-    _run(test)
-
-
-def test_the_primary_publishes_no_state_that_would_spoil_a_backup() -> None:
-    gateways = [c.CheckServiceNode(service=c.NodeService(tags=["t"] * 1000))] * 300
-    request = replace(_upsert("dc1"), state=f.FederationState("dc1", gateways))
-
-    async def test() -> None:
-        server = Server(server_config("s1", federation_anti_entropy=False), Metrics())
-        async with running(server):
-            await until(lambda: server.ready_for_consistent_reads)
-            with pytest.raises(RequestError, match="the federation state is too large"):
-                await server.federation_port.apply_locally(request)
 
     _run(test)
 

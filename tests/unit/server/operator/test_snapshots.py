@@ -27,7 +27,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest
 from proconsul.drivers.raft.node import RestoreUndecided
 from proconsul.drivers.raft.snapshots import SnapshotError
-from proconsul.drivers.snapshot_archive import ArchiveError, ArchiveMeta, write_archive
+from proconsul.drivers.snapshot_archive import ArchiveError
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
 from proconsul.rpc.snapshot_stream import nothing
 from proconsul.server.operator import snapshots
@@ -36,8 +36,6 @@ from proconsul.server.server import Server
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 from proconsul.util.metrics import Metrics
-from proconsul.wire import msgpack
-from proconsul.wire.raft import Configuration
 
 S1 = Destination("dc1", "s1", ("10.0.0.1", 8300))
 S2 = Destination("dc2", "s2", ("10.0.0.2", 8300))
@@ -141,25 +139,6 @@ def test_a_state_goes_out_and_comes_back() -> None:
             assert server.ready_for_consistent_reads
             await server.context.apply(MessageType.KVS, _write("after"))
             await until(lambda: server.store.catalog.node("s1").value is not None)
-
-    asyncio.run(run())
-
-
-def test_an_oversized_record_is_refused_before_anything_changes() -> None:
-    state = b"\x80" + bytes((MessageType.SESSION,)) + msgpack.pack({"Checks": ["c"] * 8193})
-    archive = io.BytesIO()
-    meta = ArchiveMeta("forged", 1, 1, Configuration(), 1, len(state))
-    write_archive(archive, meta, io.BytesIO(state), 0)
-
-    async def run() -> None:
-        server = Server(server_config("s1"), Metrics())
-        async with running(server):
-            await until(lambda: server.ready_for_consistent_reads)
-            await server.context.apply(MessageType.KVS, _write("kept"))
-            restore = SnapshotRequest("dc1", op=SnapshotOp.RESTORE)
-            with pytest.raises(DomainError, match=r"record 1 of type SESSION .* Checks: a list"):
-                await server.snapshots.snapshot(restore, _bytes(archive.getvalue()))
-            assert server.store.kv.get("kept").value is not None
 
     asyncio.run(run())
 

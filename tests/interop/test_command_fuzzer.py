@@ -1,0 +1,230 @@
+"""A differential fuzzer: no command stops a server, or makes our replica differ from real Consul's.
+
+`command_mutations` derives the inputs from the structs. They take two routes: through the endpoints of the
+leader of a mixed quorum, and straight into the log, which also reaches the commands that only leaders write.
+
+    FUZZ_SECONDS   of all tests together, with random seeds; without it, the seeds are fixed
+    FUZZ_SEED      the first seed, to repeat a failure
+"""
+
+from __future__ import annotations
+
+import base64
+import http.client
+import json
+import os
+import random
+import re
+import time
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+from agent_support import AgentProcess, Agents, needs_consul, until
+from command_mutations import encoded, fields_of, mutated, value_at, values_for, with_value
+from command_samples import ID, SAMPLES, SETUP, Sample
+from replica_support import (
+    ConsulFollower,
+    archive_of,
+    assert_equal_replicas,
+    differences,
+    exchange,
+    mixed_pair,
+    saved_state,
+)
+
+from proconsul.domain.base import decode, encode
+from proconsul.domain.commands import COMMAND_TYPES, check_command
+from proconsul.domain.messages import MessageType
+from proconsul.state.fsm import Fsm
+from proconsul.util.errors import WireError
+from proconsul.wire.msgpack import size_of_first
+from proconsul.wire.netrpc import encode_request
+
+_SECONDS = float(os.environ.get("FUZZ_SECONDS", "0")) / 3
+pytestmark = [*needs_consul, pytest.mark.timeout(300 + 2 * _SECONDS)]
+
+ROUND = 25
+"""The replicas are compared after so many requests."""
+_FIELDS = [fields_of(sample) for sample in SAMPLES]
+_COMMANDS = [fields for fields in _FIELDS if fields[0].sample.command is not None]
+_REQUESTS = [fields for fields in _FIELDS if fields[0].sample.rpc]
+_SETUP_INDEXES = range(1, len(SETUP) + 1)
+
+
+def _seeds(count: int) -> Iterator[random.Random]:
+    """Yields the generator of each round."""
+    deadline = time.monotonic() + _SECONDS
+    seed = first = int(os.environ.get("FUZZ_SEED") or (time.time_ns() % 10**9 if _SECONDS else 1))
+    while time.monotonic() < deadline if _SECONDS else seed < first + count:
+        print(f"seed {seed}")
+        yield random.Random(seed)
+        seed += 1
+
+
+@pytest.fixture(scope="module")
+def follower(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsulFollower]:
+    with closing(Agents(tmp_path_factory.mktemp("follower"))) as agents:
+        found = ConsulFollower(agents)
+        yield found
+        assert "panic:" not in (log := found.agent.log()), log
+
+
+def _assert_mutual_restore(follower: ConsulFollower, ours: bytes, theirs: bytes) -> None:
+    fsm = Fsm()
+    fsm.restore([theirs])
+    follower.restore(ours)
+    assert differences(b"".join(fsm.snapshot()), follower.state()) == []
+
+
+# -- straight into the log
+
+_CHECKED_IDS = {
+    MessageType.SESSION: [("Session", "ID")],
+    MessageType.PREPARED_QUERY: [("Query", "ID")],
+    MessageType.ACL_BOOTSTRAP: [("Token", "AccessorID")],
+    MessageType.ACL_POLICY_SET: [("Policies", 0, "ID")],
+    MessageType.ACL_BINDING_RULE_SET: [("BindingRules", 0, "ID")],
+    MessageType.ACL_ROLE_SET: [("Roles", 0, "ID"), ("Roles", 0, "Policies", 0, "ID")],
+    MessageType.ACL_TOKEN_SET: [
+        ("Tokens", 0, "AccessorID"), ("Tokens", 0, "Policies", 0, "ID"), ("Tokens", 0, "Roles", 0, "ID"),
+    ],
+}  # fmt: skip
+"""The endpoints of both programs make sure that these are UUIDs. The tests of quorums try other values."""
+
+
+def _proposed(sample: Sample, body: Any) -> list[bytes]:
+    """Returns the log entry that our leader would make of a request, or nothing if it refuses it."""
+    assert sample.command is not None
+    ids = (value_at(body, path) for path in _CHECKED_IDS.get(sample.command, ()))
+    if any(found and len(str(found)) != len(ID) for found in ids):
+        return []
+    try:
+        data = encode(decode(encoded(sample, body), COMMAND_TYPES[sample.command]))
+        check_command(sample.command, data)
+    except WireError:
+        return []
+    return [bytes((sample.command,)) + data]
+
+
+@pytest.fixture(scope="module")
+def base() -> bytes:
+    """A snapshot with the rows that the samples refer to."""
+    fsm = Fsm()
+    for index, sample in zip(_SETUP_INDEXES, SETUP, strict=True):
+        assert not isinstance(fsm.apply(index, _proposed(sample, sample.body)[0]), Exception)
+    return b"".join(fsm.snapshot())
+
+
+def _assert_same_effect(follower: ConsulFollower, base: bytes, commands: list[bytes]) -> None:
+    fsm = Fsm()
+    fsm.restore([base])
+    follower.restore(base)
+    for index, command in enumerate(commands, follower.index + 1):
+        fsm.apply(index, command)
+    follower.apply(commands)
+    ours, theirs = b"".join(fsm.snapshot()), follower.state()
+    assert differences(ours, theirs) == []
+    _assert_mutual_restore(follower, ours, theirs)
+
+
+def test_every_command_type_that_consul_knows_has_a_sample() -> None:
+    assert COMMAND_TYPES.keys() - {sample.command for sample in SAMPLES} == {
+        MessageType.SERVICE_INTENTIONS
+    }
+
+
+def test_every_value_in_every_field_has_the_same_effect(
+    follower: ConsulFollower, base: bytes
+) -> None:
+    tried = set[tuple[object, ...]]()
+    for field in (field for fields in _COMMANDS for field in fields):
+        sample = field.sample
+        place = (sample.command if len(field.path) < 3 else None, field.path[-3:], field.type)
+        if place not in tried or _SECONDS:
+            tried.add(place)
+            bodies = [
+                with_value(sample.body, field.path, value) for value in values_for(field, [1])
+            ]
+            if commands := [command for body in bodies for command in _proposed(sample, body)]:
+                print(sample.command, field.path)
+                _assert_same_effect(follower, base, commands)
+
+
+def test_random_histories_have_the_same_effect(follower: ConsulFollower, base: bytes) -> None:
+    for rng in _seeds(100):
+        commands = []
+        for fields in rng.choices(rng.sample(_COMMANDS, 10), k=ROUND):
+            commands += _proposed(fields[0].sample, mutated(rng, fields, _SETUP_INDEXES))
+        _assert_same_effect(follower, base, commands)
+
+
+def test_both_programs_take_the_same_letters_for_equal(
+    follower: ConsulFollower, base: bytes
+) -> None:
+    letters = [
+        char for char in map(chr, range(0x20000)) if char.lower() != char or char.upper() != char
+    ]
+    checks = [{"Node": "izmir", "CheckID": f"a{letter}"} for letter in letters]
+    _assert_same_effect(follower, base, _proposed(SETUP[0], SETUP[0].body | {"Checks": checks}))
+
+
+# -- through the leader of a quorum
+
+
+def _send(leader: AgentProcess, rng: random.Random, sample: Sample, body: Any) -> bytes:
+    """Sends a request by HTTP or RPC. Returns the response, which may be an error."""
+    if sample.http and rng.random() < 0.5:
+        method, target, *part = sample.http.split()
+        text = json.dumps(value_at(body, tuple(part)), ensure_ascii=False, default=_base64)
+        with suppress(() if leader.ours else http.client.RemoteDisconnected):  # Go's handler panics
+            return leader.ask(method, target, text.encode(errors="surrogateescape"))[2]
+        return b""
+    request = encoded(sample, {"Datacenter": "dc1", "Token": "root"} | body)
+    return ascii(exchange(leader.address, b"\0" + encode_request(sample.rpc, 1, request))).encode()
+
+
+def _base64(value: bytes) -> str:
+    return base64.b64encode(value).decode()
+
+
+_POINTERS = re.compile(
+    r"'(Query|Intention|State|Coord|Config|Entry|Node|Service)': None|'(Ops|Checks|\w+Identities)': \[None"
+)
+
+
+def _stops_consul_itself(body: Any) -> bool:
+    """Returns True for a request on which a Consul leader panics, whoever its followers are."""
+    intention = value_at(body, ("Ops", 0, "Intention"))
+    is_empty = intention is not None and not value_at(intention, ("Intention",))
+    return is_empty or bool(_POINTERS.search(repr(body)))
+
+
+@pytest.mark.parametrize("ours_leads", [True, False], ids=["ours leads", "Consul leads"])
+def test_no_request_harms_a_mixed_quorum(
+    tmp_path: Path, follower: ConsulFollower, base: bytes, ours_leads: bool
+) -> None:
+    with closing(Agents(tmp_path)) as agents:
+        ours, theirs = mixed_pair(agents, ours_leads=ours_leads)
+        leader = ours if ours_leads else theirs
+        start = _with_rows(leader, base)
+        for number, rng in enumerate(_seeds(20)):
+            if number % 5 == 0:
+                until(lambda: leader.ask("PUT", "/v1/snapshot", start)[0] == 200)
+            for fields in rng.choices(rng.sample(_REQUESTS, 10) + _REQUESTS[:2], k=ROUND):
+                sample, body = fields[0].sample, mutated(rng, fields, _SETUP_INDEXES)
+                if ours_leads or not _stops_consul_itself(body):
+                    print(sample.rpc, ascii(body), end=" -> ")
+                    print(_send(leader, rng, sample, body)[:150])
+            _assert_mutual_restore(follower, *assert_equal_replicas(ours, theirs))
+        assert "Traceback" not in (log := ours.log()), log[log.find("Traceback") :][:4000]
+        assert ours.leader() == f"{leader.address}:8300"
+
+
+def _with_rows(server: AgentProcess, base: bytes) -> bytes:
+    """Returns an archive with the server's state and the rows of `base`."""
+    index, own = saved_state(server)
+    header = size_of_first(own)
+    return archive_of(index + len(SETUP), own[:header] + base[size_of_first(base) :] + own[header:])
