@@ -44,8 +44,8 @@ _INTENTION = {
     "DestinationName": "redis", "SourceType": "consul", "Action": "deny",
 }  # fmt: skip
 _RULES = 'key "a" { policy = "read" }'
-_POLICY = {"ID": ID, "Name": "policy", "Rules": _RULES}
-_ROLE = {"ID": ID, "Name": "admin", "Policies": [{"ID": ID}]}
+_POLICY = {"ID": ID, "Name": "policy", "Rules": _RULES, "Hash": "aGFzaA=="}
+_ROLE = {"Hash": "aGFzaA==", "ID": ID, "Name": "admin", "Policies": [{"ID": ID}]}
 _TOKEN = {"AccessorID": ID, "SecretID": OTHER_ID}
 _LOGIN = {
     **_TOKEN,

@@ -55,8 +55,11 @@ def mixed_pair(agents: Agents, *, ours_leads: bool) -> tuple[AgentProcess, Agent
     theirs.start()
     ours.start("-retry-join", theirs.address)
     while (leader := leader_of(pair)).ours is not ours_leads:
-        leader.stop()
-        leader.start()
+        if leader.ours:
+            leader.ask("POST", "/v1/operator/raft/transfer-leader")
+        else:
+            leader.stop()
+            leader.start()
     for server in pair:
         until(lambda server=server: synced(server).get("/v1/acl/token/self")["AccessorID"])
     return ours, theirs
@@ -123,10 +126,12 @@ def differences(ours: bytes, theirs: bytes) -> list[str]:
     ]
 
 
-def exchange(address: str, data: bytes) -> tuple[Any, Any]:
+def exchange(server: AgentProcess, data: bytes) -> tuple[Any, Any]:
     """Sends a request of Raft or RPC to a server. Returns the two values that it answers with."""
-    with socket.create_connection((address, 8300), timeout=60) as connection:
+    with socket.create_connection((server.address, 8300), timeout=60) as connection:
         connection.sendall(data)
+        if not server.ours:
+            connection.shutdown(socket.SHUT_WR)  # a wrong type can make Go wait for more bytes
         with connection.makefile("rb", buffering=0) as stream:
             values = msgpack.Unpacker(stream, raw=True, strict_map_key=False)
             return next(values, None), next(values, None)
@@ -175,5 +180,5 @@ class ConsulFollower:
         return saved[1]
 
     def _send(self, request: bytes) -> None:
-        error, response = exchange(self.agent.address, _RAFT + request)
+        error, response = exchange(self.agent, _RAFT + request)
         assert (response or {}).get(b"Success"), f"Consul refused: {error}"

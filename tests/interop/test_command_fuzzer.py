@@ -17,7 +17,7 @@ import random
 import re
 import time
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -85,6 +85,9 @@ _CHECKED_IDS = {
     MessageType.SESSION: [("Session", "ID")],
     MessageType.PREPARED_QUERY: [("Query", "ID")],
     MessageType.ACL_BOOTSTRAP: [("Token", "AccessorID")],
+    MessageType.ACL_TOKEN_DELETE: [("TokenIDs", 0)],
+    MessageType.ACL_POLICY_DELETE: [("PolicyIDs", 0)],
+    MessageType.ACL_ROLE_DELETE: [("RoleIDs", 0)],
     MessageType.ACL_POLICY_SET: [("Policies", 0, "ID")],
     MessageType.ACL_BINDING_RULE_SET: [("BindingRules", 0, "ID")],
     MessageType.ACL_ROLE_SET: [("Roles", 0, "ID"), ("Roles", 0, "Policies", 0, "ID")],
@@ -98,9 +101,9 @@ _CHECKED_IDS = {
 def _proposed(sample: Sample, body: Any) -> list[bytes]:
     """Returns the log entry that our leader would make of a request, or nothing if it refuses it."""
     assert sample.command is not None
-    ids = (value_at(body, path) for path in _CHECKED_IDS.get(sample.command, ()))
-    if any(found and len(str(found)) != len(ID) for found in ids):
-        return []
+    for path in _CHECKED_IDS.get(sample.command, ()):
+        if value_at(body, path[:-1]) and len(str(value_at(body, path))) != len(ID):
+            return []
     try:
         data = encode(decode(encoded(sample, body), COMMAND_TYPES[sample.command]))
         check_command(sample.command, data)
@@ -178,18 +181,33 @@ def _send(leader: AgentProcess, rng: random.Random, sample: Sample, body: Any) -
     """Sends a request by HTTP or RPC. Returns the response, which may be an error."""
     if sample.http and rng.random() < 0.5:
         method, target, *part = sample.http.split()
-        text = json.dumps(value_at(body, tuple(part)), ensure_ascii=False, default=_base64)
-        with suppress(() if leader.ours else http.client.RemoteDisconnected):  # Go's handler panics
+        text = json.dumps(_as_in_http(value_at(body, tuple(part))), ensure_ascii=False)
+        try:
             return leader.ask(method, target, text.encode(errors="surrogateescape"))[2]
-        return b""
+        except http.client.RemoteDisconnected:
+            if leader.ours:
+                raise
+            return b"Consul's handler panicked"
     request = encoded(sample, {"Datacenter": "dc1", "Token": "root"} | body)
-    return ascii(exchange(leader.address, b"\0" + encode_request(sample.rpc, 1, request))).encode()
+    return ascii(exchange(leader, b"\0" + encode_request(sample.rpc, 1, request))).encode()
 
 
-def _base64(value: bytes) -> str:
-    return base64.b64encode(value).decode()
+def _as_in_http(value: Any) -> Any:
+    """JSON has bytes in base64, and the operations on keys have no `DirEnt`."""
+    if isinstance(value, dict):
+        found = {key: _as_in_http(item) for key, item in value.items()}
+        entry = found.pop("DirEnt", None)
+        return found | entry if isinstance(entry, dict) else found
+    if isinstance(value, list):
+        return list(map(_as_in_http, value))
+    return base64.b64encode(value).decode() if isinstance(value, bytes) else value
 
 
+_READS = (
+    "health/state/any", "health/service/api", "health/connect/api", "catalog/services", "internal/ui/nodes",
+    "session/list", "query", "connect/intentions", "acl/tokens", "acl/roles", "coordinate/nodes",
+    "internal/federation-states", "config/proxy-defaults", "discovery-chain/api",
+)  # fmt: skip
 _POINTERS = re.compile(
     r"'(Query|Intention|State|Coord|Config|Entry|Node|Service)': None|'(Ops|Checks|\w+Identities)': \[None"
 )
@@ -219,6 +237,9 @@ def test_no_request_harms_a_mixed_quorum(
                     print(sample.rpc, ascii(body), end=" -> ")
                     print(_send(leader, rng, sample, body)[:150])
             _assert_mutual_restore(follower, *assert_equal_replicas(ours, theirs))
+            for target in (f"/v1/{path}?stale" for path in _READS):
+                status, _, response = ours.ask("GET", target)
+                assert status == 200 or theirs.ask("GET", target)[0] != 200, (target, response)
         assert "Traceback" not in (log := ours.log()), log[log.find("Traceback") :][:4000]
         assert ours.leader() == f"{leader.address}:8300"
 

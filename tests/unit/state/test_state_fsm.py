@@ -262,3 +262,17 @@ def test_a_large_command_with_deeper_settings_than_we_accept_is_applied() -> Non
     fsm = Fsm()
     assert fsm.apply(1, encode_command(MessageType.REGISTER, request)) is None
     assert fsm.store.tables.services["n"]["web"].proxy.config == settings
+
+
+def test_readers_never_see_a_state_that_is_being_rebuilt() -> None:
+    def write(index: int, key: str) -> None:
+        fsm.apply(index, encode_command(MessageType.KVS, {"Op": "set", "DirEnt": {"Key": key}}))
+
+    fsm = Fsm()
+    write(100, "abandoned")
+    publish = fsm.rebuild()
+    write(1, "rebuilt")
+    assert list(fsm.store.tables.kvs) == ["abandoned"]
+    publish()
+    write(2, "written")
+    assert list(fsm.store.tables.kvs) == ["rebuilt", "written"]

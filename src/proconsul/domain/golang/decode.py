@@ -107,6 +107,10 @@ def struct_steps(value: Any, type_: type[T], where: str = "") -> Steps[T]:
             )
         elif item is not None:
             kwargs[name] = _convert(item, annotation, _field_path(type_, where, shown), name)
+    if (
+        type_ is NodeService and "connect" in kwargs
+    ):  # a wrong sidecar makes the whole body malformed
+        yield from struct_steps(kwargs["connect"].sidecar_service, SidecarDefinition)
     yield
     return type_(**kwargs)
 

@@ -1,0 +1,155 @@
+"""Requests that once stopped servers or split their replicas, and the recovery from such accidents."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+from agent_support import OURS, STEADY, AgentProcess, Agents, needs_consul, ready, until
+from quorum_support import Cluster, insist
+from replica_support import assert_equal_replicas, mixed_pair
+
+from proconsul.core.raft.types import Output
+from proconsul.drivers.raft.store import LmdbStore
+from proconsul.wire.msgpack import pack
+from proconsul.wire.raft import Entry, LogType, decode_entry
+
+pytestmark = needs_consul
+NODE = {"Node": "n", "Address": "127.0.0.9"}
+WEB = {"Service": "web"}
+
+
+class Quorum(NamedTuple):
+    leader: AgentProcess
+    ours: AgentProcess
+    theirs: AgentProcess
+    web_token: str
+
+    def register(self, **fields: Any) -> tuple[int, bytes]:
+        """Registers with the permissions of one service, and makes sure that the replicas stay equal."""
+        status, _, body = self.leader.ask(
+            "PUT", f"/v1/catalog/register?token={self.web_token}", NODE | fields
+        )
+        assert_equal_replicas(self.ours, self.theirs)
+        return status, body
+
+
+@pytest.fixture(scope="module", params=[True, False], ids=["ours leads", "Consul leads"])
+def quorum(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Quorum]:
+    with closing(Agents(tmp_path_factory.mktemp("quorum"))) as agents:
+        ours, theirs = mixed_pair(agents, ours_leads=request.param)
+        leader = ours if request.param else theirs
+        leader.put("/v1/catalog/register", NODE)
+        leader.put("/v1/acl/policy", {"Name": "web", "Rules": 'service "web" { policy = "write" }'})
+        token = leader.put("/v1/acl/token", {"Policies": [{"Name": "web"}]})
+        yield Quorum(leader, ours, theirs, token["SecretID"])
+
+
+def test_a_header_may_be_null(quorum: Quorum) -> None:
+    check = {"Name": "c", "ServiceID": "web", "Definition": {"Header": {"a": None}}}
+    assert quorum.register(Service=WEB, Check=check)[0] == 200
+    assert quorum.ours.get("/v1/health/checks/web?stale")[0]["Definition"]["Header"] == {"a": None}
+
+
+def test_a_sidecar_definition_is_checked_and_converted(quorum: Quorum) -> None:
+    status, body = quorum.register(Service=WEB | {"Connect": {"SidecarService": {"Port": "x"}}})
+    assert (status, b"cannot unmarshal string" in body) == (400, True)
+    sidecar = {"port": 1, "Check": {"TCP": "a:1", "Interval": "10s"}}
+    assert quorum.register(Service=WEB | {"Connect": {"SidecarService": sidecar}})[0] == 200
+
+
+def test_a_check_needs_an_id_or_a_name(quorum: Quorum) -> None:
+    status, body = quorum.register(Service=WEB, Check={"ServiceID": "web"})
+    assert (status, b"object missing primary index" in body) == (500, True)
+
+
+def test_a_cas_of_a_check_for_a_missing_service_does_not_undo_the_transaction(
+    quorum: Quorum,
+) -> None:
+    check = {"Node": "n", "CheckID": "new", "ServiceID": "missing"}
+    ops = [{"Check": {"Verb": "cas", "Check": check}}, {"KV": {"Verb": "set", "Key": "witness"}}]
+    quorum.leader.put("/v1/txn", ops)
+    assert_equal_replicas(quorum.ours, quorum.theirs)
+    assert quorum.ours.get("/v1/kv/witness?stale")
+
+
+def test_ids_are_equal_if_go_gives_them_the_same_lower_case(quorum: Quorum) -> None:
+    for service_id in ("İzmir", "izmir"):
+        assert quorum.register(Service=WEB | {"ID": service_id})[0] == 200
+    assert quorum.ours.get("/v1/catalog/node/n?stale")["Services"].keys() - {"web"} == {"izmir"}
+
+
+@pytest.mark.parametrize("quorum", [False], ids=["Consul leads"], indirect=True)
+def test_our_snapshot_restores_a_service_with_9000_tags(quorum: Quorum, tmp_path: Path) -> None:
+    tags = [f"tag-{number}" for number in range(9000)]
+    quorum.leader.put(
+        "/v1/catalog/register", NODE | {"Node": "m", "Service": {"Service": "t", "Tags": tags}}
+    )
+    assert_equal_replicas(quorum.ours, quorum.theirs)
+    with closing(Agents(tmp_path)) as agents:
+        server = ready(agents.server(OURS, "new"))
+        server.put("/v1/snapshot", quorum.ours.ask("GET", "/v1/snapshot?stale")[2])
+        assert server.get("/v1/catalog/service/t")[0]["ServiceTags"] == tags
+
+
+def test_a_halted_server_names_the_command_that_skips_the_entry(tmp_path: Path) -> None:
+    with closing(Agents(tmp_path)) as agents:
+        server = ready(agents.server(OURS, "s"))
+        server.put("/v1/kv/before", "kept")
+        server.stop()
+        raft = server.path / "data/raft"
+        with closing(LmdbStore(raft)) as store:
+            index, term = store.last_index() + 1, store.hard_state().term
+            poison = Entry(
+                index, term, LogType.COMMAND, b"\0" + pack({"Node": 7, "Token": "s3cret"})
+            )
+            write = b"\2" + pack({"Op": "set", "DirEnt": {"Key": "after"}})
+            store.write(
+                [Output(1, append=[poison, Entry(index + 1, term, LogType.COMMAND, write)])]
+            )
+        assert server.start().wait_exit() == 1
+        assert f"operator raft skip-entry -data-dir=DIR -index={index}" in server.log()
+
+        command = ("operator", "raft", "skip-entry", f"-data-dir={raft.parent}", f"-index={index}")
+        _, shown, _ = server.cli(OURS, *command)
+        assert all(
+            part in shown for part in ("REGISTER", '"Node": 7', "<hidden>", "Nothing was changed")
+        )
+        assert server.cli(OURS, *command, "-replace")[0] == 0
+        assert [decode_entry(copy.read_bytes()) for copy in raft.glob("skipped-*")] == [poison]
+        assert ready(server.start()).get("/v1/kv/?keys") == ["after", "before"]
+        assert "in use by another process" in server.cli(OURS, *command)[2]
+
+
+@pytest.mark.parametrize("mixture", ["ooo", "tot"])
+def test_a_restore_that_reaches_only_the_leader_is_undone(tmp_path: Path, mixture: str) -> None:
+    with closing(Agents(tmp_path)) as agents:
+        cluster = Cluster(agents, mixture, patience=10, impatience=5)
+        cluster.led_by(ours=True)
+        first = cluster.leader()
+        others = [server for server in cluster.servers if server is not first]
+        first.put("/v1/kv/k", "backup")
+        backup = first.ask("GET", "/v1/snapshot")[2]
+        first.put("/v1/kv/k", "present")
+        for server in others:
+            server.stop()
+        assert first.ask("PUT", "/v1/snapshot", backup)[0] == 500
+        assert "restored user snapshot" in first.log()
+
+        first.suspend()
+        for server in others:
+            server.config["performance"] = STEADY
+            server.start()
+        insist(cluster.leader(others), "/v1/kv/later", "written")
+        first.resume()
+        until(lambda: "never reached a quorum" in first.log())
+        for _ in ("running", "restarted"):
+            cluster.same_everywhere()
+            assert first.ask("GET", "/v1/kv/k?stale&raw")[2] == b"present"
+            first.stop()
+            first.start()
