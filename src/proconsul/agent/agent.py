@@ -129,7 +129,12 @@ class Agent:
         )
         self.configured = ConfiguredDefinitions(self.registrations, self.local)
         self.guarded = GuardedRegistrations(
-            node, self.registrations, self.local, self.access, self.anti_entropy.settled
+            settings.identity,
+            self.registrations,
+            self.local,
+            self.access,
+            self.anti_entropy.settled,
+            self.rpc,
         )
 
     def _make_mesh(self) -> None:

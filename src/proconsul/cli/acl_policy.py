@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 
 from proconsul.cli import acl_support as s
 from proconsul.cli import acl_usage as usage
 from proconsul.cli.client import Client
-from proconsul.cli.command import Command, CommandError, UsageError, connect
+from proconsul.cli.command import Command, CommandError, UsageError, connect, err
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
+from proconsul.domain.acl.rules import RulesError, parse_rules
 from proconsul.util.goquote import go_quote
 
 _FIELDS = (
@@ -27,6 +29,9 @@ def _pretty(row: s.Row, *, meta: bool, indent: str = "") -> str:
 
 
 def _show(parsed: Parsed, row: s.Row) -> int:
+    with suppress(RulesError):  # the servers have accepted the rules, and may run another version
+        if warning := parse_rules(row["Rules"]).warning:
+            err(f"Warning: {warning}")
     pretty = _pretty(row, meta=parsed["meta"]) + f"Rules:\n{row['Rules']}"
     return s.show(parsed, s.in_order(row, _FIELDS), pretty)
 

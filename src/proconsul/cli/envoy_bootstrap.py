@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NoReturn
 
+from proconsul.drivers.memory_file import memory_file
 from proconsul.util.errors import ProconsulError
 
 AGENT_CLUSTER = "local_agent"
@@ -256,13 +257,9 @@ def envoy_argv(binary: str, config_path: str, extra: Sequence[str]) -> list[str]
 
 def exec_envoy(binary: str, bootstrap: bytes, extra: Sequence[str]) -> NoReturn:
     """Replaces this process by Envoy. Raises `ProconsulError` if the binary cannot be executed."""
-    fd = os.memfd_create("envoy-bootstrap", 0)
-    with os.fdopen(os.dup(fd), "wb") as file:
-        file.write(bootstrap)
-    os.lseek(fd, 0, os.SEEK_SET)
-    os.set_inheritable(fd, True)
     try:
-        os.execv(binary, envoy_argv(binary, f"/dev/fd/{fd}", extra))
+        with memory_file(bootstrap) as fd:
+            os.set_inheritable(fd, True)
+            os.execv(binary, envoy_argv(binary, f"/dev/fd/{fd}", extra))
     except OSError as error:
-        os.close(fd)
         raise ProconsulError(f"cannot run {binary}: {error}") from error

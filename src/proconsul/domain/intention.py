@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
+from typing import Any
 
 from msgspec import UNSET, Raw, UnsetType, field
 from msgspec.structs import replace
@@ -31,6 +32,14 @@ CREATE, UPDATE, DELETE = "create", "update", "delete"
 MATCH_SOURCE, MATCH_DESTINATION = "source", "destination"
 WILDCARD = "*"
 DEFAULT_NAMESPACE = "default"
+LATER_FIELDS = (
+    "source_peer",
+    "source_sameness_group",
+    "source_partition",
+    "destination_partition",
+    "jwt",
+)
+"""Fields with which later versions of Consul narrow an intention. We read them, but never write them."""
 _ZERO_TIME = raw_bytes(encode_time(ZERO_TIME_NS))
 
 
@@ -60,6 +69,26 @@ class Intention(GoStruct, frozen=True, gc=False):
     modify_index: Uint64 = 0
     permissions: list[IntentionPermission] | UnsetType | None = UNSET
     """They take the place of `action`. Without any, the encoding is that of Consul 1.8."""
+    source_peer: str | UnsetType = UNSET
+    source_sameness_group: str | UnsetType = UNSET
+    source_partition: str | UnsetType = UNSET
+    destination_partition: str | UnsetType = UNSET
+    jwt: dict[str, Any] | UnsetType | None = field(default=UNSET, name="JWT")
+
+    @property
+    def is_foreign(self) -> bool:
+        """True if a side is in a cluster peer or another partition, so that no call here matches."""
+        partitions = (self.source_partition, self.destination_partition)
+        return bool(self.source_peer) or any(name and name != "default" for name in partitions)
+
+    @property
+    def unsupported_condition(self) -> str:
+        """The field that cannot be evaluated here, or "". With one, the intention denies its source."""
+        if self.jwt:
+            return "JWT"
+        if self.source_sameness_group:
+            return "SamenessGroup"
+        return "" if self.source_type in ("", SOURCE_CONSUL) else "SourceType"
 
     @property
     def created_at_ns(self) -> int:
@@ -128,6 +157,15 @@ class IntentionRequest(WriteRequest, frozen=True, gc=False):
 
 class IntentionQueryCheckResponse(GoStruct, frozen=True, gc=False):
     allowed: bool = False
+
+
+def without_later_fields(intention: Intention) -> Intention:
+    """Drops the empty `LATER_FIELDS` of a write. Raises `InvalidIntentionError` if one is set."""
+    if intention.is_foreign or intention.source_sameness_group or intention.jwt:
+        raise InvalidIntentionError(
+            "intentions with cluster peers, partitions or JWT are not supported"
+        )
+    return replace(intention, **dict.fromkeys(LATER_FIELDS, UNSET))
 
 
 def completed(intention: Intention) -> Intention:
@@ -273,6 +311,10 @@ def _rank(intention: Intention) -> tuple[int, str, str, str, str]:
 def decides(intention: Intention, namespace: str, name: str) -> bool | None:
     """Returns whether the intention allows a source to connect; None if it does not match that source."""
     matches_namespace = intention.source_namespace in (WILDCARD, namespace)
-    if not matches_namespace or intention.source_name not in (WILDCARD, name):
+    if (
+        intention.is_foreign
+        or not matches_namespace
+        or intention.source_name not in (WILDCARD, name)
+    ):
         return None
-    return intention.action == ALLOW
+    return intention.action == ALLOW and not intention.unsupported_condition

@@ -37,7 +37,17 @@ def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -
         meta=source.legacy_meta or entry.meta or {},
         create_index=entry.create_index,
         modify_index=entry.modify_index,
+        source_namespace=source.namespace,
+        destination_namespace=entry.namespace,
+        source_type=source.type,
+        source_peer=source.peer or UNSET,
+        source_sameness_group=source.sameness_group or UNSET,
+        source_partition=source.partition or UNSET,
+        destination_partition=entry.partition or UNSET,
+        jwt=entry.jwt or UNSET,
     )
+    if intention.unsupported_condition:
+        intention = replace(intention, action=ixn.DENY, permissions=UNSET)
     return ixn.with_hash(ixn.completed(intention))
 
 
@@ -67,7 +77,8 @@ def merged(rows: Iterable[Intention], sources: Iterable[Intention]) -> Steps[lis
     """Returns the intentions that apply. A source hides the row between the same two services."""
     by_sides = {}
     for count, intention in enumerate((*rows, *sources), start=1):
-        by_sides[intention.sides] = intention
+        if not intention.is_foreign:
+            by_sides[intention.sides] = intention
         if count % ROWS_PER_STEP == 0:
             yield
     return list(by_sides.values())

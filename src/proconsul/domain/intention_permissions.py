@@ -39,6 +39,25 @@ class IntentionHTTPPermission(GoStruct, frozen=True, gc=False):
     header: list[IntentionHTTPHeaderPermission] | None = None
     methods: list[str] | None = None
 
+    @property
+    def is_understood(self) -> bool:
+        """False if a matcher is empty. Servers refuse those, so it had a field that we do not know."""
+        return any(
+            (self.path_exact, self.path_prefix, self.path_regex, self.header, self.methods)
+        ) and all(
+            any(
+                (
+                    header.present,
+                    header.exact,
+                    header.prefix,
+                    header.suffix,
+                    header.contains,
+                    header.regex,
+                )
+            )
+            for header in self.header or ()
+        )
+
 
 class IntentionPermission(GoStruct, frozen=True, gc=False):
     """Allows or denies the requests that match."""
@@ -46,7 +65,7 @@ class IntentionPermission(GoStruct, frozen=True, gc=False):
     action: str = ""
     http: IntentionHTTPPermission | None = None
     jwt: dict[str, Any] | None = field(default=None, name="JWT")
-    """It is decoded only to be refused."""
+    """A write with it is refused. If a later Consul has stored it, the permission denies."""
 
 
 def precedence_of(source: tuple[str, str], destination: tuple[str, str]) -> int:

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
+from msgspec.structs import replace
+
 from proconsul.domain.catalog import CRITICAL, WARNING, CheckServiceNode
 from proconsul.domain.discovery_chain.types import DiscoveryResolver, DiscoveryTarget
-from proconsul.domain.intention import ALLOW, Intention
+from proconsul.domain.intention import ALLOW, DENY, Intention
 from proconsul.domain.intention_permissions import IntentionPermission
 
 Grant: TypeAlias = bool | tuple[IntentionPermission, ...]
@@ -18,10 +20,19 @@ Grant: TypeAlias = bool | tuple[IntentionPermission, ...]
 
 def grant_of(intention: Intention, *, default_allows: bool) -> Grant:
     """Returns what an intention allows. The default policy judges requests that match no permission."""
+    if intention.unsupported_condition:
+        return False
     if not intention.permissions:
         return intention.action == ALLOW
     rest = (IntentionPermission(action=ALLOW),) if default_allows else ()
-    return (*intention.permissions, *rest)
+    return (*map(_enforceable, intention.permissions), *rest)
+
+
+def _enforceable(permission: IntentionPermission) -> IntentionPermission:
+    """Turns a permission that we cannot evaluate into a denial of all requests that it might match."""
+    if permission.http is None or not permission.http.is_understood:
+        return IntentionPermission(DENY)
+    return replace(permission, action=DENY) if permission.jwt else permission
 
 
 def health_of(node: CheckServiceNode, *, only_passing: bool = False) -> tuple[bool, int]:

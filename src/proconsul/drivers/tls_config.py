@@ -7,7 +7,6 @@ compares the names after the handshake. There is one context for each (role, ver
 
 from __future__ import annotations
 
-import os
 import ssl
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -17,6 +16,7 @@ from typing import ClassVar
 
 from msgspec.structs import replace
 
+from proconsul.drivers.memory_file import memory_file
 from proconsul.util import defaults
 from proconsul.util.errors import ConfigError
 from proconsul.util.section import Section
@@ -284,17 +284,9 @@ def load_pair(
     """Makes `context` use this certificate from now on. Raises `ConfigError`, which names `what`."""
     # Python loads chains only from files, so these files are in memory. There are two, because a
     # certificate's file may also contain a key, which must be ignored.
-    handles = []
-    try:
-        for pem in (cert_pem, key_pem):
-            handles.append(os.memfd_create("tls"))
-            with open(handles[-1], "wb", closefd=False) as file:
-                file.write(pem.encode())
-        paths = [f"/proc/self/fd/{handle}" for handle in handles]
+    with memory_file(cert_pem.encode()) as cert, memory_file(key_pem.encode()) as key:
+        paths = (f"/proc/self/fd/{cert}", f"/proc/self/fd/{key}")
         _explained(what, lambda: context.load_cert_chain(*paths))
-    finally:
-        for handle in handles:
-            os.close(handle)
 
 
 def _read(path: Path, key: str) -> str:

@@ -54,7 +54,7 @@ def access_of(intentions: Iterable[Intention], *, default_allows: bool) -> Steps
     grants: dict[str, Grant] = {}
     for intention in intentions:
         yield
-        if intention.source_namespace not in {DEFAULT_NAMESPACE, WILDCARD}:
+        if intention.is_foreign or intention.source_namespace not in {DEFAULT_NAMESPACE, WILDCARD}:
             continue
         grant = grant_of(intention, default_allows=default_allows)
         grants.setdefault(intention.source_name, grant)

@@ -18,6 +18,7 @@ from proconsul.rpc.outages import SLOW_S, Outages
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.table import Method
 from proconsul.util.errors import ProconsulError, RemoteError
+from proconsul.util.redact import HIDDEN, SECRET_CHARS_MIN
 from proconsul.util.throttle import News
 
 if TYPE_CHECKING:
@@ -107,8 +108,9 @@ class CrossDatacenter:
         is_known = self._peers.knows_datacenter(datacenter)
         if self._is_news(datacenter):
             reason = "no server can be reached" if is_known else "no path was found"
+            shown = datacenter if is_known or len(datacenter) < SECRET_CHARS_MIN else HIDDEN
             log.warning(
-                "RPC request for DC is currently failing as %s: datacenter=%s", reason, datacenter
+                "RPC request for DC is currently failing as %s: datacenter=%s", reason, shown
             )
         raise errors.DatacenterNotAvailableError if is_known else errors.NoPathToDatacenterError
 

@@ -8,11 +8,13 @@ from collections.abc import Callable, Sequence
 
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
+from proconsul.cluster.versions import may_vote
 from proconsul.core.raft.types import ConfigurationError
 from proconsul.domain.base import decode, encode
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.drivers.raft.node import RaftNode
 from proconsul.drivers.scope import TaskScope
+from proconsul.rpc.methods import RaftStats
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
@@ -45,7 +47,7 @@ def may_bootstrap(servers: Sequence[ServerMeta], expect: int, datacenter: str) -
         if server.bootstrap:
             log.error("Member has bootstrap mode. Expect disabled: member=%s", server.name)
             return False
-        voters += not server.non_voter
+        voters += not server.non_voter and may_vote(server)
     return voters >= expect
 
 
@@ -58,7 +60,7 @@ def first_configuration(servers: Sequence[ServerMeta], datacenter: str) -> list[
             address=host_port(server.address),
         )
         for server in sorted(servers, key=lambda s: s.id)
-        if server.datacenter == datacenter
+        if server.datacenter == datacenter and may_vote(server)
     ]
 
 
@@ -123,13 +125,18 @@ class Bootstrapper:
                 log.info("Another server has begun the cluster already")
 
     async def _has_peers(self, server: ServerMeta) -> bool:
-        """Returns True if a server belongs to a cluster. If it does not answer, it counts as new."""
+        """Returns True if a server belongs to a cluster. If it does not answer, it counts as new.
+
+        A server that may not vote writes a first configuration by itself, but we never elect it. It belongs
+        to a cluster only if a leader has added to its log.
+        """
+        method = "Status.Peers" if may_vote(server) else "Status.RaftStats"
         body = encode(DCSpecificRequest(datacenter=self._identity.datacenter))
         loop = asyncio.get_running_loop()
         for attempt in range(PEER_QUERIES_MAX):
             try:
                 answer = await self._pool.rpc(
-                    server.destination, "Status.Peers", body, loop.time() + PEER_QUERY_S
+                    server.destination, method, body, loop.time() + PEER_QUERY_S
                 )
             except ProconsulError as error:
                 log.error(
@@ -139,5 +146,7 @@ class Bootstrapper:
                 )
                 await asyncio.sleep(min(0.2 * 2**attempt, 5.0))
             else:
+                if not may_vote(server):
+                    return decode(answer, RaftStats).last_index > 1
                 return bool(decode(answer, list[str] | None))  # type: ignore[arg-type]
         return False

@@ -12,6 +12,7 @@ from proconsul.cluster.router import AREA_LAN, AREA_WAN, Router
 from proconsul.cluster.server_index import ServerIndex
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import lan_merge, wan_merge
+from proconsul.cluster.versions import explain_no_vote, may_vote
 from proconsul.core.gossip.serf import Member, MemberEvent, MemberEventKind, MemberStatus
 from proconsul.drivers.gossip.pool import GossipPool, PoolEvent
 from proconsul.drivers.gossip.transport import GossipTransport, SocketTransport
@@ -148,6 +149,8 @@ class ServerGossip:
                     self._router.add_server(area, server)
                     if area == AREA_LAN:
                         self._connections.moved(server.destination)
+                        if not may_vote(server):
+                            log.error("%s", explain_no_vote(server))
                     log.info("Adding %s server: server=%s", area.upper(), member.name)
                 case MemberEventKind.FAILED:
                     self._router.fail_server(area, server)

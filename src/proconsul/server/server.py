@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from proconsul.cluster.router import Router
+from proconsul.cluster.versions import may_vote
 from proconsul.core.gossip.serf import MemberEvent, MemberEventKind
 from proconsul.drivers.gossip.pool import PoolEvent
 from proconsul.drivers.loops import LoopThread
@@ -169,7 +170,7 @@ class Server:
         return RaftNode(
             NodeConfig(config.identity.node_id, host_port(config.rpc_advertise), config.raft),
             fsm,
-            RaftTransport(self._open_raft_stream),
+            RaftTransport(self._open_raft_stream, may_elect=self._may_elect),
             store,
             snapshots,
             on_leadership=self._leadership_changed,
@@ -178,6 +179,12 @@ class Server:
             metrics=self.metrics,
             own=self._protocols,
         )
+
+    def _may_elect(self, address: str) -> bool:
+        """Returns False if gossip knows only servers at this address that must not lead."""
+        servers = self.router.servers(self.config.identity.datacenter)
+        candidates = [server for server in servers if host_port(server.address) == address]
+        return not candidates or any(map(may_vote, candidates))
 
     async def _open_raft_stream(self, server_id: str, address: str, deadline: float) -> PushStream:
         # Gossip knows the current address. Raft learns it only from a leader, and perhaps nobody can be
@@ -257,7 +264,9 @@ class Server:
                 self._wan_members_changed(event)
             else:
                 self.leadership.members_changed(event)
-                if event.kind is MemberEventKind.JOIN and any(map(server_of, event.members)):
+                if event.kind in (MemberEventKind.JOIN, MemberEventKind.UPDATE) and any(
+                    map(server_of, event.members)
+                ):
                     self._bootstrapper.server_joined()
         if self._on_member_event is not None:
             self._on_member_event(is_wan, event)

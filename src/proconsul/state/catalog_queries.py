@@ -165,6 +165,12 @@ class CatalogQueries:
         """The number of instances of a kind, such as mesh gateways."""
         return len(self._tables().service_kinds.get(kind, ()))
 
+    def has_instance_of_kind(self, name: str, kind: str) -> bool:
+        """Returns True if an instance of a kind, such as a mesh gateway, has exactly this name."""
+        t = self._tables()
+        keys = t.service_kinds.get(kind, ())
+        return any(t.services[node][service_id].service == name for node, service_id in keys)
+
     def has_service(self, name: str) -> bool:
         """Whether a service has instances, in any case of letters."""
         return bool(self._tables().service_names.get(name.lower()))

@@ -88,10 +88,14 @@ class AgentConnect:
         if not (await self._authorizer(token)).service_write(target):
             raise PermissionDeniedError
         intentions, meta = await self._intentions(target, token)
+        if client.namespace != spiffe.DEFAULT_NAMESPACE:  # Consul's CA signs such IDs
+            return False, "Only services of the namespace default may connect", meta
         for intention in intentions:
-            if _concerns(intention, client):
-                reason = f"Matched intention: {_described(intention)}"
-                return intention.action == ixn.ALLOW, reason, meta
+            if (allowed := ixn.decides(intention, client.namespace, client.service)) is not None:
+                reason = f"Matched intention: {intention.summary}"
+                if condition := intention.unsupported_condition:
+                    reason += f", which denies because {condition} is not supported"
+                return allowed, reason, meta
         if not self._identity.acls_enabled:
             return True, "ACLs disabled, access is allowed by default", meta
         allowed = (await self._authorizer("")).intention_default_allow()
@@ -111,21 +115,3 @@ class AgentConnect:
         if len(matches) != 1:
             raise ProconsulError("Internal error loading matches")
         return matches[0] or [], meta
-
-
-def _concerns(intention: ixn.Intention, client: spiffe.ServiceId) -> bool:
-    return intention.source_namespace in {
-        ixn.WILDCARD,
-        client.namespace,
-    } and intention.source_name in {
-        ixn.WILDCARD,
-        client.service,
-    }
-
-
-def _described(intention: ixn.Intention) -> str:
-    return (
-        f"{intention.action.upper()} {intention.source_namespace}/{intention.source_name} => "
-        f"{intention.destination_namespace}/{intention.destination_name} "
-        f"(ID: {intention.id}, Precedence: {intention.precedence})"
-    )

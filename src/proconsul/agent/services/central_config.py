@@ -198,7 +198,9 @@ def _filled(
     if not defaults or depth > _MERGE_DEPTH_MAX:
         return own
     found = dict(own or {})
-    for key, value in defaults.items():
+    spellings = {str(key).lower(): key for key in found}  # proxies ignore the case of keys
+    for name, value in defaults.items():
+        key = name if name in found else spellings.get(str(name).lower(), name)
         mine = found.get(key)
         if isinstance(mine, dict) and isinstance(value, dict):
             found[key] = _filled(mine, value, depth + 1)

@@ -8,10 +8,15 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from proconsul.agent.access import Access
+from proconsul.agent.cache import Rpc
 from proconsul.agent.services.definitions import check_ids, service_id_of
 from proconsul.agent.services.local import LocalState
 from proconsul.agent.services.registrations import Registrations
+from proconsul.cluster.identity import Identity
+from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
+from proconsul.domain.catalog import MESH_GATEWAY
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
+from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.drivers.slices import in_slices
 
 
@@ -25,15 +30,17 @@ class GuardedRegistrations:
 
     def __init__(
         self,
-        node: str,
+        identity: Identity,
         registrations: Registrations,
         state: LocalState,
         access: Access,
         settled: Callable[[], Awaitable[None]],
+        rpc: Rpc,
     ) -> None:
         """`settled()` returns when the servers have been sent all changes."""
-        self._node, self._registrations, self._state = node, registrations, state
+        self._node, self._registrations, self._state = identity.node_name, registrations, state
         self._access, self._settled = access, settled
+        self._datacenter, self._rpc = identity.datacenter, rpc
 
     async def add_service(
         self, definition: ServiceDefinition, *, replace_existing_checks: bool, token: str
@@ -51,6 +58,7 @@ class GuardedRegistrations:
         for each in definitions:
             await access.vet_service(each.token, each.service, check_ids(each))
             await access.vet_aliases(each.token, each.checks)
+            await self._check_gateway(each)
         defaults = {
             service_id_of(each): await registrations.central.fetch(each.service, each.token)
             for each in definitions
@@ -68,6 +76,22 @@ class GuardedRegistrations:
                 await registrations.flushed()
 
         await self._apply(change)
+
+    async def _check_gateway(self, definition: ServiceDefinition) -> None:
+        """Raises `PermissionDeniedError` for a mesh gateway that the token may not register."""
+        service, token = definition.service, definition.token
+        if not needs_existing_gateway(service, self._node, await self._access.authorizer(token)):
+            return
+        wanted = (MESH_GATEWAY, service.service)
+        local = self._state.service(service_id_of(definition))
+        if local is not None and (local.kind, local.service) == wanted:
+            return  # a gateway can be restarted while the servers are out of reach
+        request = ServiceSpecificRequest(
+            datacenter=self._datacenter, service_name=service.service, token=token
+        )
+        rows = (await self._rpc("Health.ServiceNodes", request)).nodes or ()
+        if all((row.service.kind, row.service.service) != wanted for row in rows):
+            raise gateway_denied(service.service)
 
     async def _apply(self, change: Callable[[], Awaitable[None]]) -> None:
         await self._registrations.in_order(change)

@@ -17,6 +17,7 @@ from proconsul.domain.mesh_rules import grant_of
 from proconsul.envoy.settings import Settings
 from proconsul.util.steps import Steps, chosen, mapped
 
+_NO_JWT = ", because proconsul cannot verify a JWT"
 _EVERY_REQUEST = (None, IntentionHTTPPermission(), IntentionHTTPPermission(path_prefix="/"))
 
 
@@ -38,6 +39,9 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Rows) ->
     if not matching:
         return _by_default(facts, hop, service, remedy)
     name = f"The intention {matching[0].source_name} => {matching[0].destination_name}"
+    if condition := matching[0].unsupported_condition:
+        reason = f"{name} denies the call, because proconsul cannot evaluate its {condition}."
+        return hop.fails("denied", reason, f"Remove {condition} from the service-intentions entry.")
     grant = grant_of(matching[0], default_allows=facts.default_allows)
     if grant is True:
         return hop.works(f"{name} allows the call.")
@@ -80,7 +84,10 @@ def _by_permissions(hop: Hop, name: str, grant: Sequence[IntentionPermission]) -
         if permission.http in _EVERY_REQUEST:
             break
         yield
-    lines = [f"{rule.action} {conditions(rule.http)}" for rule in effective[:DETAILS_MAX]]
+    lines = [
+        f"{rule.action} {conditions(rule.http)}" + (_NO_JWT if rule.jwt else "")
+        for rule in effective[:DETAILS_MAX]
+    ]
     hop = hop.with_details(lines, len(effective))
     remedy = "If a request gets 403 and should not, change the Permissions in the service-intentions entry."
     match mixed(Verdict.WORKS if rule.action == ixn.ALLOW else Verdict.FAILS for rule in effective):

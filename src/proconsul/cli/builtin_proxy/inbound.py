@@ -14,11 +14,13 @@ import uuid
 from collections.abc import Mapping
 from typing import Any
 
+from msgspec import convert
+
 from proconsul.cli.builtin_proxy.agent_api import AgentApi
 from proconsul.cli.builtin_proxy.certificates import Certificates, service_of
 from proconsul.cli.builtin_proxy.config import Public
 from proconsul.cli.builtin_proxy.relay import NO_UNACKED_LIMIT, Relay
-from proconsul.domain.intention import ALLOW, WILDCARD
+from proconsul.domain.intention import WILDCARD, Intention, decides
 from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
 from proconsul.drivers import tcp
 from proconsul.drivers.stream import PushStream, StreamError
@@ -28,6 +30,9 @@ from proconsul.util.errors import ProconsulError
 from proconsul.util.metrics import Metrics
 
 log = logging.getLogger("proconsul.proxy.inbound")
+
+_BINARY_FIELDS = frozenset({"CreatedAt", "UpdatedAt", "Hash"})
+"""These fields have another form in JSON than in the struct, and decide nothing."""
 
 
 class Inbound:
@@ -46,9 +51,11 @@ class Inbound:
     async def take_intentions(self, answer: Mapping[str, Any]) -> None:
         """Takes an answer of `/v1/connect/intentions/match`, which is in the order of precedence."""
         allowed: dict[str, bool] = {}
-        for intention in answer.get(self._service) or ():
-            if WILDCARD not in allowed and intention["SourceNS"] in (DEFAULT_NAMESPACE, WILDCARD):
-                allowed.setdefault(intention["SourceName"], intention.get("Action") == ALLOW)
+        for row in answer.get(self._service) or ():
+            intention = convert({key: row[key] for key in row.keys() - _BINARY_FIELDS}, Intention)
+            decision = decides(intention, DEFAULT_NAMESPACE, intention.source_name)
+            if WILDCARD not in allowed and decision is not None:
+                allowed.setdefault(intention.source_name, decision)
         if WILDCARD not in allowed:
             allowed[WILDCARD] = await self._default_allows()
         self._allowed = allowed

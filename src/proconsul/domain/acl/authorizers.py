@@ -40,13 +40,13 @@ class PolicyAuthorizer:
     """Answers for a token with these rules. `default_allow` decides if no rule applies."""
 
     __slots__ = (
-        "_acl", "_agents", "_default", "_events", "_intentions", "_keyring", "_keys", "_nodes",
-        "_operator", "_queries", "_services", "_sessions",
+        "_acl", "_agents", "_default", "_events", "_intentions", "_keyring", "_keys", "_mesh", "_nodes",
+        "_operator", "_peering", "_queries", "_services", "_sessions",
     )  # fmt: skip
 
     def __init__(self, rules: PolicyRules, *, default_allow: bool) -> None:
         self._default = default_allow
-        self._acl = self._keyring = self._operator = NO_RULE
+        self._acl = self._keyring = self._operator = self._mesh = self._peering = NO_RULE
         self._agents, self._events, self._keys, self._nodes = Names(), Names(), Names(), Names()
         self._queries, self._services, self._sessions = Names(), Names(), Names()
         self._intentions = Names()
@@ -57,6 +57,7 @@ class PolicyAuthorizer:
         """Gives merged rules to a new authorizer that has none, in steps."""
         self._acl, self._keyring = level_of(rules.acl), level_of(rules.keyring)
         self._operator = level_of(rules.operator)
+        self._mesh, self._peering = level_of(rules.mesh), level_of(rules.peering)
         for resource, names in (
             (Resource.AGENT, self._agents), (Resource.EVENT, self._events), (Resource.KEY, self._keys),
             (Resource.NODE, self._nodes), (Resource.QUERY, self._queries),
@@ -134,6 +135,12 @@ class PolicyAuthorizer:
     def keyring_write(self) -> bool:
         return self._keyring == MAY_WRITE if self._keyring else self._default
 
+    def mesh_read(self) -> bool:
+        return self._mesh >= MAY_READ if self._mesh else self.operator_read()
+
+    def mesh_write(self) -> bool:
+        return self._mesh == MAY_WRITE if self._mesh else self.operator_write()
+
     def node_read(self, node: str) -> bool:
         return level >= MAY_READ if (level := self._nodes(node)) else self._default
 
@@ -148,6 +155,12 @@ class PolicyAuthorizer:
 
     def operator_write(self) -> bool:
         return self._operator == MAY_WRITE if self._operator else self._default
+
+    def peering_read(self) -> bool:
+        return self._peering >= MAY_READ if self._peering else self.operator_read()
+
+    def peering_write(self) -> bool:
+        return self._peering == MAY_WRITE if self._peering else self.operator_write()
 
     def prepared_query_read(self, name: str) -> bool:
         return level >= MAY_READ if (level := self._queries(name)) else self._default
@@ -187,7 +200,7 @@ class PolicyAuthorizer:
         return self._acl == MAY_WRITE
 
     def writes_anything(self) -> bool:
-        if self._default or MAY_WRITE in (self._acl, self._keyring, self._operator):
+        if self._default or MAY_WRITE in (self._acl, self._keyring, self._mesh, self._operator):
             return True
         named = (
             self._agents, self._events, self._intentions, self._keys, self._nodes, self._queries,

@@ -6,12 +6,17 @@ from collections.abc import Iterator, Sequence
 
 from proconsul.domain.acl.authorizers import authorizer_in_steps
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, answers
-from proconsul.domain.acl.rules import PolicyRules, Rule, Syntax, merged_in_steps, rules_in_steps
+from proconsul.domain.acl.rules import (
+    NAMELESS,
+    PolicyRules,
+    Rule,
+    Syntax,
+    merged_in_steps,
+    rules_in_steps,
+)
 from proconsul.domain.acl.types import ACLPolicy
 from proconsul.domain.base import GoStruct
 from proconsul.util.steps import Steps, chosen, emptied, ordered
-
-_NAMELESS = ("acl", "keyring", "operator")
 
 
 class EffectiveRule(GoStruct, frozen=True):
@@ -59,9 +64,8 @@ def effective_rights(
 
 def _flattened(rules: PolicyRules) -> Iterator[tuple[tuple[str, str, bool], Rule]]:
     """Yields each rule with its key: the resource, the name, and whether the name is a prefix."""
-    for noun, level in zip(_NAMELESS, (rules.acl, rules.keyring, rules.operator), strict=True):
-        if level:
-            yield (noun, "", False), Rule("", level)
+    for noun, level in rules.levels.items():
+        yield (noun, "", False), Rule("", level)
     for is_prefix, table in ((False, rules.exact), (True, rules.prefix)):
         for resource, named in table.items():
             yield from (((resource.key, rule.name, is_prefix), rule) for rule in named)
@@ -70,7 +74,7 @@ def _flattened(rules: PolicyRules) -> Iterator[tuple[tuple[str, str, bool], Rule
 def _deciding(
     rules: list[EffectiveRule], tried: ACLAuthorizationRequest
 ) -> Steps[EffectiveRule | None]:
-    name = "" if tried.resource in _NAMELESS else tried.segment
+    name = "" if tried.resource in NAMELESS else tried.segment
     if tried.access.lower() == "write-prefix" or (tried.resource, name) == ("intention", "*"):
         return None
     resource = "service" if tried.resource == "intention" else tried.resource
@@ -81,4 +85,6 @@ def _deciding(
             and (name.startswith(rule.name) if rule.prefix else name == rule.name)
         ),
     )
+    if not matching and resource in ("mesh", "peering"):
+        return (yield from _deciding(rules, ACLAuthorizationRequest("operator")))
     return max(matching, key=lambda rule: (not rule.prefix, len(rule.name)), default=None)

@@ -57,6 +57,8 @@ def _nameless(authorizer: Authorizer) -> dict[str, dict[str, Callable[[], bool]]
     return {
         "acl": {"read": authorizer.acl_read, "write": authorizer.acl_write},
         "keyring": {"read": authorizer.keyring_read, "write": authorizer.keyring_write},
+        "mesh": {"read": authorizer.mesh_read, "write": authorizer.mesh_write},
+        "peering": {"read": authorizer.peering_read, "write": authorizer.peering_write},
         "operator": {"read": authorizer.operator_read, "write": authorizer.operator_write},
     }
 

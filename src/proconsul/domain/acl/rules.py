@@ -1,7 +1,8 @@
 """Parses the rules in ACL policies (acl/policy.go).
 
 `rules_in_steps` accepts the same texts as Consul's `NewPolicyFromSource`, with its errors. As there, unknown
-keys are ignored. If a rule is written twice, both are kept, and `merge` decides between them.
+keys have no effect, but `PolicyRules.warning` names them. If a rule is written twice, both are kept, and
+`merge` decides between them.
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ from enum import Enum
 from typing import NamedTuple
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
+from proconsul.domain.acl.types import MANAGEMENT_RULES
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
@@ -19,6 +22,8 @@ from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
 DENY, READ, LIST, WRITE = "deny", "read", "list", "write"
 _LEVELS = frozenset({DENY, READ, LIST, WRITE})
 _PRECEDENCE = {DENY: 4, WRITE: 3, LIST: 2, READ: 1}
+NAMELESS = ("acl", "keyring", "operator", "mesh", "peering")
+"""The resources without names. `mesh` and `peering` follow `operator` if no policy sets them."""
 
 
 class Syntax(Enum):
@@ -85,6 +90,24 @@ class PolicyRules(Struct, frozen=True):
     operator: str = ""
     exact: Rules = field(default_factory=dict)
     prefix: Rules = field(default_factory=dict)
+    mesh: str = ""
+    peering: str = ""
+    unknown: tuple[str, ...] = ()
+    """The first keys in the text that have no meaning, such as `servce` or `service.intention`."""
+
+    @property
+    def levels(self) -> dict[str, str]:
+        """The levels that are set for resources without names, by resource."""
+        return {noun: level for noun in NAMELESS if (level := getattr(self, noun))}
+
+    @property
+    def warning(self) -> str:
+        """A message about the unknown keys; "" if there are none."""
+        keys = ", ".join(map(go_quote, self.unknown))
+        return (
+            keys
+            and f"unknown keys in the rules neither allow nor deny anything: {keys}. Correct or remove them"
+        )
 
 
 NO_RULES = PolicyRules()
@@ -104,6 +127,8 @@ def rules_in_steps(text: str, syntax: Syntax = Syntax.CURRENT) -> Steps[PolicyRu
 
     rules = yield from read_rules(text, syntax)
     yield from _validate(rules, syntax)
+    if text == MANAGEMENT_RULES:  # the text is that of Consul 1.8, which lacks these two rules
+        return replace(rules, mesh=WRITE, peering=WRITE)
     return rules
 
 
@@ -129,8 +154,8 @@ def _validate(rules: PolicyRules, syntax: Syntax) -> Steps[None]:
                     raise RulesError(f"Invalid {noun} policy: {rule.shown(resource)}")
                 if rule.intentions and not is_level(rule.intentions):
                     raise RulesError(f"Invalid {noun} intentions policy: {rule.shown(resource)}")
-    for noun, policy in (("keyring", rules.keyring), ("operator", rules.operator)):
-        if policy and not is_level(policy):
+    for noun, policy in rules.levels.items():
+        if not is_level(policy):
             raise RulesError(f"Invalid {noun} policy: {go_quote(policy)}")
 
 
@@ -139,18 +164,18 @@ def _validate(rules: PolicyRules, syntax: Syntax) -> Steps[None]:
 
 def takes_precedence(policy: str, other: str) -> bool:
     """Returns True if level `one` wins over `other` from another policy: deny, write, list, read."""
-    return _PRECEDENCE.get(policy, 0) > _PRECEDENCE.get(other, 0)
+    return _PRECEDENCE.get(policy.lower(), 0) > _PRECEDENCE.get(other.lower(), 0)
 
 
 def merged_in_steps(policies: Iterable[PolicyRules]) -> Steps[PolicyRules]:
     """Merges the policies of a token in steps (acl/policy_merger.go)."""
-    acl = keyring = operator = ""
+    levels = dict.fromkeys(NAMELESS, "")
     exact: dict[Resource, dict[str, Rule]] = {resource: {} for resource in Resource}
     prefix: dict[Resource, dict[str, Rule]] = {resource: {} for resource in Resource}
     for policy in policies:
-        acl = policy.acl if takes_precedence(policy.acl, acl) else acl
-        keyring = policy.keyring if takes_precedence(policy.keyring, keyring) else keyring
-        operator = policy.operator if takes_precedence(policy.operator, operator) else operator
+        for noun, level in policy.levels.items():
+            if takes_precedence(level, levels[noun]):
+                levels[noun] = level
         for merged, given in ((exact, policy.exact), (prefix, policy.prefix)):
             for resource, rules in given.items():
                 for start in range(0, len(rules), ROWS_PER_STEP):
@@ -158,11 +183,10 @@ def merged_in_steps(policies: Iterable[PolicyRules]) -> Steps[PolicyRules]:
                     yield
         yield
     return PolicyRules(
-        acl,
-        keyring,
-        operator,
-        {resource: tuple(rules.values()) for resource, rules in exact.items()},
-        {resource: tuple(rules.values()) for resource, rules in prefix.items()},
+        exact={resource: tuple(rules.values()) for resource, rules in exact.items()},
+        prefix={resource: tuple(rules.values()) for resource, rules in prefix.items()},
+        unknown=(),
+        **levels,
     )
 
 

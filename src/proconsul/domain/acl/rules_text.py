@@ -6,9 +6,25 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from itertools import islice
 
-from proconsul.domain.acl.rules import PolicyRules, Resource, Rule, Rules, RulesError, Syntax
+from proconsul.domain.acl.rules import (
+    NAMELESS,
+    PolicyRules,
+    Resource,
+    Rule,
+    Rules,
+    RulesError,
+    Syntax,
+)
 from proconsul.util.steps import ROWS_PER_STEP, Steps, emptied, mapped
 from proconsul.wire.hcl import HclError, Item, Items, Kind, Literal, Node, Values, parse_in_steps
+
+_UNKNOWN_KEYS_MAX, _KEY_CHARS_MAX = 8, 64
+_LEGACY_KEYS = frozenset({"keyring", "operator", *(resource.key for resource in Resource)})
+_KEYS = {
+    Syntax.LEGACY: _LEGACY_KEYS,
+    Syntax.CURRENT: _LEGACY_KEYS
+    | {"id", *NAMELESS, *(f"{resource.key}_prefix" for resource in Resource)},
+}
 
 
 def read_rules(text: str, syntax: Syntax) -> Steps[PolicyRules]:
@@ -27,8 +43,9 @@ def read_rules(text: str, syntax: Syntax) -> Steps[PolicyRules]:
 def _decoded(root: Items, syntax: Syntax) -> Steps[PolicyRules]:
     exact: Rules = {}
     prefix: Rules = {}
-    acl = ""
+    acl = mesh = peering = ""
     fields = yield from _by_field(root)
+    unknown = list(islice((key for key in fields if key not in _KEYS[syntax]), _UNKNOWN_KEYS_MAX))
     if syntax is Syntax.CURRENT:
         _text(fields["id"], "id", "root.id")
         nested, values = _matching(fields["revision"], "revision")
@@ -36,17 +53,22 @@ def _decoded(root: Items, syntax: Syntax) -> Steps[PolicyRules]:
             first = nested[0].value if nested else values[0]
             at = first.token.at if isinstance(first, Literal) else first.at
             raise HclError(f"At {at}: root.revision: unknown kind to decode into: uint64")
-        acl = _text(fields["acl"], "acl", "root.acl")
+        acl, mesh, peering = (
+            _text(fields[key], key, f"root.{key}") for key in ("acl", "mesh", "peering")
+        )
     for resource in Resource:
-        named = yield from _rules(fields, resource.key, resource)
+        named = yield from _rules(fields, resource.key, resource, unknown)
         if syntax is Syntax.LEGACY:
             exact[resource], prefix[resource] = (), named
         else:
             exact[resource] = named
-            prefix[resource] = yield from _rules(fields, f"{resource.key}_prefix", resource)
+            prefix[resource] = yield from _rules(
+                fields, f"{resource.key}_prefix", resource, unknown
+            )
     keyring = _text(fields["keyring"], "keyring", "root.keyring")
     operator = _text(fields["operator"], "operator", "root.operator")
-    return PolicyRules(acl, keyring, operator, exact, prefix)
+    shown = tuple(dict.fromkeys(key[:_KEY_CHARS_MAX] for key in unknown[:_UNKNOWN_KEYS_MAX]))
+    return PolicyRules(acl, keyring, operator, exact, prefix, mesh, peering, shown)
 
 
 def _by_field(root: Items) -> Steps[defaultdict[str, Items]]:
@@ -95,7 +117,10 @@ def _text(items: Items, name: str, path: str) -> str:
     return text
 
 
-def _rules(fields: Mapping[str, Items], key: str, resource: Resource) -> Steps[tuple[Rule, ...]]:
+def _rules(
+    fields: Mapping[str, Items], key: str, resource: Resource, unknown: list[str]
+) -> Steps[tuple[Rule, ...]]:
+    """Returns the rules under `key`, and adds the unknown keys within them to `unknown`."""
     path = f"root.{key}"
     nested, values = list[Item](), list[Node]()
     items = iter(fields[key].items)
@@ -104,7 +129,7 @@ def _rules(fields: Mapping[str, Items], key: str, resource: Resource) -> Steps[t
         more_nested, more_values = _matching(Items(batch, fields[key].brace), key)
         nested += more_nested
         values += more_values
-    rules = yield from _numbered(nested, path, resource)
+    rules = yield from _numbered(nested, path, resource, unknown)
     yield from emptied(nested)
     for value in values:
         if isinstance(value, Literal):
@@ -112,12 +137,16 @@ def _rules(fields: Mapping[str, Items], key: str, resource: Resource) -> Steps[t
         if isinstance(value, Values):
             _refuse_list(value, path, resource)
             continue
-        rules += yield from _numbered(value.items, path, resource)
+        rules += yield from _numbered(value.items, path, resource, unknown)
     return tuple(rules)
 
 
-def _numbered(items: Iterable[Item], path: str, resource: Resource) -> Steps[list[Rule]]:
-    return mapped(enumerate(items), lambda item: _rule(item[1], f"{path}[{item[0]}]", resource))
+def _numbered(
+    items: Iterable[Item], path: str, resource: Resource, unknown: list[str]
+) -> Steps[list[Rule]]:
+    return mapped(
+        enumerate(items), lambda item: _rule(item[1], f"{path}[{item[0]}]", resource, unknown)
+    )
 
 
 def _refuse_list(value: Values, path: str, resource: Resource) -> None:
@@ -132,7 +161,7 @@ def _refuse_list(value: Values, path: str, resource: Resource) -> None:
         raise HclError(f"At {at}: {where}: not an object type for struct (*ast.{type_})")
 
 
-def _rule(item: Item, path: str, resource: Resource) -> Rule:
+def _rule(item: Item, path: str, resource: Resource, unknown: list[str]) -> Rule:
     value = item.value
     if len(item.keys) == 2:
         body = Items((Item(item.keys[1:], value),), "-")
@@ -146,4 +175,7 @@ def _rule(item: Item, path: str, resource: Resource) -> Rule:
     intentions = ""
     if resource is Resource.SERVICE:
         intentions = _text(body, "intentions", f"{path}.Intentions")
+    known = ("policy", "intentions") if resource is Resource.SERVICE else ("policy",)
+    keys = (inner.keys[0].value for inner in body.items[:_UNKNOWN_KEYS_MAX] if inner.keys)
+    unknown.extend(f"{resource.key}.{key}" for key in keys if key.casefold() not in known)
     return Rule(item.keys[0].value, policy, intentions)

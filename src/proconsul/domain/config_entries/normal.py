@@ -8,19 +8,24 @@ import struct
 from msgspec.structs import replace
 
 from proconsul.domain.config_entries import kinds as c
+from proconsul.domain.config_entries.forms import ConfigEntryError
 from proconsul.domain.intention_permissions import SOURCE_CONSUL, IntentionPermission, precedence_of
+from proconsul.util.goquote import go_quote
 
 _WEIGHT_HUGE = 1e30
 
 
 def normalize(entry: c.ConfigEntry) -> c.ConfigEntry:
-    """Returns the entry with its kind, its defaults, and the correct case of letters."""
+    """Returns the entry with its kind, its defaults, and the correct case of letters.
+
+    Raises `ConfigEntryError` for proxy defaults with a wrong name.
+    """
     kind = c.kind_of(entry)
     match entry:
         case c.ServiceConfigEntry():
             return replace(entry, kind=kind, protocol=entry.protocol.lower())
         case c.ProxyConfigEntry():
-            return replace(entry, kind=kind, name=c.PROXY_CONFIG_GLOBAL)
+            return replace(entry, kind=kind, name=proxy_defaults_name(entry.name))
         case c.ServiceRouterConfigEntry():
             routes = [_normal_route(route) for route in entry.routes or ()]
             return replace(entry, kind=kind, routes=routes if entry.routes else entry.routes)
@@ -46,6 +51,13 @@ def normalize(entry: c.ConfigEntry) -> c.ConfigEntry:
             )
         case _:
             return replace(entry, kind=kind)
+
+
+def proxy_defaults_name(name: str) -> str:
+    """Returns `global`, which is also the default. Raises `ConfigEntryError` for any other name."""
+    if name not in ("", c.PROXY_CONFIG_GLOBAL):
+        raise ConfigEntryError(f'invalid name ({go_quote(name)}), only "global" is supported')
+    return c.PROXY_CONFIG_GLOBAL
 
 
 def _unless_default(name: str) -> str:

@@ -22,13 +22,13 @@ def can_write(entry: c.ConfigEntry, authorizer: Authorizer) -> bool:
     """Returns True if the token may write an entry.
 
     It needs permission to write the entry's service, and to read services to which the entry leads. Gateways
-    need `operator = "write"`, and intentions `intentions = "write"` for their destination.
+    and proxy defaults need `mesh = "write"`, and intentions `intentions = "write"` for their destination.
     """
     match entry:
         case (
             c.ProxyConfigEntry() | c.IngressGatewayConfigEntry() | c.TerminatingGatewayConfigEntry()
         ):
-            return authorizer.operator_write()
+            return authorizer.mesh_write()
         case c.ServiceIntentionsConfigEntry():
             return authorizer.intention_write(entry.name)
         case c.ServiceConfigEntry():
@@ -65,8 +65,13 @@ def protocol_of(defaults: c.ServiceConfigEntry | None, proxy: c.ProxyConfigEntry
     """Returns a service's protocol: that of its own defaults or, if it has none, that of all proxies."""
     if defaults is not None:
         return defaults.protocol.lower() or "tcp"
-    config = proxy.config if proxy is not None else None
-    return _weak_text((config or {}).get("protocol")).lower() or "tcp"
+    return _weak_text(default_protocol(proxy) if proxy is not None else None).lower() or "tcp"
+
+
+def default_protocol(proxy: c.ProxyConfigEntry) -> Any:
+    """Returns the protocol in proxy defaults, or None. Its key may have any case, and lower case wins."""
+    config = proxy.config or {}
+    return config.get(max((key for key in config if key.lower() == "protocol"), default="protocol"))
 
 
 def _weak_text(value: Any) -> str:

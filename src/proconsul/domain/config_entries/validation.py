@@ -67,10 +67,6 @@ def _(entry: c.ServiceIntentionsConfigEntry) -> Iterator[str | None]:
 
 @_problems.register
 def _(entry: c.ProxyConfigEntry) -> Iterator[str]:
-    if entry.name != c.PROXY_CONFIG_GLOBAL:
-        yield (
-            f"invalid name ({quote(entry.name)}), only {quote(c.PROXY_CONFIG_GLOBAL)} is supported"
-        )
     yield from _meta_problems(entry.meta)
     # The configuration may be missing, but must not contain null values
     if entry.config and (odd := free_form_problem(entry.config, "Config", nulls=False)):

@@ -13,6 +13,7 @@ from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin, get_
 import msgspec
 
 from proconsul.domain.filters.tree import Operator
+from proconsul.domain.intention import LATER_FIELDS
 
 _HIDDEN_EVERYWHERE = frozenset({"create_index", "modify_index"})
 _HIDDEN = {
@@ -21,7 +22,7 @@ _HIDDEN = {
     "ConnectProxyConfig": {"config"},
     "Upstream": {"config", "ingress_hosts"},
     "HealthCheck": {"definition"},
-    "Intention": {"created_at", "updated_at", "hash", "raw_hash", "permissions"},
+    "Intention": {"created_at", "updated_at", "hash", "raw_hash", "permissions", *LATER_FIELDS},
 }
 _EMPTINESS = frozenset({Operator.IS_EMPTY, Operator.IS_NOT_EMPTY})
 _MEMBERSHIP = frozenset({Operator.IN, Operator.NOT_IN})

@@ -60,14 +60,32 @@ class TlsListener:
         deadline = asyncio.get_running_loop().time() + self._timeout_s
         self._pending[client] += 1
         try:
+            async with asyncio.timeout_at(deadline):
+                first = await tcp.peek()
+            if (
+                first is not None and bytes([first]).isupper()
+            ):  # a method, since TLS begins with 0x16
+                await _refuse_plain_http(tcp)
+                return None
             return await server_handshake(tcp, self._context(), deadline=deadline)
-        except StreamError as error:
+        except (StreamError, TimeoutError) as error:
             log.debug("TLS handshake failed: from=%s error=%s", client, error)
             return None
         finally:
             self._pending[client] -= 1
             if not self._pending[client]:
                 del self._pending[client]
+
+
+async def _refuse_plain_http(tcp: TcpStream) -> None:
+    """Answers as Go's server does. It then reads on, because unread bytes would reset the connection."""
+    async with asyncio.timeout(LINGER_S):
+        await tcp.write(
+            b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
+        )
+        await tcp.write_eof()
+        while await tcp.read():
+            pass
 
 
 class _Transport:

@@ -270,6 +270,10 @@ class RaftNode:
         """Adds a server that replicates without a vote. Otherwise like `add_voter`."""
         return await self._change(Change.ADD_NONVOTER, server_id, address, deadline, prev_index)
 
+    async def demote_voter(self, server_id: str, deadline: float, prev_index: int = 0) -> int:
+        """Takes a server's vote, but keeps replicating to it. Otherwise like `add_voter`."""
+        return await self._change(Change.DEMOTE_VOTER, server_id, "", deadline, prev_index)
+
     async def remove_server(self, server_id: str, deadline: float, prev_index: int = 0) -> int:
         """Removes a server. A removed leader stops leading once this is committed.
 

@@ -51,7 +51,7 @@ from proconsul.interfaces.dns.reply import (
     trim,
     udp_answers_max,
 )
-from proconsul.interfaces.dns.reverse import ReverseNames
+from proconsul.interfaces.dns.reverse import ReverseNames, reverse_address
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.rpc.table import Cost
 from proconsul.util.clock import Rng
@@ -408,13 +408,23 @@ class Resolver:
         return records, glue
 
     async def pointer(self, ask: Ask, reply: Reply) -> bool:
-        """Writes the name at a reverse address into `reply`. Returns False if there is none."""
+        """Answers a reverse lookup in `reply`. Returns False if it is left to the recursors."""
         if ask.question.qtype == dns.SOA:
             reply.authority.append(self._soa())
-        name = await self._reverse_names.name_at(ask.lookups, dns.lower(ask.question.name))
+        asked = dns.lower(ask.question.name)
+        try:
+            name = await self._reverse_names.name_at(ask.lookups, asked)
+        except (ProconsulError, TimeoutError) as error:
+            log.debug("reverse lookup failed: %s", error)
+            return False
         if name is not None:
             reply.answer.append(Record(None, dns.PTR, 0, (name,)))
-        return name is not None
+            return True
+        # For a part of an address, NXDOMAIN would also deny all addresses below it (RFC 8020).
+        if self._recursion.is_available or not reverse_address(asked):
+            return False
+        reply.rcode = dns.NXDOMAIN
+        return True
 
     # -- parts
 

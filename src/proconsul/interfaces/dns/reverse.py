@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ipaddress
-import logging
 from collections.abc import Callable
 from functools import partial
 
@@ -13,12 +12,9 @@ from proconsul.drivers.turns import Turns
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.lookups import Lookups
 from proconsul.interfaces.dns.settings import DnsSettings
-from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import ROWS_PER_STEP, Steps
 from proconsul.wire import dns
 from proconsul.wire.dns import Name
-
-log = logging.getLogger("proconsul.dns")
 
 _IPV4_ARPA, _IPV6_ARPA = (b"in-addr", b"arpa"), (b"ip6", b"arpa")
 
@@ -34,25 +30,19 @@ class ReverseNames:
     async def name_at(self, lookups: Lookups, asked: Name) -> Name | None:
         """Returns the name of the node, or else of the service, at the address of `asked`.
 
-        `asked` is in lower case. Errors count as nothing found, as in Consul.
+        `asked` is in lower case. Raises `ProconsulError` or `TimeoutError` if the catalog cannot be read.
         """
         ip = reverse_address(asked)
         if not ip:
             return None
         settings = self._settings
-        try:
-            node = (await self._by_address(lookups)).get(addresses.ip_bytes(ip))
-            if node is not None:
-                suffix = f"node.{settings.datacenter}.{settings.domain_text}"
-                return dns.name_of(f"{node.node}.{suffix}")
-        except (ProconsulError, TimeoutError) as error:
-            log.debug("no nodes for a reverse lookup: %s", error)
-        try:
-            for row in await lookups.service_at(ip):
-                suffix = f"service.{row.datacenter}.{settings.domain_text}"
-                return dns.name_of(f"{row.service_name}.{suffix}")
-        except (ProconsulError, TimeoutError) as error:
-            log.debug("no services for a reverse lookup: %s", error)
+        node = (await self._by_address(lookups)).get(addresses.ip_bytes(ip))
+        if node is not None:
+            return dns.name_of(f"{node.node}.node.{settings.datacenter}.{settings.domain_text}")
+        for row in await lookups.service_at(ip):
+            return dns.name_of(
+                f"{row.service_name}.service.{row.datacenter}.{settings.domain_text}"
+            )
         return None
 
     async def _by_address(self, lookups: Lookups) -> dict[bytes | None, Node]:

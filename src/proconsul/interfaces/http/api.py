@@ -37,6 +37,7 @@ from proconsul.interfaces.http.answers import (
     redirect,
     text_answer,
 )
+from proconsul.interfaces.http.cross_origin import READS_WITH_EFFECTS, refuse_cross_origin
 from proconsul.interfaces.http.encodings import SharedEncodings
 from proconsul.interfaces.http.errors import HttpError, method_not_allowed, translate
 from proconsul.interfaces.http.long_json import Rows, is_few, long_json, row_count, short_json
@@ -388,6 +389,8 @@ class HttpApi:
                 allow = ",".join(("OPTIONS", *route.methods)).encode()
                 return Response(200, b"", b"Allow: " + allow + b"\r\n")
             raise method_not_allowed(method, route.methods)
+        if method not in _READS or path.startswith(READS_WITH_EFFECTS):
+            refuse_cross_origin(request, config.response_headers)
         if config.allow_write_from and method not in _READS:
             self._check_write_access(request)
         return None

@@ -21,6 +21,7 @@ from proconsul.domain.config_entries.messages import (
     ConfigEntryResponse,
     IndexedConfigEntries,
 )
+from proconsul.domain.config_entries.normal import proxy_defaults_name
 from proconsul.domain.golang.parse import GoDecodeError, float_steps, json_steps
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.mesh_requests import ConfigEntryQuery
@@ -52,6 +53,10 @@ def _entry(body: bytes) -> Steps[c.ConfigEntry]:
 
 
 def _request(api: HttpApi, ask: Ask, op: str, entry: c.ConfigEntry) -> ConfigEntryRequest:
+    if (
+        c.kind_of(entry) == c.PROXY_DEFAULTS
+    ):  # a server of Consul 1.8 would take any name for `global`
+        entry = replace(entry, name=proxy_defaults_name(entry.name))
     datacenter = ask.first("dc") or api.config.datacenter
     return ConfigEntryRequest(op, datacenter, entry, api.token(ask))
 

@@ -15,7 +15,7 @@ from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.drivers.http import Response
 from proconsul.interfaces.http.api import Answer, HttpApi
-from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.errors import PERMISSION_DENIED, HttpError, bad_request
 from proconsul.interfaces.http.long_json import Rows, each
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import Ask
@@ -26,8 +26,6 @@ from proconsul.wire.gotime import format_time
 
 _NOT_SET = frozenset({"hash", "createdat", "updatedat"})
 """Fields that a request may contain as text, but that have no effect."""
-_UNSUPPORTED = frozenset({"sourcepeer", "sourcesamenessgroup", "jwt"})
-"""Fields of later versions that narrow an intention. To ignore them would allow too much."""
 _NOT_FOUND = "Intention not found"
 
 
@@ -36,6 +34,7 @@ def view(row: ixn.Intention) -> dict[str, Any]:
     return plain(
         row,
         "action" if row.permissions else "permissions",
+        *(name for name in ixn.LATER_FIELDS if not getattr(row, name)),
         permissions=[forms.view(permission) for permission in row.permissions or ()],
         meta=None if row.meta is None else dict(sorted(row.meta.items())),
         raw_created_at=format_time(row.created_at_ns),
@@ -67,8 +66,6 @@ async def _create(api: HttpApi, ask: Ask) -> Response:
 async def _decoded(api: HttpApi, body: bytes) -> ixn.Intention:
     value = await api.decoded(object_steps(body))
     if isinstance(value, dict):
-        if any(item and key.lower() in _UNSUPPORTED for key, item in value.items()):
-            raise bad_request("Bad request: intentions with cluster peers or JWT are not supported")
         for key in [key for key in value if key.lower() in _NOT_SET]:
             if not isinstance(value[key], str | None):
                 shown = next(
@@ -80,7 +77,9 @@ async def _decoded(api: HttpApi, body: bytes) -> ixn.Intention:
                 )
             del value[key]
     try:
-        return await api.decoded(struct_steps(value, ixn.Intention))
+        return ixn.without_later_fields(await api.decoded(struct_steps(value, ixn.Intention)))
+    except ixn.InvalidIntentionError as error:
+        raise bad_request(f"Bad request: {error}") from None
     except GoDecodeError as error:
         # Consul decodes through a struct without a name.
         raise GoDecodeError(str(error).replace("field Intention.", "field .")) from None
@@ -187,7 +186,11 @@ async def _find(
     wanted = (source.namespace, source.name, to.namespace, to.name)
     for row in (out.matches or [None])[0] or ():
         names = (row.source_namespace, row.source_name)
-        if (*names, row.destination_namespace, row.destination_name) == wanted:
+        if (
+            *names,
+            row.destination_namespace,
+            row.destination_name,
+        ) == wanted and not row.is_foreign:
             return row
     return None
 
@@ -233,7 +236,26 @@ async def check(api: HttpApi, ask: Ask) -> Response:
     query = m.IntentionQueryCheck(source.namespace, source.name, to.namespace, to.name, kind)
     request = m.IntentionQueryRequest(check=query, **options)
     out: ixn.IntentionQueryCheckResponse = await api.agent.rpc("Intention.Check", request)
-    return api.json(ask, {"Allowed": out.allowed})
+    is_allowed = out.allowed and not await _is_denied_here(api, options, source, to)
+    return api.json(ask, {"Allowed": is_allowed})
+
+
+async def _is_denied_here(
+    api: HttpApi, options: dict[str, Any], source: m.IntentionMatchEntry, to: m.IntentionMatchEntry
+) -> bool:
+    """Returns True if our proxies deny the call. Servers of later Consul ignore JWT in their check."""
+    query = m.IntentionQueryMatch(ixn.MATCH_DESTINATION, [to])
+    request = replace(m.IntentionQueryRequest(match=query, **options), min_query_index=0)
+    try:
+        out: ixn.IndexedIntentionMatches = await api.agent.rpc("Intention.Match", request)
+    except ProconsulError as error:
+        if PERMISSION_DENIED in str(error):  # a check needs only `service:read`
+            return False
+        raise
+    for row in (out.matches or [None])[0] or ():
+        if (is_allowed := ixn.decides(row, source.namespace, source.name)) is not None:
+            return not is_allowed
+    return False
 
 
 def _match_entry(parameter: str, text: str) -> m.IntentionMatchEntry:

@@ -13,8 +13,8 @@ from typing_extensions import override
 
 from proconsul.drivers.http.message import Request
 from proconsul.util.address import host_port
+from proconsul.util.redact import HIDDEN, SECRET_CHARS_MIN, redact_uuids
 
-_HIDDEN = "<hidden>"
 _SECRET_IN_PATH = re.compile(
     r"(/v1/acl/+(?:create|update|destroy|info|clone|list|token(?!/self$))/"
     r"|(?:token|secret(?:id)?|password)=).+",
@@ -26,6 +26,7 @@ Clients also send a secret in place of an accessor, and escape or forget the `?`
 """
 _SECRET_NAME = re.compile(r"token|secret|password", re.IGNORECASE)
 """Parameters that Consul does not know count, too: `?Token=` is a common mistake."""
+_LONG_DATACENTER = re.compile(rf"(?<=[?&;]dc=)[^&;]{{{SECRET_CHARS_MIN},}}", re.IGNORECASE)
 _SPACE = re.compile(r"[ \t\n\r]")
 SECRETS_MAX = 8
 """Each secret is searched for in the whole line. A URL with more of them is not shown at all."""
@@ -68,18 +69,18 @@ def _shown_reason(secrets: Set[str], reason: str) -> str:
         secret in reason[max(cut - len(secret) + 1, 0) : cut + len(secret) - 1]
         for secret in secrets - {""}
     )
-    beginning = _HIDDEN if is_split else _without(secrets, reason[:cut])
+    beginning = HIDDEN if is_split else _without(secrets, reason[:cut])
     return f"{beginning}... ({len(reason)} characters)"
 
 
 def shown_url(target: bytes, secrets: Set[str] = frozenset()) -> str:
     """Returns a request's target without its own secrets and without those in `secrets`."""
     if len(target) > URL_BYTES_MAX:
-        return _HIDDEN
+        return HIDDEN
     url, _, _ = target.partition(b"#")[0].decode("latin-1").partition(" ")
-    path, mark, query = url.partition("?")
+    path, mark, query = _LONG_DATACENTER.sub(HIDDEN, url).partition("?")
     if url.count("%") > ESCAPES_MAX:
-        return _HIDDEN
+        return HIDDEN
     found, path = set(secrets), _shown_path(path)
     if _SECRET_NAME.search(unquote_plus(query)) is None:
         return _without(found, path + mark + query)
@@ -90,22 +91,22 @@ def shown_url(target: bytes, secrets: Set[str] = frozenset()) -> str:
         if _SECRET_NAME.search(unquote_plus(part).rpartition("=")[0] or unquote_plus(key)):
             found |= {value, unquote_plus(value)}
             is_plain_name = equals and "=" not in unquote_plus(key)
-            parts[index] = f"{key}={_HIDDEN}" if is_plain_name else _HIDDEN
+            parts[index] = f"{key}={HIDDEN}" if is_plain_name else HIDDEN
             if len(found) > SECRETS_MAX:
-                return _HIDDEN
+                return HIDDEN
     return _without(found, path + mark + "".join(parts))
 
 
 def _shown_path(path: str) -> str:
-    shown, count = _SECRET_IN_PATH.subn(rf"\1{_HIDDEN}", path)
+    shown, count = _SECRET_IN_PATH.subn(rf"\1{HIDDEN}", path)
     is_disguised = not count and "%" in path and _SECRET_IN_PATH.search(unquote_plus(path))
-    return _HIDDEN if is_disguised else shown
+    return HIDDEN if is_disguised else shown
 
 
 def _without(secrets: Set[str], text: str) -> str:
     for secret in sorted(secrets - {""}, key=len, reverse=True):
-        text = _HIDDEN.join(piece.replace(secret, _HIDDEN) for piece in text.split(_HIDDEN))
-    return text
+        text = HIDDEN.join(piece.replace(secret, HIDDEN) for piece in text.split(HIDDEN))
+    return redact_uuids(text)
 
 
 def _header_tokens(request: Request) -> set[str]:

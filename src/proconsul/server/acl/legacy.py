@@ -73,7 +73,7 @@ class Legacy:
         if acl.id in ROOTS:
             raise PermissionDeniedError("Cannot modify root ACL")
         try:
-            await self._system.check_rules(acl.rules, Syntax.LEGACY)
+            await self._system.check_rules(acl.name, acl.rules, Syntax.LEGACY)
         except RequestError as error:
             raise RequestError(f"ACL rule compilation failed: {error}") from error
 

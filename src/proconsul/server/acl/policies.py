@@ -82,7 +82,7 @@ class Policies:
             if policy.rules != t.MANAGEMENT_RULES:
                 raise RequestError(f"Changing the Rules for the {_BUILTIN} is not permitted")
         await self._system.check_rules(
-            policy.rules, Syntax.LEGACY if policy.syntax else Syntax.CURRENT
+            policy.name, policy.rules, Syntax.LEGACY if policy.syntax else Syntax.CURRENT
         )
         policy = policy.hashed()
         command = r.ACLPolicyBatchSetRequest([policy])

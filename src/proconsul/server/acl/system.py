@@ -8,6 +8,7 @@ request is forwarded.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -28,6 +29,8 @@ from proconsul.util.steps import Steps, mapped
 Request = TypeVar("Request", bound=GoStruct)
 T = TypeVar("T")
 M = TypeVar("M", bound=QueryMeta)
+
+log = logging.getLogger("proconsul.acl")
 
 
 class AclDisabledError(DomainError):
@@ -125,9 +128,11 @@ class AclSystem:
         finally:
             self.resolver.forget(noun, row_id)
 
-    async def check_rules(self, rules: str, syntax: Syntax) -> None:
-        """Raises `RequestError` with Consul's text if rules cannot be understood."""
+    async def check_rules(self, owner: str, rules: str, syntax: Syntax) -> None:
+        """Raises `RequestError` for invalid rules. Logs unknown keys with the name of their `owner`."""
         try:
-            await self.context.turns.run(rules_in_steps(rules, syntax))
+            parsed = await self.context.turns.run(rules_in_steps(rules, syntax))
         except RulesError as error:
             raise RequestError(str(error)) from error
+        if parsed.warning:
+            log.warning("%s: name=%s", parsed.warning, owner)

@@ -129,8 +129,13 @@ class AutoEncrypt:
         roots = await context.call(
             "ConnectCA.Roots", o.DCSpecificRequest(datacenter=context.datacenter)
         )
+        issued = await context.call("ConnectCA.Sign", request)
+        if not issued.agent_uri:  # callers of this method need no certificate of their own
+            raise RequestError(
+                "SPIFFE ID in CSR must be an agent ID: services get certificates from their agent"
+            )
         return ca.SignedResponse(
-            issued_cert=await context.call("ConnectCA.Sign", request),
+            issued_cert=issued,
             connect_ca_roots=roots,
             manual_ca_roots=list(self._tls.agent_cas) or None if self._tls is not None else None,
             verify_server_hostname=config.tls.verify_server_hostname,

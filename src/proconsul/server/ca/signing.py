@@ -57,6 +57,10 @@ class LeafSigner:
         found = spiffe.parse(names.uris[0])
         if not isinstance(found, ServiceId | AgentId) or not spiffe.reads_back(found):
             raise CaError("SPIFFE ID in CSR must be a service or agent ID")
+        if isinstance(found, ServiceId) and found.namespace != spiffe.DEFAULT_NAMESPACE:
+            raise CaError(
+                f"SPIFFE ID in CSR has the namespace {found.namespace}: use default, there is no other"
+            )
         if found.datacenter != self._datacenter:
             raise CaError(
                 f"SPIFFE ID in CSR from a different datacenter: {found.datacenter}, "

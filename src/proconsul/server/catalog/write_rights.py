@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.server.acl.vetting import require
 from proconsul.server.reads import RequestError
@@ -62,6 +63,11 @@ class CatalogWriter:
             required.add(stored.service)
         for name in required:
             require(self._authorizer.service_write(name))
+        is_restricted = needs_existing_gateway(service, node, self._authorizer)
+        if is_restricted and not self._catalog.has_instance_of_kind(
+            service.service, c.MESH_GATEWAY
+        ):
+            raise gateway_denied(service.service)
 
     def vet_check_id(self, node: str, check_id: str, service_id: str) -> None:
         """Requires the right to write the service or node whose check has this ID now.

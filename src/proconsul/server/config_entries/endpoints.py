@@ -19,7 +19,12 @@ from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.config_entries.forms import ConfigEntryError, make
 from proconsul.domain.config_entries.normal import normalize
-from proconsul.domain.config_entries.services import can_read, can_write, related_services
+from proconsul.domain.config_entries.services import (
+    can_read,
+    can_write,
+    default_protocol,
+    related_services,
+)
 from proconsul.domain.config_entries.validation import validation_steps
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
@@ -213,10 +218,11 @@ class ConfigEntries:
         proxy = found or c.ProxyConfigEntry()
         names = [row.id for row in request.upstream_ids or ()] or list(request.upstreams or ())
         upstreams: dict[str, dict[str, Any]] = {}
+        default = default_protocol(proxy)
         for name in names:
             defaults = entries.of_type(c.ServiceConfigEntry, name).value
             own = defaults.protocol if defaults is not None else ""
-            if (protocol := own or (proxy.config or {}).get("protocol")) is not None:
+            if (protocol := own or default) is not None:
                 upstreams[name] = {"protocol": protocol}
             yield
         fields = _overlaid(proxy, service or c.ServiceConfigEntry())
@@ -228,9 +234,12 @@ class ConfigEntries:
 
 def _overlaid(proxy: c.ProxyConfigEntry, service: c.ServiceConfigEntry) -> dict[str, Any]:
     """Returns the settings of all proxies, replaced by the service's own where it has some."""
-    protocol = {"protocol": service.protocol} if service.protocol else {}
+    config = proxy.config
+    if protocol := service.protocol or default_protocol(proxy):
+        config = {key: value for key, value in (config or {}).items() if key.lower() != "protocol"}
+        config["protocol"] = protocol
     return {
-        "proxy_config": {**(proxy.config or {}), **protocol} if protocol else proxy.config,
+        "proxy_config": config,
         "expose": replace(
             proxy.expose,
             checks=proxy.expose.checks or service.expose.checks,

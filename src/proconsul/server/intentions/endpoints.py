@@ -49,7 +49,7 @@ class Intentions:
         """Two changes of one entry must not begin from the same version."""
 
     async def apply(self, request: ixn.IntentionRequest, call: Call) -> str:
-        intention = request.intention or ixn.Intention()
+        intention = ixn.without_later_fields(request.intention or ixn.Intention())
         refuse(
             long_name(SourceName=intention.source_name, DestinationName=intention.destination_name)
         )

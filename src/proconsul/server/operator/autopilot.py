@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from proconsul.cluster.server_meta import ServerMeta
+from proconsul.cluster.versions import may_vote
 from proconsul.core.gossip.serf import Member, MemberStatus
 from proconsul.core.raft.replication import SILENCE_S, next_heartbeats
 from proconsul.domain import autopilot as ap
@@ -88,6 +89,7 @@ class Autopilot:
                 try:
                     await self.look(config)
                     promoted = await self.promote(config)
+                    await self.demote()
                     if promoted or started >= next_prune:
                         next_prune = started + ROUND_S
                         await self.prune(config)
@@ -187,11 +189,29 @@ class Autopilot:
         if not soon and not ap.is_stable(health, self._context.unix_ns(), config):
             return False
         known = (await self._members({server_id})).get(server_id)
-        if known is None or known[1].non_voter:
+        if known is None or known[1].non_voter or not may_vote(known[1]):
             return False
         log.info("Promoting server to voter: id=%s address=%s", peer.id, peer.address)
         await self._raft.add_voter(peer.id, peer.address, self._deadline(), index)
         return True
+
+    async def demote(self) -> None:
+        """Takes the vote from one server that was upgraded in place to a version that may not vote.
+
+        This waits while the other voters have no healthy majority. Meanwhile, our servers do not elect it.
+        """
+        configuration, index = self._raft.configuration()
+        voters = {peer.id for peer in configuration.servers if peer.suffrage is Suffrage.VOTER}
+        healthy = {row.id for row in self.health.servers or () if row.healthy}
+        members = await self._members(voters - {self._context.config.identity.node_id})
+        for _, server in members.values():
+            others = voters - {server.id}
+            if not may_vote(server) and 2 * len(others & healthy) > len(others):
+                log.warning(
+                    "Demoting server to non-voter: name=%s version=%s", server.name, server.build
+                )
+                await self._raft.demote_voter(server.id, self._deadline(), index)
+                return
 
     # -- the dead
 

@@ -28,7 +28,7 @@ import { chosenGrants, grantChips, grantFields, grantNames } from "./grants.js";
 /** @import {Feed} from "../lib/live.js" */
 
 const NAMED = ["key", "service", "intention", "node", "session", "agent", "event", "query"];
-const NAMELESS = ["acl", "keyring", "operator"];
+const NAMELESS = ["acl", "keyring", "mesh", "operator", "peering"];
 
 /** The accessor of the token whose secret the user has asked to see. */
 let revealed = "";

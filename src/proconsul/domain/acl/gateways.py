@@ -1,0 +1,39 @@
+"""Decides who may register a mesh gateway. Agents and servers apply the same rule.
+
+A mesh gateway gets a share of all calls into its datacenter, whatever its name is. Permission to write an
+application's service must therefore not be enough. Ingress and terminating gateways need no such rule: they
+get calls only through a config entry with their name, which needs `mesh = "write"`.
+"""
+
+from __future__ import annotations
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.catalog import MESH_GATEWAY, NodeService
+from proconsul.domain.errors import PermissionDeniedError
+
+_SIDECAR = "-sidecar-proxy"
+
+
+def needs_existing_gateway(service: NodeService, node: str, authorizer: Authorizer) -> bool:
+    """Returns True if the token may register `service` only if a mesh gateway has its name already.
+
+    That exception keeps the gateways of a migrated catalog working. The caller checks `service:write`.
+    """
+    if service.kind.lower() != MESH_GATEWAY or authorizer.mesh_write():
+        return False
+    # Guides from before the rule `mesh` use the names mesh-gateway, gateway and gateway-primary.
+    name = service.service.removesuffix(_SIDECAR)
+    if name.startswith(MESH_GATEWAY):
+        return False
+    if name.partition("-")[0] != "gateway" or not authorizer.reads_whole_catalog():
+        return True
+    # An application may be named gateway, too. Its service identity covers a sidecar, but no agent.
+    return authorizer.service_write(name + _SIDECAR) and not authorizer.agent_read(node)
+
+
+def gateway_denied(name: str) -> PermissionDeniedError:
+    """Returns the error for a token that may not register the first mesh gateway with this name."""
+    return PermissionDeniedError(
+        f'Missing mesh:write to register {name} as a mesh gateway. Add mesh = "write" to the '
+        f"token's policy, or name the service {MESH_GATEWAY}"
+    )
