@@ -173,7 +173,7 @@ CONFIG = [
         {"Kind": "ingress-gateway", "Name": "gw", "Listeners": [{"Port": 8080, "Protocol": "http", "Services": [{"Name": "web", "Hosts": ["a.b"]}]}]},
         {"Kind": "terminating-gateway", "Name": "term", "Services": [{"Name": "db", "SNI": "x"}]},
         {"Kind": "service-router", "Name": "tcp", "Routes": []}, {"Kind": "nonsense", "Name": "x"}, {"Name": "x"}, {"Kind": "service-defaults"},
-        {"Kind": "proxy-defaults", "Name": "other"}, {"Kind": "service-splitter", "Name": "web", "Splits": [{"Weight": 90}]},
+        {"Kind": "proxy-defaults"}, {"Kind": "service-splitter", "Name": "web", "Splits": [{"Weight": 90}]},
         {"Kind": "service-splitter", "Name": "none", "Splits": []}, {"Kind": "service-resolver", "Name": "x", "Redirect": {}},
         {"Kind": "service-resolver", "Name": "x", "DefaultSubset": "nothing"}, {"Kind": "service-resolver", "Name": "x", "ConnectTimeout": "-1s"},
         {"Kind": "ingress-gateway", "Name": "x", "Listeners": [{"Port": 0}]}, {"Kind": "ingress-gateway", "Name": "x", "Listeners": [{"Port": 1, "Protocol": "tcp", "Services": []}]},

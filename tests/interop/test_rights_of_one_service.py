@@ -9,6 +9,8 @@ import pytest
 from acl_support import MASTER, acl_ready, acls, answer, call
 from agent_support import OURS, AgentProcess, Agents, until
 
+from proconsul.cli.main import main
+
 WEB = 'service "web" { policy = "write" } node_prefix "" { policy = "read" }'
 DB = {"ID": "db-9", "Service": "db", "Port": 5432}
 CHECK = {"Node": "far", "CheckID": "service:db-9", "Name": "up", "Status": "passing"}
@@ -74,3 +76,23 @@ def test_nothing_of_another_service_changes(agent: AgentProcess) -> None:
     assert (_of_db(agent), answer(agent, "GET", "/v1/agent/checks")) == before
     own = _txn("Service", "set", Node="far", Service={"ID": "web-1", "Service": "web", "Port": 80})
     assert call(agent, "PUT", *own, secret)[0] == 200
+
+
+def test_an_agent_registers_a_mesh_gateway_only_under_the_name_of_one(agent: AgentProcess) -> None:
+    token = answer(agent, "PUT", "/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "edge"}]})
+    path, gateway = "/v1/agent/service/register", {"Kind": "mesh-gateway", "Port": 8443}
+    status, _, text = call(agent, "PUT", path, {**gateway, "Name": "edge"}, token["SecretID"])
+    assert (status, "Missing mesh:write" in text) == (403, True)
+    migrated = {"Node": "far", "SkipNodeUpdate": True, "Service": {**gateway, "Service": "edge"}}
+    answer(agent, "PUT", "/v1/catalog/register", migrated)
+    assert call(agent, "PUT", path, {**gateway, "Name": "edge"}, token["SecretID"])[0] == 200
+    until(lambda: len(answer(agent, "GET", "/v1/catalog/service/edge")) == 2)
+
+
+def test_a_misspelt_resource_is_reported(
+    agent: AgentProcess, capsys: pytest.CaptureFixture[str]
+) -> None:
+    flags = [f"-http-addr={agent.address}:8500", f"-token={MASTER}", "-name=typo"]
+    assert main(["acl", "policy", "create", *flags, '-rules=servce "x" { policy = "deny" }']) == 0
+    assert 'neither allow nor deny anything: "servce"' in capsys.readouterr().err
+    until(lambda: '"servce". Correct or remove them: name=typo' in agent.log())

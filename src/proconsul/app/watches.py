@@ -25,6 +25,7 @@ from proconsul.drivers.slices import in_slices
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.util.goduration import parse_duration
 from proconsul.util.goquote import go_quote
+from proconsul.util.redact import redact_credentials
 
 log = logging.getLogger("proconsul.watch")
 
@@ -209,12 +210,13 @@ async def _tell(plan: Plan, body: list[bytes], index: int) -> None:
     words = " ".join(plan.handler)
     # `join` releases the interpreter lock while it copies megabytes.
     stdin = body[0] if len(body) == 1 else await asyncio.to_thread(b"".join, body)
+    shown = redact_credentials(str(words))
     try:
         command = await start_command(
             plan.handler, stdin=stdin, environment={"CONSUL_INDEX": str(index)}
         )
     except CommandFailed as error:
-        log.error("Failed to run watch handler: watch_handler=%s error=%s", words, error)
+        log.error("Failed to run watch handler: watch_handler=%s error=%s", shown, error)
         return
     kept, size = b"", 0
     async with command:
@@ -223,12 +225,12 @@ async def _tell(plan: Plan, body: list[bytes], index: int) -> None:
         status = await command.status()
     if status:
         log.error(
-            "Failed to run watch handler: watch_handler=%s error=exit status %d", words, status
+            "Failed to run watch handler: watch_handler=%s error=exit status %d", shown, status
         )
     output = kept.decode("utf-8", "replace")
     if size > len(kept):
         output = f"Captured {len(kept)} of {size} bytes\n...\n{output}"
-    log.debug("watch handler output: watch_handler=%s output=%s", words, output)
+    log.debug("watch handler output: watch_handler=%s output=%s", shown, output)
 
 
 async def _tell_url(handler: HttpHandler, body: list[bytes], index: int) -> None:
@@ -249,12 +251,16 @@ async def _tell_url(handler: HttpHandler, body: list[bytes], index: int) -> None
             output_max=OUTPUT_BYTES,
         )
     except (ProbeError, ValueError, OverflowError) as error:  # no URL, a port above 65535
-        log.error("Failed to invoke http watch handler: watch=%s error=%s", handler.path, error)
+        log.error(
+            "Failed to invoke http watch handler: watch=%s error=%s",
+            redact_credentials(handler.path),
+            redact_credentials(str(error)),
+        )
         return
     if not 200 <= answer.status <= 299:
         log.error(
             "http watch handler failed with output: watch=%s status=%d output=%s",
-            handler.path,
+            redact_credentials(handler.path),
             answer.status,
             bytes(answer.body).decode("utf-8", "replace"),
         )

@@ -168,9 +168,14 @@ class Server:
         if directory is not None:
             self._recovery = partial(peers_file.obey, directory, store, snapshots)
         return RaftNode(
-            NodeConfig(config.identity.node_id, host_port(config.rpc_advertise), config.raft),
+            NodeConfig(
+                config.identity.node_id,
+                host_port(config.rpc_advertise),
+                config.raft,
+                self._may_elect,
+            ),
             fsm,
-            RaftTransport(self._open_raft_stream, may_elect=self._may_elect),
+            RaftTransport(self._open_raft_stream),
             store,
             snapshots,
             on_leadership=self._leadership_changed,

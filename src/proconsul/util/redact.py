@@ -1,4 +1,4 @@
-"""Hides text from a request that may be a token in the wrong place, before it is logged."""
+"""Hides text that may be a secret, before it is logged."""
 
 from __future__ import annotations
 
@@ -8,6 +8,13 @@ HIDDEN = "<hidden>"
 SECRET_CHARS_MIN = 16
 """An unverified datacenter name of this length may be a secret. Configured tokens need not be UUIDs."""
 _UUID = re.compile(r"[0-9a-f]{8}(?:(?:-|%2d)[0-9a-f]{4}){4}[0-9a-f]{8}", re.IGNORECASE)
+_URL_PASSWORD = re.compile(r"(://[^\s/:@]*:)[^\s/]+(?=@)")
+_ARGUMENT = re.compile(r"((?:token|secret|password|api[-_]?key)=)[^\s&\"']+", re.IGNORECASE)
+
+
+def redact_credentials(text: str) -> str:
+    """Hides the passwords in URLs, and the values of parameters and flags such as `token=`."""
+    return _ARGUMENT.sub(rf"\1{HIDDEN}", _URL_PASSWORD.sub(rf"\1{HIDDEN}", text))
 
 
 def redact_uuids(text: str) -> str:

@@ -163,7 +163,7 @@ def test_what_must_not_be_written(raw: dict[str, Any], text: str) -> None:
 
 def test_normalisation() -> None:
     assert made(SERVICE | {"Protocol": "HTTP"}).protocol == "http"  # type: ignore[union-attr]
-    assert made(PROXY | {"Name": "other"}).name == "global"
+    assert made(PROXY | {"Name": ""}).name == "global"
     route = view(made(ROUTER))["Routes"][0]
     assert route["Match"]["HTTP"]["Methods"] == ["GET"]
     assert route["Destination"]["Namespace"] == "default", "only beside methods, as in Consul"
@@ -193,7 +193,7 @@ class Limited(AllowAll):
         return service in self._writes
 
     @override
-    def operator_write(self) -> bool:
+    def mesh_write(self) -> bool:
         return self._operator
 
 

@@ -21,6 +21,7 @@ from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.slices import SLICE_S
 from proconsul.drivers.turns import Crowd
 from proconsul.util.clock import Rng
+from proconsul.util.redact import redact_credentials
 
 log = logging.getLogger("proconsul.checks")
 
@@ -167,6 +168,10 @@ class _Probing:
             log.debug("Check status held back: check=%s status=%s", spec.check_id, status)
             return
         if status == CRITICAL and self._reported != CRITICAL:
-            log.warning("Check is now critical: check=%s output=%s", spec.check_id, output[:200])
+            log.warning(
+                "Check is now critical: check=%s output=%s",
+                spec.check_id,
+                redact_credentials(output[:4096])[:200],
+            )
         self._reported = status
         self._update(spec.check_id, status, output)

@@ -28,4 +28,6 @@ def missing_right(error: ProconsulError, token: str, whose: str, right: str) -> 
         return f"no token: {whose} or acl.tokens.default needs {right}"
     if errors.ACL_NOT_FOUND in str(error):
         return f"{whose} does not exist, not yet or not any more"
+    if "mesh:write" in str(error):
+        return f"{whose} lacks mesh:write, which a mesh gateway with this name needs"
     return f"{whose} lacks {right}"

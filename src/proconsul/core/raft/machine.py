@@ -30,6 +30,7 @@ from proconsul.wire.raft import (
     InstallSnapshotRequest,
     LogType,
     RequestPreVoteRequest,
+    RequestPreVoteResponse,
     RequestVoteRequest,
     RequestVoteResponse,
     TimeoutNowRequest,
@@ -185,11 +186,14 @@ class Raft:
 
     # -- requests from other servers
 
-    def request(self, token: object, request: Request, now: float) -> None:
+    def request(
+        self, token: object, request: Request, now: float, *, electable: bool = True
+    ) -> None:
         """Handles a request. Its answer is a `Reply` with the same `token`.
 
         An InstallSnapshot gets an answer here only if it is refused. Otherwise `receiving(token)` returns
         true, and the caller must call `snapshot_installed` or `snapshot_aborted` when its bytes have arrived.
+        A candidate that is not `electable` gets no vote.
         """
         state = self.state
         if not PROTOCOL_VERSION - 1 <= request.protocol_version <= PROTOCOL_VERSION:
@@ -201,6 +205,10 @@ class Raft:
         match request:
             case AppendEntriesRequest():
                 self._on_append(token, request, now)
+            case RequestVoteRequest() if not electable:
+                self._refuse_candidate(token, request, now)
+            case RequestPreVoteRequest() if not electable:
+                state.reply(token, RequestPreVoteResponse(state.term, granted=False))
             case RequestVoteRequest():
                 self._on_vote(token, request, now)
             case RequestPreVoteRequest():
@@ -241,6 +249,19 @@ class Raft:
             self._step_down(request.term, now)
         if follower.request_vote(state, token, request, now):
             self._abandon_attempt()
+
+    def _refuse_candidate(self, token: object, request: RequestVoteRequest, now: float) -> None:
+        """Refuses a candidate that must not lead.
+
+        Without a leader we adopt its term and keep our timer, or it would always be ahead and never vote for
+        us. A server without a log keeps term 0, so that it can still be bootstrapped.
+        """
+        state = self.state
+        if state.leader is None and state.log.last_index and request.term > state.term:
+            election_at = state.election_at
+            self._step_down(request.term, now)
+            state.election_at = election_at
+        state.reply(token, RequestVoteResponse(state.term, granted=False), durable=True)
 
     def _abandon_attempt(self) -> None:
         """Stops this server's attempt to be elected, because another server leads or is being elected."""

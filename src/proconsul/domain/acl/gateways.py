@@ -19,7 +19,7 @@ def needs_existing_gateway(service: NodeService, node: str, authorizer: Authoriz
 
     That exception keeps the gateways of a migrated catalog working. The caller checks `service:write`.
     """
-    if service.kind.lower() != MESH_GATEWAY or authorizer.mesh_write():
+    if service.kind != MESH_GATEWAY or authorizer.mesh_write():
         return False
     # Guides from before the rule `mesh` use the names mesh-gateway, gateway and gateway-primary.
     name = service.service.removesuffix(_SIDECAR)

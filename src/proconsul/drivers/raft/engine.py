@@ -417,8 +417,10 @@ class Engine:
         finally:
             self._asking.discard(leader)
 
-    def handle(self, request: Request) -> asyncio.Future[tuple[Response | None, str]]:
-        """Answers another server's request."""
+    def handle(
+        self, request: Request, *, electable: bool = True
+    ) -> asyncio.Future[tuple[Response | None, str]]:
+        """Answers another server's request. A candidate that is not `electable` gets no vote."""
         future: asyncio.Future[tuple[Response | None, str]]
         future = asyncio.get_running_loop().create_future()
         if self.stopped or self.core is None:
@@ -426,6 +428,6 @@ class Engine:
         elif self._refuses(request):
             future.set_result((None, str(self.full)))
         else:
-            self.core.request(future, request, self.now())
+            self.core.request(future, request, self.now(), electable=electable)
             self.pump()
         return future

@@ -38,6 +38,8 @@ from proconsul.wire.raft import (
     InstallSnapshotRequest,
     LogType,
     Request,
+    RequestPreVoteRequest,
+    RequestVoteRequest,
     Response,
     Server,
 )
@@ -62,6 +64,8 @@ class NodeConfig(Struct, frozen=True):
     server_id: str
     address: str
     raft: Config = field(default_factory=Config)
+    may_elect: Callable[[str], bool] | None = None
+    """Tells whether the candidate at an address may get our vote. It is called on Raft's own loop."""
 
 
 class RaftNode:
@@ -101,6 +105,7 @@ class RaftNode:
         """The last argument of `on_leadership`. `is_leader` must not change earlier."""
         self._on_leadership = on_leadership
         hooks = Hooks(self._leadership_changed, on_leader, on_failure)
+        self._may_elect = config.may_elect
         self._engine = Engine(
             TaskScope("raft"), transport, store, self._applier, hooks, self._metrics, home
         )
@@ -321,7 +326,10 @@ class RaftNode:
 
     def handle(self, request: Request) -> asyncio.Future[tuple[Response | None, str]]:
         """Answers one request (`transport.Handler`)."""
-        return self._engine.handle(request)
+        may_elect, electable = self._may_elect, True
+        if may_elect and isinstance(request, RequestVoteRequest | RequestPreVoteRequest):
+            electable = may_elect(request.candidate.decode("utf-8", "replace"))
+        return self._engine.handle(request, electable=electable)
 
     async def install(
         self, request: InstallSnapshotRequest, chunks: AsyncIterator[bytes]

@@ -23,9 +23,6 @@ from proconsul.wire.raft import (
     InstallSnapshotRequest,
     Request,
     RequestPreVoteRequest,
-    RequestPreVoteResponse,
-    RequestVoteRequest,
-    RequestVoteResponse,
     Response,
     encode_request,
 )
@@ -63,14 +60,8 @@ class Handler(Protocol):
 class Transport:
     """Connects this server's Raft with the other servers."""
 
-    def __init__(
-        self,
-        open_stream: OpenStream,
-        timeout_s: float = TIMEOUT_S,
-        may_elect: Callable[[str], bool] = lambda _address: True,
-    ) -> None:
-        """A candidate gets no vote, and does not raise our term, unless `may_elect("ip:port")` is True."""
-        self._open, self._may_elect = open_stream, may_elect
+    def __init__(self, open_stream: OpenStream, timeout_s: float = TIMEOUT_S) -> None:
+        self._open = open_stream
         self._timeout_s = timeout_s
         self._idle: dict[tuple[str, str], list[Connection]] = {}
         self._unaware: dict[tuple[str, str], Connection] = {}
@@ -250,9 +241,7 @@ class Transport:
         """Serves an accepted stream until either side closes it."""
         self._serving.add(stream)
         try:
-            await _read(
-                Connection(stream, self._inbound), handler, self._timeout_s, self._may_elect
-            )
+            await _read(Connection(stream, self._inbound), handler, self._timeout_s)
         finally:
             self._serving.discard(stream)
             stream.abort()
@@ -268,31 +257,13 @@ class Transport:
             stream.abort()
 
 
-def _refuse_vote(
-    request: RequestVoteRequest | RequestPreVoteRequest,
-) -> asyncio.Future[tuple[Response | None, str]]:
-    type_ = (
-        RequestVoteResponse if isinstance(request, RequestVoteRequest) else RequestPreVoteResponse
-    )
-    result = asyncio.get_running_loop().create_future()
-    result.set_result((type_(request.term, granted=False), ""))
-    return result
-
-
-async def _read(
-    connection: Connection, handler: Handler, timeout_s: float, may_elect: Callable[[str], bool]
-) -> None:
+async def _read(connection: Connection, handler: Handler, timeout_s: float) -> None:
     answers, leader = Answers(connection.stream), b""
 
     def handle(request: Request) -> None:
         nonlocal leader
         if isinstance(request, AppendEntriesRequest):
             leader = request.leader
-        elif isinstance(request, RequestVoteRequest | RequestPreVoteRequest) and not may_elect(
-            request.candidate.decode("utf-8", "replace")
-        ):
-            answers.add(_refuse_vote(request))
-            return
         answers.add(handler.handle(request))
 
     def try_handle(request: Request) -> bool:

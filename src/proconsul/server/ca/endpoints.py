@@ -130,7 +130,7 @@ class AutoEncrypt:
             "ConnectCA.Roots", o.DCSpecificRequest(datacenter=context.datacenter)
         )
         issued = await context.call("ConnectCA.Sign", request)
-        if not issued.agent_uri:  # callers of this method need no certificate of their own
+        if issued.service_uri:  # callers of this method need no certificate of their own
             raise RequestError(
                 "SPIFFE ID in CSR must be an agent ID: services get certificates from their agent"
             )

@@ -291,3 +291,27 @@ def test_a_vote_already_given_does_not_count() -> None:
     _outputs(raft)
     assert raft.state.hard.candidate == b"b:1"
     assert _answer(raft, RequestPreVoteRequest(TERM + 1, b"c:1", b"c", 2, TERM), 5.0).granted
+
+
+def _asked_by_unelectable(raft: Raft, now: float) -> list[object]:
+    raft.request(1, RequestPreVoteRequest(50, b"c:1", b"c", 9, 9), now, electable=False)
+    raft.request(
+        2, RequestVoteRequest(50, b"c:1", 9, 9, leadership_transfer=True), now, electable=False
+    )
+    items = [item for out in _outputs(raft, now) for item in (*out.send, *out.send_durable)]
+    return [item.response for item in items if isinstance(item, Reply)]
+
+
+def test_an_unelectable_candidate_gets_no_vote_and_deposes_nobody() -> None:
+    assert _asked_by_unelectable(_server(), 0.0) == [
+        RequestPreVoteResponse(TERM, False),
+        RequestVoteResponse(TERM, False),
+    ]
+
+
+def test_a_server_without_a_leader_overtakes_an_unelectable_candidate() -> None:
+    raft = _server()
+    now, _ = _times_out(raft)
+    election_at = raft.state.election_at
+    assert _asked_by_unelectable(raft, now)[1] == RequestVoteResponse(50, False)
+    assert _times_out(raft)[0] == election_at

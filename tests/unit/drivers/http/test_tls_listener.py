@@ -187,3 +187,15 @@ def test_who_says_nothing_is_not_waited_for(tmp_path: Path) -> None:
             assert await asyncio.to_thread(clients[0].recv, 1) == b""
 
     serve(tmp_path, test, handshake_timeout_s=0.05)
+
+
+@pytest.mark.parametrize("size", [0, 300_000])
+def test_plain_http_gets_a_400_that_says_so(tmp_path: Path, size: int) -> None:
+    async def test(_server: HttpServer, port: int) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(b"PUT / HTTP/1.1\r\nContent-Length: %d\r\n\r\n" % size + bytes(size))
+        assert await reader.readline() == b"HTTP/1.0 400 Bad Request\r\n"
+        assert b"HTTP request to an HTTPS server" in await reader.read()
+        writer.close()
+
+    serve(tmp_path, test)

@@ -620,3 +620,10 @@ def test_the_largest_answers_are_made_in_short_turns(kind: str) -> None:
 
     assert asyncio.run(test()) < 20_000
     assert [len(answer) > 40_000 for answer in answers] == [True] * 3
+
+
+def test_an_unknown_address_does_not_exist_without_recursors() -> None:
+    ask = Asked(FakeAgent())
+    assert ask("9.9.9.9.in-addr.arpa", "PTR").header.rcode == NXDOMAIN
+    assert ask("9." * 32 + "ip6.arpa", "PTR").header.rcode == NXDOMAIN
+    assert ask("10.in-addr.arpa", "PTR").header.rcode != NXDOMAIN, "there may be names below it"

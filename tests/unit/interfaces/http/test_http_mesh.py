@@ -135,7 +135,7 @@ def test_matches_and_checks() -> None:
     agent.answers["Intention.Check"] = ixn.IntentionQueryCheckResponse(True)
     answer = get(api, f"{IXN}/check?source=n/a&destination=b")
     assert answer.body == b'{"Allowed":true}'
-    query = agent.calls[-1][1].check
+    query = agent.calls[-2][1].check
     assert (query.source_namespace, query.source_name, query.source_type) == ("n", "a", "consul")
     for path in ("match", "match?by=x&name=a", "match?by=source", "match?by=source&name=a/b/c",
                  "check", "check?source=a", "check?source=a&destination=b/c/d"):  # fmt: skip

@@ -186,3 +186,14 @@ def test_without_a_certificate_nothing_else_exists() -> None:
     assert _outcome(limited("AutoEncrypt.Sign", b"", peer)) == [b"AutoEncrypt.Sign"]
     for method in ("KVS.Get", "ConnectCA.Sign", "ConnectCA.Roots", "AutoEncrypt.Other", ""):
         assert _outcome(limited(method, b"", peer)) == f"rpc: can't find service {method}"
+
+
+def test_auto_encrypt_gives_out_no_certificate_of_a_service() -> None:
+    async def ask(_method: str, _request: Any) -> Any:
+        return ca.IssuedCert(service_uri="spiffe://x.consul/ns/default/dc/dc1/svc/web")
+
+    context = server()
+    context.call = ask
+    assert "must be an agent ID" in _outcome(
+        AutoEncrypt(context, None).sign(ca.CASignRequest(), _call(""))
+    )

@@ -125,6 +125,11 @@ def test_an_agent_gets_its_trust_domain_corrected() -> None:
     [
         (ServiceId("other.consul", "default", "dc1", "web"), (), "different trust domain"),
         (ServiceId(f"{CLUSTER}.consul", "default", "dc2", "web"), (), "different datacenter: dc2"),
+        (ServiceId(f"{CLUSTER}.consul", "other", "dc1", "web"), (), "the namespace other"),
+        (ServiceId(f"{CLUSTER}.consul", "Default", "dc1", "web"), (), "the namespace Default"),
+        (ServiceId(f"{CLUSTER}.consul/ap/x", "default", "dc1", "web"), (), "expected format"),
+        (ServiceId(f"x@{CLUSTER}.consul", "default", "dc1", "web"), (), "different trust domain"),
+        (AgentId("unknown", "dc1", "n/svc/web"), (), "expected format"),
         (AgentId("unknown", "dc9", "n"), (), "different datacenter: dc9"),
         (AgentId("unknown", "dc1", "n"), ("server.dc1.consul",), "names of servers"),
         (AgentId("unknown", "dc1", "n"), ("x.server.dc2.Consul.",), "names of servers"),

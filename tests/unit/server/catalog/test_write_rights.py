@@ -12,6 +12,8 @@ from proconsul.domain import catalog as c
 from proconsul.domain import kv, txn
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizers import PolicyAuthorizer
+from proconsul.domain.acl.identities import service_policy
+from proconsul.domain.acl.types import ACLServiceIdentity
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.drivers.turns import Turns
@@ -326,3 +328,67 @@ def test_a_check_that_db_gets_while_many_checks_of_web_are_prepared_stays_with_d
             await web
 
     asyncio.run(main())
+
+
+SEES_ALL = SEES_NODES + ' service_prefix "" { policy = "read" } '
+SEES_AGENTS = ' agent_prefix "" { policy = "read" } '
+
+
+def _identity(name: str) -> str:
+    return service_policy(ACLServiceIdentity(name)).rules
+
+
+def _gateway(name: str, service_id: str = "new", kind: str = c.MESH_GATEWAY) -> c.RegisterRequest:
+    row = c.NodeService(kind=kind, id=service_id, service=name, port=8443)
+    return registration(node="far", skip_node_update=True, service=row)
+
+
+@pytest.mark.parametrize(
+    ("name", "service_id", "rules"),
+    [
+        ("web", "new", WEB),
+        ("web", "web-1", WEB),
+        ("web", "mesh-gateway", _identity("web") + SEES_AGENTS),
+        ("web", "new", WEB + ' operator = "write" mesh = "read"'),
+        ("web-mesh-gateway", "new", SEES_ALL + 'service_prefix "web" { policy = "write" }'),
+        ("gateway", "new", 'service "gateway" { policy = "write" }'),
+        ("gateway", "new", _identity("gateway")),
+        ("gateway-sidecar-proxy", "new", _identity("gateway")),
+    ],
+)
+def test_an_application_cannot_become_a_mesh_gateway(
+    server: ServerInMemory, name: str, service_id: str, rules: str
+) -> None:
+    server.call("Catalog.Register", _gateway("real", "real"))
+    with pytest.raises(PermissionDeniedError, match="Missing mesh:write"):
+        server.call("Catalog.Register", _gateway(name, service_id), may(rules))
+    for verb in ("set", "cas"):
+        op = service(verb, kind=c.MESH_GATEWAY, id=service_id, service=name, port=8443)
+        assert "Missing mesh:write" in applied(server, may(rules), op).errors[0].what
+
+
+@pytest.mark.parametrize(
+    ("name", "rules"),
+    [
+        ("web", WEB + ' mesh = "write"'),
+        ("web", WEB + ' operator = "write"'),
+        ("mesh-gateway", _identity("mesh-gateway")),
+        ("gateway", SEES_ALL + 'service "gateway" { policy = "write" }'),
+        (
+            "gateway-primary",
+            SEES_ALL + SEES_AGENTS + 'service_prefix "gateway" { policy = "write" }',
+        ),
+        ("migrated", 'service "migrated" { policy = "write" }'),
+    ],
+)
+def test_gateways_of_the_guides_and_of_a_migrated_catalog_register(
+    server: ServerInMemory, name: str, rules: str
+) -> None:
+    server.call("Catalog.Register", _gateway("migrated", "old"))
+    server.call("Catalog.Register", _gateway(name), may(rules))
+    assert server.store.catalog.count_of_kind(c.MESH_GATEWAY) == 2
+
+
+def test_another_spelling_of_the_kind_is_refused(server: ServerInMemory) -> None:
+    with pytest.raises(RequestError, match="is unknown"):
+        server.call("Catalog.Register", _gateway("web", kind="Mesh-Gateway"), may(WEB))

@@ -6,6 +6,7 @@ import asyncio
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from busiest_turn import Lines
@@ -20,6 +21,8 @@ from proconsul.domain.operator import DEFAULT_AUTOPILOT
 from proconsul.drivers import slices
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.methods import RaftStats
+from proconsul.server import gossip
+from proconsul.server.config import ServerConfig
 from proconsul.server.operator import autopilot
 from proconsul.server.operator.autopilot import Autopilot
 from proconsul.server.server import Server as ProconsulServer
@@ -64,6 +67,7 @@ class _Cluster:
             last_index=1000,
             configuration=lambda: (Configuration(tuple(self.peers)), 1),
             remove_server=self._change("remove"),
+            demote_voter=self._change("demote"),
             add_voter=self._change("promote"),
         )
 
@@ -323,3 +327,62 @@ def test_thousands_of_invented_servers_are_looked_through_in_slices(
     invented = [replace(own, name=f"x{n}", tags={**own.tags, "id": f"x{n}"}) for n in range(1000)]
     cluster = _Cluster([own, *invented], [_peer(own)])
     assert asyncio.run(lines.busiest_turn(_pilot(cluster).prune(cluster.settings))) < 5000
+
+
+def _consul(name: str, version: str) -> Member:
+    member = _member(name, build=f"{version}:abc")
+    return replace(
+        member, tags={key: value for key, value in member.tags.items() if key != "proconsul"}
+    )
+
+
+@pytest.mark.parametrize(
+    ("version", "votes"), [("1.8.7", True), ("1.10.12", True), ("1.16.4", False), ("2.0.0", False)]
+)
+def test_a_server_whose_log_we_cannot_apply_is_not_promoted(version: str, votes: bool) -> None:
+    ours, theirs = _member("s1"), _consul("s2", version)
+    cluster = _Cluster([ours, theirs], [_peer(ours), _peer(theirs, Suffrage.NONVOTER)])
+    cluster.answer("s2")
+    pilot = _pilot(cluster)
+    asyncio.run(pilot.look(cluster.settings))
+    assert asyncio.run(pilot.promote(cluster.settings)) is votes
+
+
+def test_an_upgraded_voter_is_demoted_once_the_others_have_a_quorum() -> None:
+    members = [_member("s1"), _member("s2"), _consul("s3", "1.16.4")]
+    cluster = _Cluster(members, list(map(_peer, members)))
+    pilot = _pilot(cluster)
+    for healthy, done in (("s3", []), ("s2", [("demote", members[2].tags["id"])])):
+        cluster.answer(healthy)
+        asyncio.run(pilot.look(cluster.settings))
+        asyncio.run(pilot.demote())
+        assert cluster.done == done
+
+
+def test_a_cluster_begins_without_the_vote_of_a_later_consul(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def tags(config: ServerConfig, *, wan: bool) -> dict[str, str]:
+        found = server_tags(config, wan=wan)
+        if config.identity.node_name == "later":
+            del found["proconsul"]
+            found["build"] = "1.16.4:abc"
+        return found
+
+    monkeypatch.setattr(gossip, "server_tags", tags)
+    monkeypatch.setattr(gossip, "log", log := Mock())
+
+    async def run() -> None:
+        first, second = (
+            ProconsulServer(server_config(name, bootstrap_expect=2), Metrics())
+            for name in ("s1", "s2")
+        )
+        later = ProconsulServer(server_config("later"), Metrics())
+        async with running(first, later, second):
+            await until(lambda: len(first.raft.configuration()[0].servers) == 3)
+            peer = first.raft.configuration()[0].servers[-1]
+            assert (peer.id, peer.suffrage) == (later.config.identity.node_id, Suffrage.NONVOTER)
+            assert not first._may_elect(peer.address)
+
+    asyncio.run(run())
+    assert "later runs Consul 1.16.4 and gets no vote" in log.error.call_args.args[1]

@@ -1,0 +1,53 @@
+"""A foreign web page cannot make a browser change anything."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from http_asking import ask, make
+
+EVIL = "https://evil.example"
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [
+        {"origin": EVIL},
+        {"origin": "null"},
+        {"origin": "http://agent:3000"},
+        {"sec_fetch_site": "cross-site"},
+        {"sec_fetch_site": "same-site"},
+    ],
+)
+def test_no_route_takes_a_write_from_another_origin(headers: dict[str, str]) -> None:
+    api, agent = make()
+    writes = [
+        (method, path)
+        for path, route in api._routes.items()
+        for method in set(route.methods) - {"GET", "HEAD", "OPTIONS"}
+    ]
+    assert ("POST", "/v1/connect/intentions") in writes
+    for method, path in (
+        *writes,
+        ("GET", "/v1/agent/connect/ca/leaf/web"),
+        ("GET", "/v1/snapshot"),
+    ):
+        response = asyncio.run(ask(api, method, path, "{}", host="agent:8500", **headers))
+        assert (response.status, response.body[:12]) == (403, b"Cross-origin"), path
+    assert not agent.calls
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [
+        {},
+        {"origin": "http://agent:8500"},
+        {"origin": "https://proxy", "sec_fetch_site": "same-origin"},
+        {"origin": "http://proxy", "x_forwarded_host": "proxy"},
+        {"origin": "https://admitted", "sec_fetch_site": "cross-site"},
+    ],
+)
+def test_programs_the_console_and_admitted_pages_may_write(headers: dict[str, str]) -> None:
+    api, _ = make(response_headers={"Access-Control-Allow-Origin": "https://admitted"})
+    assert asyncio.run(ask(api, "PUT", "/v1/kv/a", "1", host="agent:8500", **headers)).status == 200

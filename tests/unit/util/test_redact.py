@@ -1,0 +1,43 @@
+"""Secrets in the wrong place do not reach the log."""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import Mock
+
+import pytest
+
+from proconsul.domain.errors import NoPathToDatacenterError
+from proconsul.drivers.http import Request
+from proconsul.interfaces.http.request_log import failed_request
+from proconsul.rpc.cross_dc import CrossDatacenter
+from proconsul.rpc.methods import METHODS
+from proconsul.util.metrics import Metrics
+from proconsul.util.redact import redact_credentials
+
+SECRET = "b6bfaf36-b8be-453e-b935-e5af3dd41b57"
+
+
+@pytest.mark.parametrize("secret", [SECRET, "a-configured-root-phrase"])
+def test_a_secret_sent_as_the_datacenter_is_not_logged(
+    secret: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("proconsul.rpc.cross_dc.log", log := Mock())
+    peers = Mock(servers=lambda _: [], knows_datacenter=lambda _: False)
+    with pytest.raises(NoPathToDatacenterError):
+        asyncio.run(CrossDatacenter(peers, Metrics()).send(METHODS["KVS.Get"], secret, None, b""))
+    assert log.warning.call_args.args[-1] == "<hidden>"
+    assert secret not in failed_request(
+        Request("GET", f"/v1/kv/a?dc={secret}".encode(), ("", 0)), ""
+    )
+
+
+@pytest.mark.parametrize("target", ["/v1/kv/a?ns=", "/v1/kv/a?", "/v1/acl/policy/"])
+def test_a_failed_request_shows_no_uuid(target: str) -> None:
+    request = Request("GET", (target + SECRET).encode(), ("", 0))
+    assert SECRET not in failed_request(request, f"invalid: {SECRET}")
+
+
+def test_credentials_in_urls_are_hidden() -> None:
+    shown = redact_credentials('Get "http://user:p@ss@host:1/a?token=abc&b=1": refused')
+    assert shown == 'Get "http://user:<hidden>@host:1/a?token=<hidden>&b=1": refused'
