@@ -18,6 +18,7 @@ from proconsul.domain.config_entries.kinds import (
 from proconsul.domain.gateways import GatewayService, services_behind
 from proconsul.state.tables import GATEWAY_SERVICES, InstanceKey
 from proconsul.state.transaction import Transaction
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, ordered
 
 _KINDS = (INGRESS_GATEWAY, TERMINATING_GATEWAY)
@@ -32,13 +33,17 @@ def entry_written(
     """Must be called before a config entry is written. The gateway's services get `index`."""
     if kind_of(entry) not in _KINDS:
         return
-    if existing is not None and services_behind(existing) == services_behind(entry):
+    if existing is not None and _links(existing) == _links(entry):
         return
     yield from _drop(tx, entry.name)
     for row in services_behind(entry):
         if row.service.name == WILDCARD:
             for name in (yield from ordered(list((yield from _typical_names(tx))))):
-                if (row.gateway.name.lower(), name.lower(), row.port) not in tx.t.gateway_services:
+                if (
+                    go_lower(row.gateway.name),
+                    go_lower(name),
+                    row.port,
+                ) not in tx.t.gateway_services:
                     _put(tx, _from_wildcard(row, name), index)
                 if tx.is_due(_ROW_EFFORT):
                     yield
@@ -46,6 +51,11 @@ def entry_written(
         if tx.is_due(_ROW_EFFORT):
             yield
     _changed(tx, index)
+
+
+def _links(entry: ConfigEntry) -> object:
+    """Returns the part of a gateway's entry that Consul compares to find out if the table must change."""
+    return getattr(entry, "listeners" if kind_of(entry) == INGRESS_GATEWAY else "services")
 
 
 def entry_deleted(tx: Transaction, kind: str, name: str) -> Steps[None]:
@@ -73,7 +83,7 @@ def service_written(tx: Transaction, service: NodeService) -> Steps[None]:
 
 def service_vanished(tx: Transaction, name: str) -> Steps[None]:
     """Must be called when a service has lost its last instance. Wildcards no longer lead there."""
-    for key in sorted(tx.t.gateway_names.get(name.lower(), ())):
+    for key in sorted(tx.t.gateway_names.get(go_lower(name), ())):
         if tx.t.gateway_services[key].from_wildcard:
             _remove(tx, key)
             _changed(tx, tx.index)
@@ -105,7 +115,7 @@ def _from_wildcard(row: GatewayService, name: str) -> GatewayService:
 
 def _put(tx: Transaction, row: GatewayService, index: int) -> bool:
     """Inserts or replaces a row. Returns False if nothing changes."""
-    key = (row.gateway.name.lower(), row.service.name.lower(), row.port)
+    key = (go_lower(row.gateway.name), go_lower(row.service.name), row.port)
     existing = tx.t.gateway_services.get(key)
     if existing is not None and existing.is_same(row):
         return False
@@ -116,7 +126,7 @@ def _put(tx: Transaction, row: GatewayService, index: int) -> bool:
 
 
 def _drop(tx: Transaction, gateway: str) -> Steps[None]:
-    name = gateway.lower()
+    name = go_lower(gateway)
     for key in (yield from tx.chosen(tx.t.gateway_services, lambda key: key[0] == name)):
         _remove(tx, key)
         if tx.is_due():

@@ -1,11 +1,14 @@
 """Transactions over KV, nodes, services and checks (`agent/consul/state/txn.go`).
 
-Operations are applied in order; if any fails, none stays and every failure is reported.
+Operations are applied in order; if any fails, none stays and every failure is reported. There is one
+exception: once the index of a `cas` on a node or check fits, Consul ignores a failure of the write itself and
+commits the rest. Every replica has to do the same.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple, TypeAlias
 
 from msgspec.structs import replace
@@ -27,6 +30,7 @@ from proconsul.state import catalog, intentions, kv, sessions
 from proconsul.state.errors import StateError
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.transaction import Transaction
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, mapped
 
 _OPERATION_EFFORT = 8
@@ -75,7 +79,7 @@ def apply(tx: Transaction, ops: list[TxnOp]) -> Steps[Outcome]:
     """Apply to `tx`, which the caller must roll back if there are errors."""
     results: Results = []
     errors: list[TxnError] = []
-    tx.service_ids = [op.service.service.id.lower() for op in ops if op.service is not None]
+    tx.service_ids = [go_lower(op.service.service.id) for op in ops if op.service is not None]
     for at, op in enumerate(ops):
         try:
             results += yield from _dispatch(tx, op)
@@ -182,8 +186,8 @@ def _node(tx: Transaction, op: TxnNodeOp) -> Steps[Results]:
 
     def current() -> Node | None:
         if wanted.id:
-            return tx.t.nodes.get(tx.t.node_ids.get(wanted.id.lower(), ""))
-        return tx.t.nodes.get(wanted.node.lower())
+            return catalog.node_by_id(tx.t, wanted.id)
+        return tx.t.nodes.get(go_lower(wanted.node))
 
     match op.verb:
         case "get":
@@ -192,18 +196,19 @@ def _node(tx: Transaction, op: TxnNodeOp) -> Steps[Results]:
         case "set":
             yield from catalog.ensure_node(tx, wanted)
         case "cas":
-            existing = tx.t.nodes.get(wanted.node.lower())
+            existing = tx.t.nodes.get(go_lower(wanted.node))
             _cas(
                 existing.modify_index if existing else None,
                 wanted.modify_index,
                 f'failed to set node "{wanted.node}", index is stale',
             )
-            yield from catalog.ensure_node(tx, wanted)
+            with suppress(StateError):
+                yield from catalog.ensure_node(tx, wanted)
         case "delete":
             yield from catalog.delete_node(tx, wanted.node)
             return []
         case "delete-cas":
-            existing = tx.t.nodes.get(wanted.node.lower())
+            existing = tx.t.nodes.get(go_lower(wanted.node))
             if existing is None or existing.modify_index != wanted.modify_index:
                 raise StateError(f'failed to delete node "{wanted.node}", index is stale')
             yield from catalog.delete_node(tx, wanted.node)
@@ -261,7 +266,8 @@ def _check(tx: Transaction, op: TxnCheckOp) -> Steps[Results]:
                 wanted.modify_index,
                 f"failed to set {name}, index is stale",
             )
-            yield from catalog.ensure_check(tx, wanted)
+            with suppress(StateError):
+                yield from catalog.ensure_check(tx, wanted)
         case "delete":
             yield from catalog.delete_check(tx, wanted.node, wanted.check_id)
             return []
