@@ -107,7 +107,7 @@ EXACT = [
             ("4.0.1.10.in-addr.arpa", "PTR"), ("1.9.9.10.in-addr.arpa", "PTR"),
             ("6.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2.ip6.arpa", "PTR"),
             ("d.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2.ip6.arpa", "PTR"),
-            ("4.0.1.10.in-addr.arpa", "SOA"),
+            ("4.0.1.10.in-addr.arpa", "SOA"), ("9.9.9.9.in-addr.arpa", "PTR"),
             ("10.in-addr.arpa", "PTR"), ("4.0.1.10.in-addr.arpa", "A"),
             ("www.example.com", "A"), ("db.example.com", "ANY"), ("nope.example.com", "A"),
             ("web.service.test.other", "A"), ("n4.node.test.other", "A"), ("test.other", "SOA"),

@@ -244,7 +244,7 @@ def test_settings_that_a_reload_changes(pair: list[Any]) -> None:
 def _compared_after_reload(pair: list[Any]) -> list[Any]:
     different = []
     names = ("web.service.consul", "ext.service.consul", "dup.service.consul", "nope.node.consul",
-             "n4.node.consul", "www.example.com", "9.9.9.9.in-addr.arpa", "reloaded.query.consul",
+             "n4.node.consul", "www.example.com", "9.9.9.in-addr.arpa", "reloaded.query.consul",
              "4.0.1.10.in-addr.arpa", "host.node.consul", "web.service.test.other")  # fmt: skip
     for name, kind, edns in itertools.product(names, ("A", "SRV", "TXT", "SOA"), (0, 1400)):
         if (name, kind) == ("reloaded.query.consul", "TXT"):

@@ -360,6 +360,7 @@ def test_an_upgraded_voter_is_demoted_once_the_others_have_a_quorum() -> None:
 
 
 def test_a_cluster_begins_without_the_vote_of_a_later_consul(
+    tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def tags(config: ServerConfig, *, wan: bool) -> dict[str, str]:
@@ -374,10 +375,10 @@ def test_a_cluster_begins_without_the_vote_of_a_later_consul(
 
     async def run() -> None:
         first, second = (
-            ProconsulServer(server_config(name, bootstrap_expect=2), Metrics())
+            ProconsulServer(server_config(name, tmp_path / name, bootstrap_expect=2), Metrics())
             for name in ("s1", "s2")
         )
-        later = ProconsulServer(server_config("later"), Metrics())
+        later = ProconsulServer(server_config("later", tmp_path / "later"), Metrics())
         async with running(first, later, second):
             await until(lambda: len(first.raft.configuration()[0].servers) == 3)
             peer = first.raft.configuration()[0].servers[-1]
