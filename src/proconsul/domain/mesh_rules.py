@@ -5,9 +5,13 @@ They are kept apart from the folder `envoy`, so that explaining a call does not 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TypeAlias
 
-from proconsul.domain.catalog import CRITICAL, WARNING, CheckServiceNode
+from msgspec.structs import replace
+
+from proconsul.domain.catalog import CRITICAL, TERMINATING_GATEWAY, WARNING, CheckServiceNode
+from proconsul.domain.config_entries import kinds
 from proconsul.domain.discovery_chain.types import DiscoveryResolver, DiscoveryTarget
 from proconsul.domain.intention import ALLOW, Intention
 from proconsul.domain.intention_permissions import IntentionPermission
@@ -33,6 +37,31 @@ def health_of(node: CheckServiceNode, *, only_passing: bool = False) -> tuple[bo
     is_failing = CRITICAL in states or (only_passing and WARNING in states)
     # A weight of 0 asks for no traffic at all.
     return not is_failing and weight > 0, max(weight, 1)
+
+
+def is_terminating(node: CheckServiceNode) -> bool:
+    """Returns True for a terminating gateway, whose checks say nothing about the services behind it."""
+    return node.service.kind == TERMINATING_GATEWAY
+
+
+def without_ignored_checks(selected: Iterable[CheckServiceNode]) -> list[CheckServiceNode]:
+    """Removes the critical checks from the result of a prepared query. They are its `IgnoreCheckIDs`."""
+    return [
+        replace(node, checks=[check for check in node.checks or () if check.status != CRITICAL])
+        for node in selected
+    ]
+
+
+def gateway_mode_entries(service: str) -> tuple[tuple[str, str], ...]:
+    """Returns kind and name of the entries that may set the gateway mode for a service. The first wins."""
+    return (kinds.SERVICE_DEFAULTS, service), (kinds.PROXY_DEFAULTS, kinds.PROXY_CONFIG_GLOBAL)
+
+
+def gateway_mode_of(entry: kinds.ConfigEntry | None) -> str:
+    """Returns the mesh gateway mode that a config entry sets, or ""."""
+    if isinstance(entry, kinds.ServiceConfigEntry | kinds.ProxyConfigEntry):
+        return entry.mesh_gateway.mode
+    return ""
 
 
 def first_gateways(target: DiscoveryTarget, datacenter: str) -> str:

@@ -5,7 +5,8 @@ An ID is a URI in a certificate. It belongs to a service, to an agent (AutoEncry
 Agents accept a certificate of the mesh's CA as a server's if it has the name `server.<dc>.<domain>`. DNS
 names are therefore checked by their form, and stored in a single spelling, so that later comparisons see
 the same name. Within the agents' domain, a service gets its own names, and an ingress gateway those of the
-services that it exposes. An agent gets all names except those of servers.
+services that it exposes and the `Hosts` of its config entry. An agent gets all names
+except those of servers.
 """
 
 from __future__ import annotations
@@ -152,15 +153,20 @@ class LeafNameError(DomainError):
     """This service or agent may not have the name. The text says what to do."""
 
 
-def leaf_dns_name(name: str, domain: str, service: str = "") -> str:
+def leaf_dns_name(
+    name: str, domain: str, service: str = "", *, is_ingress_host: bool = False
+) -> str:
     """Returns `name` in lower case and without a final dot, for a `service`, or for an agent with "".
 
-    `domain` is the agents' domain in the same form. The first label may be a wildcard. Raises
+    `domain` is the agents' domain in the same form. The first label may be a wildcard. With
+    `is_ingress_host`, an operator has given the name to the service, so it need not be its own. Raises
     `LeafNameError`.
     """
     plain = name.lower().removesuffix(".")
     labels = plain.split(".")
-    hosts = labels[1:] if labels[0] == "*" and len(labels) > 2 else labels
+    hosts = (
+        labels[1:] if labels[0] == "*" and len(labels) > (1 if is_ingress_host else 2) else labels
+    )
     if len(plain) > NAME_CHARS_MAX or not all(map(_LABEL.fullmatch, hosts)):
         raise LeafNameError(f"CSR asks for {name!r}, which is not a DNS name: correct dns_san")
     if plain != domain and not plain.endswith(f".{domain}"):
@@ -171,7 +177,7 @@ def leaf_dns_name(name: str, domain: str, service: str = "") -> str:
             f'CSR asks for the DNS name "{name}": services and agents may not have names of servers,'
             " remove it from dns_san"
         )
-    if service and not _belongs_to(service.lower(), own):
+    if service and not is_ingress_host and not _belongs_to(service.lower(), own):
         raise LeafNameError(
             f'CSR of service "{service}" asks for the DNS name "{name}", which is not its own'
         )

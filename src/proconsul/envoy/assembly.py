@@ -158,10 +158,10 @@ class Assembly:
 
     def _include(self, name: str, make: Hashable, part: _Computation) -> None:
         if part.error is not None:
-            # Protobuf raises ValueError, too, for values that do not fit.
-            if not isinstance(part.error, ValueError):
-                raise part.error
-            self.leave_out(name, part.error)
+            # Protobuf raises ValueError, too, for values that do not fit. Other errors need their type.
+            self.leave_out(
+                name, part.error if isinstance(part.error, ValueError) else repr(part.error)
+            )
         self._parts[make, name] = part
         for resource in part.resources:
             self._by_type.setdefault(resource.type_url, {}).setdefault(resource.name, resource)

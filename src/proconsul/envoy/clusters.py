@@ -36,6 +36,8 @@ EJECTION_S_MAX = 30.0
 """A gateway that has come back is used again after this time at the latest."""
 ENDPOINTS_WAIT_S = 2.0
 """A new cluster starts without endpoints after this time, for example if their datacenter is down."""
+DURATION_S_MAX = 2**31 - 1
+"""This is 68 years. Envoy rejects a whole resource for Go's longest duration."""
 HTTP2_PROTOCOLS = frozenset({"http2", "grpc"})
 CONNECTIONS_MAX = 16_384
 BUFFER_BYTES_MAX = 256 * 1024
@@ -52,8 +54,8 @@ USER_TIMEOUT_MS = 10_000
 
 
 def duration(seconds: float) -> Duration:
-    """Returns a protobuf duration, rounded up to the millisecond."""
-    ms = math.ceil(round(seconds * 1000, 6))
+    """Returns a protobuf duration, rounded up to the millisecond, and at most `DURATION_S_MAX`."""
+    ms = math.ceil(round(min(seconds, DURATION_S_MAX) * 1000, 6))
     return Duration(seconds=ms // 1000, nanos=ms % 1000 * 1_000_000)
 
 

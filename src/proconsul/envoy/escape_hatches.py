@@ -92,6 +92,10 @@ def _parsed(name: str, text: str) -> Parsed:
         kind = message.DESCRIPTOR.full_name
         reason = str(error).partition("\n")[0]
         return Parsed(error=f"correct {name}, which is not a valid {kind}: {reason}")
+    if name == "envoy_cluster_json" and message.transport_socket_matches:
+        return Parsed(
+            error=f"remove transport_socket_matches from {name}, since they would replace mutual TLS"
+        )
     return Parsed(message.SerializeToString(deterministic=True))
 
 

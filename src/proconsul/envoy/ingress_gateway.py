@@ -90,8 +90,11 @@ def _add_hosts(assembly: Assembly, services: _Services) -> Steps[list[bytes]]:
     hosts: dict[str, list[bytes]] = {}
     taken: set[str] = set()
     for number, (link, chain) in enumerate(services):
-        # Envoy would reject all routes of the port for one domain that occurs twice.
-        if domains := sorted(_domains(link) - taken):
+        # Envoy would reject all routes of the port for one domain that is malformed or occurs twice.
+        malformed = {domain for domain in _domains(link) if not domain.isprintable()}
+        for domain in sorted(malformed):
+            assembly.leave_out(f"the host {domain!r}", "correct it in the ingress-gateway entry")
+        if domains := sorted(_domains(link) - malformed - taken):
             taken.update(domains)
             name = f"{link.service.name} (service {number} on port {link.port})"
             if host := (yield from assembly.share(name, name, virtual_host, chain, domains)):

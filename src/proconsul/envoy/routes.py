@@ -13,7 +13,7 @@ from proconsul.domain.config_entries.kinds import (
     ServiceRouteHTTPMatch,
 )
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, DiscoveryRoute
-from proconsul.envoy.clusters import duration
+from proconsul.envoy.clusters import HTTP2_PROTOCOLS, duration
 from proconsul.envoy.encoding import Pieces, encoded, spliced
 from proconsul.envoy.listeners import CONNECT_BACKOFF_S, attempts_of
 from proconsul.envoy.names import UNREACHED_HEADER, entry_cluster
@@ -24,7 +24,10 @@ def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Steps
     """Returns the encoded routes of requests for a service. Raises `TooLargeError`."""
     nodes, attempts, routes = chain.nodes or {}, attempts_of(chain), Pieces()
     for route in nodes[chain.start_node].routes or [DiscoveryRoute(next_node=chain.start_node)]:
-        routes.add((yield from _route(chain, route, attempts)))
+        message = yield from _route(chain, route, attempts)
+        if chain.protocol in HTTP2_PROTOCOLS and not message.route.HasField("timeout"):
+            routes.add(encoded(_for_grpc(message)))
+        routes.add(encoded(message))
         yield
     host = route_components_pb2.VirtualHost(name=chain.service_name, domains=domains)
     # An application that passes the header on would make its own callers repeat an executed request.
@@ -32,7 +35,7 @@ def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Steps
     return (yield from spliced(host, routes=routes.values))
 
 
-def _route(chain: CompiledDiscoveryChain, route: DiscoveryRoute, attempts: int) -> Steps[bytes]:
+def _route(chain: CompiledDiscoveryChain, route: DiscoveryRoute, attempts: int) -> Steps[Any]:
     definition, message = route.definition or ServiceRoute(), route_components_pb2.Route()
     wanted = (definition.match and definition.match.http) or ServiceRouteHTTPMatch()
     yield from _set_match(message.match, wanted)
@@ -47,7 +50,17 @@ def _route(chain: CompiledDiscoveryChain, route: DiscoveryRoute, attempts: int) 
             name=entry_cluster(chain, split.next_node), weight=weight
         )
         yield
-    return encoded(message)
+    return message
+
+
+def _for_grpc(route: Any) -> Any:
+    """Returns a copy for gRPC calls, which end at their own deadline instead of after Envoy's 15 s."""
+    copy = route_components_pb2.Route()
+    copy.CopyFrom(route)
+    copy.match.grpc.SetInParent()
+    copy.route.timeout.SetInParent()  # 0 is no limit
+    copy.route.max_stream_duration.grpc_timeout_header_max.SetInParent()
+    return copy
 
 
 def text_matcher(**patterns: str) -> dict[str, Any] | None:

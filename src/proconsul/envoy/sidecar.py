@@ -24,6 +24,7 @@ from proconsul.envoy.escape_hatches import parse_resource
 from proconsul.envoy.http import http_filter, routes_resource, single_route
 from proconsul.envoy.inbound import Inbound, add_inbound, caller_check, connection_guard
 from proconsul.envoy.listeners import Bind, inspecting_listener, new_listener, upstream_tcp_filter
+from proconsul.envoy.names import target_cluster
 from proconsul.envoy.rbac import Access
 from proconsul.envoy.resources import Resource, ResourceSet, large_resource
 from proconsul.envoy.routes import virtual_host
@@ -33,6 +34,7 @@ from proconsul.util.steps import Steps
 
 PUBLIC_LISTENER = "public_listener"
 LOCAL_APP = "local_app"
+_UPSTREAM_HATCHES = ("envoy_cluster_json", "envoy_listener_json")
 
 
 class SidecarSnapshot(Struct, frozen=True):
@@ -63,7 +65,7 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Steps[Re
         yield from assembly.add(PUBLIC_LISTENER, _custom_public_listener, inbound, config)
     elif chains := (yield from add_inbound(assembly, inbound)):
         yield from assembly.add(PUBLIC_LISTENER, _public_listener, snapshot.public, chains)
-    for bind, upstream in snapshot.upstreams:
+    for bind, upstream in _usable_upstreams(snapshot, assembly):
         key = (service, bind.name)
         yield from assembly.share_group(bind.listener, key, add_clusters, service, upstream)
         hatches = upstream.config if upstream.config and upstream.is_plain else None
@@ -72,6 +74,41 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Steps[Re
         hosts = (snapshot.public.host, snapshot.application.host, snapshot.agent_address)
         yield from assembly.add(f"exposed port {path.listener_port}", _exposed, path, *hosts)
     return assembly.finish()
+
+
+def _usable_upstreams(snapshot: SidecarSnapshot, assembly: Assembly) -> list[tuple[Bind, Upstream]]:
+    """Leaves out upstreams whose `envoy_cluster_json` is invalid, or is named like another's cluster.
+
+    Envoy has one cluster for a name, so the calls for one service would reach the other.
+    """
+    usable, owners = [], dict[str, str]()
+    for bind, upstream in snapshot.upstreams:
+        settings = Settings(upstream.config)
+        hatches = [name for name in _UPSTREAM_HATCHES if settings.text(name)]
+        if hatches and not upstream.is_plain:
+            reason = "config entries route this upstream, so remove either them or the setting"
+            assembly.leave_out(f"{hatches[0]} of {bind.listener}", reason)
+        elif "envoy_cluster_json" in hatches:
+            owners = owners or _cluster_owners(snapshot)
+            (target,) = upstream.targets.values()
+            try:
+                name = parse_resource(settings, "envoy_cluster_json").name
+                if owners.setdefault(name, target.identity) != target.identity:
+                    raise ValueError(f"{name} leads elsewhere, so rename it in envoy_cluster_json")
+            except ValueError as error:
+                assembly.leave_out(bind.listener, error)
+                continue
+        usable.append((bind, upstream))
+    return usable
+
+
+def _cluster_owners(snapshot: SidecarSnapshot) -> dict[str, str]:
+    """Returns the identity behind each generated cluster, by the cluster's name."""
+    return {LOCAL_APP: LOCAL_APP} | {
+        target_cluster(upstream.chain, key): target.identity
+        for _, upstream in snapshot.upstreams
+        for key, target in upstream.targets.items()
+    }
 
 
 def _application(endpoint: Endpoint, protocol: str, config: Mapping[str, Any] | None) -> Part:

@@ -49,6 +49,9 @@ class Target(Struct, frozen=True):
     endpoints: tuple[Endpoint, ...] | None
     """None while the datacenter has not answered. Envoy then keeps the endpoints that it has."""
     is_routed_by_sni: bool = False
+    last_resort: Target | None = None
+    """It replaces this target if no target is healthy. The checks of external services often have nobody
+    who runs them, so their terminating gateways are then still tried, as in Consul."""
 
     @property
     def is_healthy(self) -> bool:
@@ -116,6 +119,8 @@ def _stages(upstream: Upstream, resolver: DiscoveryResolver) -> list[list[Target
     Targets are priorities of one cluster, unless each needs its own server name.
     """
     targets = [upstream.targets[key] for key in failover_order(resolver)]
+    if not any(target.is_healthy for target in targets):
+        targets = [target.last_resort or target for target in targets]
     if not any(target.is_routed_by_sni for target in targets):
         return [targets]
     return [[target] for target in targets]
@@ -172,8 +177,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[Target]) -> Part:
     alpn = (source_hint(wanted.source), *clusters.alpn_of(wanted.protocol))
     if wanted.is_plain and settings.text("envoy_cluster_json"):
         cluster = parse_resource(settings, "envoy_cluster_json")
-        # The operator's own addresses may lead to any service.
-        socket = yield from tls.calling(wanted.source, wanted.sni, (), alpn)
+        socket = yield from tls.calling(wanted.source, wanted.sni, wanted.identities, alpn)
         cluster.transport_socket.ParseFromString(socket)
         yield Resource.of(cluster.name, cluster)
         if cluster.type == cluster_pb2.Cluster.EDS:

@@ -15,7 +15,7 @@ from proconsul.domain.config_entries.kinds import WILDCARD
 from proconsul.domain.discovery_chain.compile import compile_chain
 from proconsul.domain.discovery_chain.types import ChainEntries, CompileRequest, DiscoveryTarget
 from proconsul.domain.gateways import services_behind
-from proconsul.domain.mesh_rules import failover_order
+from proconsul.domain.mesh_rules import failover_order, gateway_mode_entries, gateway_mode_of
 from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
 from proconsul.domain.query_template import CompiledTemplate, compile_template
 from proconsul.util.errors import ProconsulError
@@ -123,7 +123,9 @@ class Routes:
         route = Route(origin.name, wanted, callers, [])
         try:
             return (
-                yield from self._by_query(route) if wanted.is_query else _by_chain(origin, route)
+                yield from self._by_query(origin, route)
+                if wanted.is_query
+                else _by_chain(origin, route)
             )
         except ProconsulError as error:
             if len(self.gaps) < GAPS_MAX:
@@ -132,12 +134,15 @@ class Routes:
                 self.gaps.append(Gap(origin.name, "incomplete", reason, remedy))
             return route
 
-    def _by_query(self, route: Route) -> Steps[Route]:
+    def _by_query(self, origin: Datacenter, route: Route) -> Steps[Route]:
         home = self._datacenters.get(route.wanted.datacenter)
         query = (yield from self._resolved(home, route.wanted.name)) if home else None
         if home is None or query is None:
             raise ProconsulError(f"no such prepared query was seen in {route.wanted.datacenter}")
-        mode = catalog.MeshGatewayConfig(route.wanted.gateway_mode)
+        entries = (origin.entry(*key) for key in gateway_mode_entries(query.service.service))
+        modes = (route.wanted.gateway_mode, *map(gateway_mode_of, entries))
+        # Lookups by DNS or HTTP have no callers, and never use gateways.
+        mode = catalog.MeshGatewayConfig(next(filter(None, modes), "") if route.callers else "")
         targets = [
             DiscoveryTarget(service=query.service.service, datacenter=name, mesh_gateway=mode)
             for name in (home.name, *query.service.failover.among(home.nearest))

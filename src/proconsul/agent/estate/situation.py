@@ -11,7 +11,7 @@ from proconsul.domain import catalog
 from proconsul.domain.base import GoStruct
 from proconsul.domain.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.filters.filter import filter_in_steps
-from proconsul.domain.mesh_rules import first_gateways, health_of
+from proconsul.domain.mesh_rules import first_gateways, health_of, is_terminating
 from proconsul.domain.row_bytes import checks_cost
 from proconsul.server.queries.selection import selector_for
 from proconsul.state.catalog_results import tags_cost
@@ -130,15 +130,22 @@ class Situation:
         connect = query is None or query.connect or bool(route.callers)
         rows = datacenter.instances(target.service, connect=connect)
         rows = yield from chosen(rows, lambda row: not self.loss.takes(name, row))
+        is_terminated = connect and any(map(is_terminating, rows))
+        behind = datacenter.instances(target.service, connect=False) if is_terminated else []
+        behind = [row for row in behind if not self.loss.takes(name, row)]
         if query is not None:
             selector = yield from selector_for(query)
-            return len((yield from chosen_by_cost(rows, selector.selects, _selecting_cost)))
+            rows = yield from chosen_by_cost(rows, selector.selects, _selecting_cost)
+            return len(selector.without_dead_ends(rows, behind) if is_terminated else rows)
         try:
             subset = yield from filter_in_steps(target.subset.filter, catalog.CheckServiceNode)
             rows = yield from subset.rows_in_steps(rows)
+            behind = yield from subset.rows_in_steps(behind)
         except ProconsulError:  # Consul stores subsets without checking their filters
             return None
         strict = target.subset.only_passing
+        if is_terminated and not any(health_of(row, only_passing=strict)[0] for row in behind):
+            rows = [row for row in rows if not is_terminating(row)]
         healthy = yield from chosen_by_cost(
             rows, lambda row: health_of(row, only_passing=strict)[0], checks_cost
         )

@@ -45,6 +45,8 @@ RATE_LIMITED = "Rate limit reached, try again later"
 NO_CA = "cluster has no CA bootstrapped yet"
 ENTRIES_MAX = 8192
 WAIT_S_DEFAULT, WAIT_S_MAX = 300.0, 600.0
+CLOCK_CHECK_S = 2.0
+"""The wall clock is compared with the loop's clock this often. A difference of as much counts as a jump."""
 IDLE_S = 600.0
 """Leaves that nobody asked for during this time are forgotten."""
 
@@ -67,6 +69,7 @@ class _Entry(Struct):
     """The key id of the CA that signed it."""
     authorities: frozenset[str] = frozenset()
     """The key ids of all CAs in its chain: if one of them is a trusted root's, it verifies."""
+    begins_at: float = 0.0
     expires_at: float = 0.0
     renew_at: float = 0.0
     forced_at: float = math.inf
@@ -103,6 +106,7 @@ class LeafManager:
         self._roots_request = DCSpecificRequest(datacenter=datacenter)
         self._roots_changed = Signal()
         self._following: asyncio.Task[None] | None = None
+        self._watching_clock: asyncio.Task[None] | None = None
         self._entries: dict[LeafRequest, _Entry] = {}
         self._signing = FairSlots(1)
         """Keys and certificates are handled one at a time, because busy threads slow down the loop."""
@@ -166,6 +170,8 @@ class LeafManager:
             entry.keeping = self._scope.supervise("connect-leaf", partial(self._keep, entry))
             if self._following is None or self._following.done():
                 self._following = self._scope.supervise("connect-roots", self._follow_roots)
+            if self._watching_clock is None or self._watching_clock.done():
+                self._watching_clock = self._scope.supervise("connect-clock", self._follow_clock)
         entry.used_at = now
         return entry
 
@@ -204,6 +210,20 @@ class LeafManager:
                 if roots.index != index:
                     index = roots.index
                     self._roots_changed.fire()
+
+    async def _follow_clock(self) -> None:
+        """Reschedules renewals when the wall clock jumps, as after a suspend. Timers do not notice that."""
+        clock = asyncio.get_running_loop().time
+        offset = self._wall() - clock()
+        while self._entries:
+            await asyncio.sleep(CLOCK_CHECK_S)
+            now = self._wall()
+            if abs(now - clock() - offset) > CLOCK_CHECK_S:
+                offset = now - clock()
+                for entry in self._entries.values():
+                    if now < entry.begins_at:
+                        entry.renew_at = now
+                self._roots_changed.fire()
 
     # -- making ----------------------------------------------------------------------------
 
@@ -250,7 +270,9 @@ class LeafManager:
         ends = decode_time(bytes_of(cert.raw_valid_before)) / 1e9
         part = self._rng.uniform(RENEW_FROM, RENEW_TO)
         entry.cert, entry.signer, entry.authorities = cert, signer, authorities
-        entry.expires_at, entry.renew_at = ends, begins + part * (ends - begins)
+        entry.begins_at, entry.expires_at = begins, ends
+        # If only our clock has jumped, every new leaf looks old. The CA must not be asked without a pause.
+        entry.renew_at = max(begins + part * (ends - begins), self._wall() + RETRY_S_MIN)
         entry.forced_at, entry.rotation_at = math.inf, 0.0
         entry.refusals, entry.failures = 0, 0
         entry.fetched_at = asyncio.get_running_loop().time()

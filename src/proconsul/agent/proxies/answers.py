@@ -1,16 +1,29 @@
-"""The answers from which the configuration of one proxy is computed."""
+"""The answers from which the configuration of one proxy is computed.
+
+The first configuration waits for all queries, because Envoy may have everything from before a restart of the
+agent, and would take less for a removal. After that, a query delays only the `Section` that needs it.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import TypeVar, TypeVarTuple
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, TypeVar, TypeVarTuple
 
 from proconsul.agent.proxies.queries import Key, Queries, Query
 from proconsul.util.steps import Steps
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
+
+
+@dataclass(slots=True)
+class Section:
+    """A piece of a snapshot without which the rest works, such as one upstream."""
+
+    value: Any = None
 
 
 class Answers:
@@ -26,8 +39,11 @@ class Answers:
         self._asked: set[Key] = set()
         """The part of `_listening` that the present run has asked for."""
         self._is_complete = False
-        self._served_token: str | None = None
-        """The token of the last run that had a result."""
+        self._sections: dict[str, Any] = {}
+        self._served: dict[str, Any] | None = None
+        """The sections of the last run that had a result; None before the first."""
+        self.problems: list[str] = []
+        """What the last run has left out, and why."""
         self.is_token_unknown = False
         """True if a query of the last run failed because its token does not exist."""
         self.changed = asyncio.Event()
@@ -35,11 +51,12 @@ class Answers:
     def compute(self, token: str, computation: Steps[T]) -> Steps[T | None]:
         """Runs a computation that uses `get`. Returns None if it missed an answer that is still to come."""
         self._token, self._asked, self._is_complete = token, set(), True
-        self.is_token_unknown = False
+        self.is_token_unknown, self._sections, self.problems = False, {}, []
         result = yield from computation
         if not self._is_complete:
             return None
-        self._served_token = None if result is None else token
+        if result is not None:
+            self._served = self._sections
         for key in self._listening.keys() - self._asked:
             self._queries.leave(key, self.changed)
             del self._listening[key]
@@ -59,17 +76,44 @@ class Answers:
         value: T | None = query.value
         return value
 
-    def get_addition(
-        self, question: Callable[[Query, *Arguments], Awaitable[T]], *arguments: *Arguments
-    ) -> T | None:
-        """Does the same as `get`, but a proxy that is already served does not wait for a first answer.
+    @contextmanager
+    def section(self, name: str) -> Iterator[Section]:
+        """Isolates a block that sets the section's value. `name` must be unique in the proxy.
 
-        Its first configuration does wait, because Envoy may have the answer from before a restart.
+        While a query of the block is pending, the section has its previous value, or None if it is new. If
+        the block raises ValueError, the value is None.
         """
-        was_complete, value = self._is_complete, self.get(question, *arguments)
-        if self._served_token == self._token:
-            self._is_complete = was_complete
+        section, was_complete, self._is_complete = Section(), self._is_complete, True
+        try:
+            yield section
+        except ValueError as error:
+            section.value = None
+            self.leave_out(name, error)
+        if not self._is_complete and self._served is not None:
+            section.value, self._is_complete = self._served.get(name), True
+        self._sections[name] = section.value
+        self._is_complete &= was_complete
+
+    def get_section(
+        self,
+        name: str,
+        question: Callable[[Query, *Arguments], Awaitable[T]],
+        *arguments: *Arguments,
+    ) -> T | None:
+        """Returns the value of a section that consists of a single query."""
+        with self.section(name) as section:
+            section.value = self.get(question, *arguments)
+        value: T | None = section.value
         return value
+
+    @property
+    def is_waiting(self) -> bool:
+        """True if a query of the current section has neither a result nor a lasting error yet."""
+        return not self._is_complete
+
+    def leave_out(self, name: str, reason: object) -> None:
+        """Notes for the log why something is missing."""
+        self.problems.append(f"{name} is left out: {reason}")
 
     def close(self) -> None:
         """Ends all queries that no other proxy needs."""

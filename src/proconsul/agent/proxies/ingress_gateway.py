@@ -10,8 +10,10 @@ from proconsul.agent.proxies.surroundings import Surroundings
 from proconsul.agent.proxies.upstreams import Upstreams
 from proconsul.domain.catalog import INGRESS_GATEWAY, NodeService, Upstream
 from proconsul.domain.gateways import GatewayService
+from proconsul.domain.spiffe import NAMES_MAX, LeafNameError, leaf_dns_name
 from proconsul.envoy.ingress_gateway import IngressGatewaySnapshot
 from proconsul.envoy.registrations import binds_of
+from proconsul.envoy.tls import Leaf
 from proconsul.util.steps import Steps
 
 
@@ -24,10 +26,15 @@ def ingress_gateway_snapshot(
     links = answers.get(questions.linked_services, gateway.service, INGRESS_GATEWAY)
     if trust is None or has_tls is None or links is None:
         return None
-    leaf = answers.get(questions.leaf, gateway.service, _dns_names(agent, links) if has_tls else ())
-    collector, upstreams, served = Upstreams(answers, agent.datacenter, trust.domain), {}, []
+    leaf = _leaf(gateway.service, agent, links if has_tls else None, answers)
+    collector = Upstreams(answers, agent.datacenter, trust.domain, shares_routes=True)
+    upstreams, served = {}, []
     for link in links:
-        upstream = yield from collector.collect(Upstream(destination_name=link.service.name))
+        with answers.section(f"the service {link.service.name}") as section:
+            section.value = yield from collector.collect(
+                Upstream(destination_name=link.service.name)
+            )
+        upstream = section.value
         # `*` stands for the services that speak the listener's protocol.
         if upstream and (not link.from_wildcard or upstream.chain.protocol == link.protocol):
             upstreams[link.service.name] = upstream
@@ -39,9 +46,40 @@ def ingress_gateway_snapshot(
     return IngressGatewaySnapshot(trust, leaf, addresses, has_tls, tuple(served), upstreams)
 
 
-def _dns_names(agent: Surroundings, links: Iterable[GatewayService]) -> tuple[str, ...]:
-    """Returns the names under which clients reach the gateway."""
-    names = {host.partition(":")[0] for link in links for host in link.hosts or ()}
-    for domain in agent.domains:
-        names |= {f"*.ingress.{domain}", f"*.ingress.{agent.datacenter}.{domain}"}
-    return tuple(sorted(names))
+def _leaf(
+    gateway: str, agent: Surroundings, links: Iterable[GatewayService] | None, answers: Answers
+) -> Leaf | None:
+    """Returns the certificate for the hosts of `links`, which are None if the listeners have no TLS.
+
+    If the CA refuses it, the gateway gets one with only the usual names, so that these still work.
+    """
+    zones = [zone for domain in agent.domains for zone in (domain, f"{agent.datacenter}.{domain}")]
+    usual = [] if links is None else sorted(f"*.ingress.{zone}" for zone in zones)
+    hosts = sorted({host.partition(":")[0] for link in links or () for host in link.hosts or ()})
+    with answers.section(f"the certificate of {gateway}") as section:
+        for wanted in ([*usual, *hosts], usual):
+            names = _certifiable(wanted, gateway, agent.domains[0], answers)
+            section.value = answers.get(questions.leaf, gateway, names)
+            if section.value is not None or answers.is_waiting:
+                break
+    leaf: Leaf | None = section.value
+    return leaf
+
+
+def _certifiable(hosts: list[str], gateway: str, domain: str, answers: Answers) -> tuple[str, ...]:
+    """Returns the names that the CA signs. For a single other one, it would refuse the certificate."""
+    names = []
+    for host in hosts:
+        try:
+            names.append(leaf_dns_name(host, domain.lower(), gateway, is_ingress_host=True))
+        except LeafNameError:
+            answers.leave_out(
+                f"the name {host!r} in the certificate",
+                "it is malformed or could name a server, so correct Hosts in the ingress-gateway entry",
+            )
+    if len(names) > NAMES_MAX:
+        answers.leave_out(
+            f"each name from {names[NAMES_MAX]!r} on",
+            f"a certificate has at most {NAMES_MAX} names, so use wildcards in Hosts",
+        )
+    return tuple(names[:NAMES_MAX])

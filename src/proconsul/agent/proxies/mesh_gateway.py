@@ -26,6 +26,8 @@ from proconsul.envoy.registrations import binds_of, endpoints_of, exposes_server
 from proconsul.envoy.settings import Settings
 from proconsul.util.steps import Steps, ordered
 
+_ALL = ServiceResolverSubset()
+
 
 def mesh_gateway_snapshot(
     gateway: NodeService, agent: Surroundings, answers: Answers
@@ -33,7 +35,7 @@ def mesh_gateway_snapshot(
     """Returns None while an answer is missing. Equal answers give equal snapshots, in any order."""
     trust, servers = answers.get(questions.trust), answers.get(questions.servers)
     datacenters = answers.get(questions.remote_datacenters)
-    services = yield from _local_services(answers)
+    services = yield from _local_services(answers, agent.datacenter)
     if trust is None or servers is None or datacenters is None:
         return None
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms")
@@ -51,20 +53,29 @@ def mesh_gateway_snapshot(
     )
 
 
-def _local_services(answers: Answers) -> Steps[list[LocalService]]:
+def _local_services(answers: Answers, datacenter: str) -> Steps[list[LocalService]]:
     resolvers, services = answers.get(questions.resolvers) or {}, []
     by_service = yield from _groups_by_service(answers)
     for name in (yield from ordered(list(by_service))):
         groups, resolver = by_service[name], resolvers.get(name, NO_RESOLVER)
         timeout_s = resolver.connect_timeout_ns / 1e9
-        endpoints = groups[0].endpoints
-        if len(groups) > 1:
-            endpoints = yield from _subset(groups, ServiceResolverSubset())
-        services.append(LocalService(name, endpoints, "", timeout_s))
-        for label, subset in sorted((resolver.subsets or {}).items()):
-            services.append(
-                LocalService(name, (yield from _subset(groups, subset)), label, timeout_s)
-            )
+        for label, subset in [("", _ALL), *sorted((resolver.subsets or {}).items())]:
+            if len(groups) == 1 and not label:
+                endpoints = groups[0].endpoints
+            else:
+                endpoints = yield from _subset([group for group in groups if group.target], subset)
+                gateways = yield from _subset(
+                    [group for group in groups if not group.target], subset
+                )
+                # As in sidecars, terminating gateways before a failing service are the last resort.
+                if gateways and any(endpoint.healthy for endpoint in endpoints):
+                    section = f"the subset {label!r} of {name}"
+                    behind = answers.get_section(
+                        section, questions.instances, name, datacenter, subset, False
+                    )
+                    gateways = gateways if behind is None or behind.is_healthy else ()
+                endpoints += gateways
+            services.append(LocalService(name, endpoints, label, timeout_s))
         yield
     return services
 
@@ -77,7 +88,10 @@ def _groups_by_service(answers: Answers) -> Steps[dict[str, list[Group]]]:
             if group.target:
                 found.setdefault(group.target, []).append(group)
             elif name and group.rows[0].service.kind == TERMINATING_GATEWAY:
-                for link in answers.get(questions.linked_services, name, TERMINATING_GATEWAY) or ():
+                links = answers.get_section(
+                    f"the gateway {name}", questions.linked_services, name, TERMINATING_GATEWAY
+                )
+                for link in links or ():
                     found.setdefault(link.service.name.lower(), []).append(group)
         yield
     return found

@@ -10,23 +10,32 @@ import logging
 
 from msgspec.structs import replace
 
-from proconsul.domain.config_entries.kinds import ServiceRouteHTTPMatch
+from proconsul.domain.config_entries.kinds import ServiceRoute, ServiceRouteHTTPMatch
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
-from proconsul.domain.regexps.regexps import RegexpError, regexp_in_steps
+from proconsul.domain.regexps.regexps import PROGRAM_MAX, RegexpError, regexp_in_steps
 from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.proxycfg")
 
+RE2_PROGRAM_MAX = 400_000
+"""So many instructions fit into the memory that Envoy's RE2 has for an expression."""
+PARAMETER_BYTES_MAX = 1024
+"""Envoy's limit for the name of a query parameter."""
 
-def usable_chain(chain: CompiledDiscoveryChain) -> Steps[CompiledDiscoveryChain]:
-    """Returns the chain without routes that have a wrong condition."""
+
+def usable_chain(
+    chain: CompiledDiscoveryChain, *, shares_routes: bool = False
+) -> Steps[CompiledDiscoveryChain]:
+    """Returns the chain without routes that Envoy would reject.
+
+    With `shares_routes`, a rejection would hit other services, so routes that we cannot check go, too.
+    """
     nodes, usable = chain.nodes or {}, []
     router = nodes[chain.start_node]
     if not router.routes:
         return chain
     for route in router.routes:
-        match = route.definition and route.definition.match and route.definition.match.http
-        if match and (problem := (yield from _problem(match))):
+        if route.definition and (problem := (yield from _problem(route.definition, shares_routes))):
             name = chain.service_name
             log.error("a route is left out, so correct the service-router of %s: %s", name, problem)
         else:
@@ -34,10 +43,16 @@ def usable_chain(chain: CompiledDiscoveryChain) -> Steps[CompiledDiscoveryChain]
     return replace(chain, nodes={**nodes, chain.start_node: replace(router, routes=usable)})
 
 
-def _problem(match: ServiceRouteHTTPMatch) -> Steps[str]:
-    """Returns what is wrong with a condition, or ""."""
+def _problem(route: ServiceRoute, shares_routes: bool) -> Steps[str]:
+    """Returns what is wrong with a route, or ""."""
+    match = (route.match and route.match.http) or ServiceRouteHTTPMatch()
+    if route.destination and not route.destination.prefix_rewrite.isprintable():
+        return f"PrefixRewrite {route.destination.prefix_rewrite!r} is not a path"
     expressions = [match.path_regex, "|".join(match.methods or ())]
-    expressions += [parameter.regex for parameter in match.query_param or ()]
+    for parameter in match.query_param or ():
+        if len(parameter.name.encode(errors="replace")) > PARAMETER_BYTES_MAX:
+            return f"the name of a QueryParam has more than {PARAMETER_BYTES_MAX} bytes"
+        expressions.append(parameter.regex)
     for header in match.header or ():
         if not header.name.isprintable():
             return f"{header.name!r} is not the name of a header"
@@ -46,9 +61,17 @@ def _problem(match: ServiceRouteHTTPMatch) -> Steps[str]:
         yield
         try:
             if expression:
-                yield from regexp_in_steps(expression)
+                yield from regexp_in_steps(expression, _program_max(expression))
         except RegexpError as error:
             # Envoy takes larger expressions than we do, and knows the classes of Unicode's scripts.
-            if "too large" not in str(error) and "`\\p{" not in str(error).lower():
+            may_be_valid = "too large" in str(error) or "`\\p{" in str(error).lower()
+            if shares_routes or not may_be_valid:
                 return str(error)
     return ""
+
+
+def _program_max(expression: str) -> int:
+    """Returns a size that Envoy accepts. A class is one instruction here, but RE2 spells out its UTF-8."""
+    wide = len(expression) - len(expression.encode("ascii", "ignore")) + expression.count("\\x{")
+    class_size = 100 + 10 * wide + 2000 * expression.lower().count("\\p")
+    return min(PROGRAM_MAX, RE2_PROGRAM_MAX // class_size)

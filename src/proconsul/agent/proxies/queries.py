@@ -15,13 +15,13 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from proconsul.agent.mesh.leaf import LeafManager
-from proconsul.domain.discovery_chain.graph import is_chain_error
-from proconsul.domain.errors import ACL_NOT_FOUND, is_permission_denied
+from proconsul.agent.mesh.leaf import NO_CA, RATE_LIMITED, LeafManager
+from proconsul.domain import errors
 from proconsul.drivers.pace import TaskPace
 from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.turns import Turns
+from proconsul.drivers.turns import BUSY, Turns
 from proconsul.rpc.caller import RpcCaller
+from proconsul.rpc.errors import TransportError
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.proxycfg")
@@ -32,8 +32,23 @@ FAILURES_MAX = 3
 """A warning is logged after this many failures in a row."""
 PATIENCE_S = 1.0
 """How long a proxy waits for a first answer that it can do without."""
-_REFUSED_BY_CA = ("CSR ", "SPIFFE ID ")
-"""Servers have one of these texts in the error if they will never sign a request."""
+REFUSALS_MAX = 6
+"""Proxies go on without a query that has failed this often in a row (3 s) although the servers work."""
+_OUTAGES = (
+    errors.NO_LEADER,
+    errors.NO_SERVERS,
+    errors.OUTCOME_UNKNOWN,
+    errors.RPC_RATE_EXCEEDED,
+    errors.RETRY_ELSEWHERE,
+    errors.RETRY_LATER,
+    errors.ACL_NOT_FOUND,
+    BUSY,
+    NO_CA,
+    RATE_LIMITED,
+    "internal error: CA ",  # the leader has not set up its CA yet
+    "not initialized",
+)
+"""These errors say nothing about the query itself, since all others of its kind get them, too."""
 
 
 class Key(Struct, frozen=True, cache_hash=True):
@@ -90,7 +105,8 @@ class Query:
     def __init__(self, queries: Queries, token: str) -> None:
         self.datacenter, self.leaves, self.token = queries.datacenter, queries.leaves, token
         self.compute = queries.turns.run
-        self._caller, self._is_remote = queries.caller, False
+        self._caller, self._tests_token = queries.caller, True
+        self._failures = self._refusals = 0
         self.listeners: set[asyncio.Event] = set()
         self.value: Any = None
         """The newest answer; None before the first."""
@@ -103,17 +119,19 @@ class Query:
 
     async def run(self, key: Key) -> None:
         """Asks until it is cancelled."""
-        failures, delay_s, self.index = 0, RETRY_S_MIN, 0
+        delay_s, self.index = RETRY_S_MIN, 0
         while True:
             try:
                 value = await key.question(self, *key.arguments)
-            except (ProconsulError, TimeoutError) as error:
-                failures, self.index = failures + 1, 0
-                self._failed(key, error, failures)
+            except Exception as error:
+                self._failed(key, error)
+                if not isinstance(error, ProconsulError | TimeoutError):
+                    raise  # the supervisor logs it, and starts the query again
                 await asyncio.sleep(delay_s)
                 delay_s = min(delay_s * 2, RETRY_S_MAX)
                 continue
-            failures, delay_s, self.is_token_unknown = 0, RETRY_S_MIN, False
+            self._failures = self._refusals = 0
+            delay_s, self.is_token_unknown = RETRY_S_MIN, False
             if value != self.value:
                 self.value = value
                 self._announce()
@@ -121,7 +139,8 @@ class Query:
     async def call(self, method: str, request: Any) -> Any:
         """Returns the answer to a read with the proxy's token. Raises the errors of the call."""
         datacenter = request.datacenter or self.datacenter
-        self._is_remote = datacenter != self.datacenter
+        # Other datacenters never know a local token, and a prepared query may have a token of its own.
+        self._tests_token = datacenter == self.datacenter and method != "PreparedQuery.Execute"
         return await self._caller.call(
             method, replace(request, datacenter=datacenter, token=self.token)
         )
@@ -144,22 +163,22 @@ class Query:
         if not self.is_settled:
             asyncio.get_running_loop().call_later(PATIENCE_S, self._settle)
 
-    def _failed(self, key: Key, error: Exception, failures: int) -> None:
-        is_denied = is_permission_denied(error)
+    def _failed(self, key: Key, error: Exception) -> None:
+        self._failures, self.index = self._failures + 1, 0
+        self._refusals = 0 if _is_outage(error) else self._refusals + 1
+        is_denied = errors.is_permission_denied(error)
         log.log(
-            logging.WARNING if failures == FAILURES_MAX else logging.DEBUG,
+            logging.WARNING if self._failures == FAILURES_MAX else logging.DEBUG,
             "a query for proxies fails, and is repeated: query=%s about=%s error=%s%s",
             key.question.__name__,
             ",".join(argument for argument in key.arguments if isinstance(argument, str)),
             error,
             " (register the proxy with a token that allows this)" if is_denied else "",
         )
-        # These errors last until somebody acts, and waiting for that would keep new intentions from Envoy.
-        is_unsignable = any(text in str(error) for text in _REFUSED_BY_CA)
-        if (is_denied or is_unsignable or is_chain_error(error)) and failures >= FAILURES_MAX:
+        # A refusal lasts until somebody acts, and waiting for that would keep new intentions from Envoy.
+        if self._refusals >= (FAILURES_MAX if is_denied else REFUSALS_MAX):
             self._settle()
-        # Other datacenters never know a local token.
-        self.is_token_unknown = ACL_NOT_FOUND in str(error) and not self._is_remote
+        self.is_token_unknown = errors.ACL_NOT_FOUND in str(error) and self._tests_token
         if self.is_token_unknown:
             self._wake()
 
@@ -174,3 +193,9 @@ class Query:
     def _wake(self) -> None:
         for changed in self.listeners:
             changed.set()
+
+
+def _is_outage(error: Exception) -> bool:
+    return isinstance(error, TransportError | TimeoutError) or any(
+        message in str(error) for message in _OUTAGES
+    )

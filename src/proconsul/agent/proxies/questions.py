@@ -21,6 +21,7 @@ from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.errors import QUERY_NOT_FOUND
 from proconsul.domain.gateways import GatewayService
 from proconsul.domain.intention import MATCH_DESTINATION
+from proconsul.domain.mesh_rules import gateway_mode_of, is_terminating, without_ignored_checks
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
 from proconsul.domain.prepared_query import PreparedQueryExecuteRequest
 from proconsul.envoy.endpoints import Endpoint
@@ -42,7 +43,13 @@ class Instances(Struct, frozen=True):
     service: str
     datacenter: str
     endpoints: tuple[Endpoint, ...] = ()
-    has_terminating_gateway: bool = False
+    terminating: frozenset[Endpoint] = frozenset()
+    """The `endpoints` that are terminating gateways."""
+
+    @property
+    def is_healthy(self) -> bool:
+        """True if an instance gets calls."""
+        return any(endpoint.healthy for endpoint in self.endpoints)
 
 
 async def trust(query: Query) -> Trust | None:
@@ -80,11 +87,17 @@ async def protocol(query: Query, service: str) -> str:
 
 
 async def chain(
-    query: Query, service: str, overrides: mesh_requests.DiscoveryChainRequest
+    query: Query, service: str, overrides: mesh_requests.DiscoveryChainRequest, shares_routes: bool
 ) -> CompiledDiscoveryChain:
     """Returns the discovery chain of a service."""
     answer = await query.next("DiscoveryChain.Get", replace(overrides, name=service))
-    return await query.compute(usable_chain(answer.chain))
+    return await query.compute(usable_chain(answer.chain, shares_routes=shares_routes))
+
+
+async def gateway_mode(query: Query, kind: str, name: str) -> str:
+    """Returns the mesh gateway mode of a `service-defaults` or `proxy-defaults` entry, or ""."""
+    request = mesh_requests.ConfigEntryQuery(kind=kind, name=name)
+    return gateway_mode_of((await query.next("ConfigEntry.Get", request)).entry)
 
 
 async def resolvers(query: Query) -> dict[str, kinds.ServiceResolverConfigEntry]:
@@ -146,7 +159,8 @@ async def prepared_query(query: Query, name: str, datacenter: str) -> Instances:
         if QUERY_NOT_FOUND in str(error):
             return Instances(name, datacenter)
         raise
-    return await _instances(query, answer.service, answer.datacenter, answer.nodes or ())
+    nodes = without_ignored_checks(answer.nodes or ())
+    return await _instances(query, answer.service, answer.datacenter, nodes)
 
 
 async def _instances(
@@ -157,9 +171,14 @@ async def _instances(
     *,
     only_passing: bool = False,
 ) -> Instances:
-    endpoints = endpoints_of(nodes, wan=datacenter != query.datacenter, only_passing=only_passing)
-    is_terminated = any(node.service.kind == catalog.TERMINATING_GATEWAY for node in nodes)
-    return Instances(service, datacenter, await query.compute(endpoints), is_terminated)
+    wan = datacenter != query.datacenter
+    endpoints = await query.compute(endpoints_of(nodes, wan=wan, only_passing=only_passing))
+    terminating = frozenset(
+        endpoint_of(node, wan=wan, only_passing=only_passing)
+        for node in nodes
+        if is_terminating(node)
+    )
+    return Instances(service, datacenter, endpoints, terminating)
 
 
 async def mesh_gateways(query: Query, datacenter: str) -> tuple[Endpoint, ...]:

@@ -27,15 +27,16 @@ def sidecar_snapshot(
     service = proxy.destination_service_name
     if (trust := answers.get(questions.trust)) is None:
         return None
-    leaf = answers.get(questions.leaf, service, ())
+    leaf = answers.get_section(f"the certificate of {service}", questions.leaf, service, ())
     access = answers.get(questions.access, service, agent.default_allows)
     protocol = settings.text("protocol").lower() or answers.get(questions.protocol, service)
     collector, upstreams = Upstreams(answers, agent.datacenter, trust.domain), []
     for wanted in proxy.upstreams or ():
-        if (
-            upstream := (yield from collector.collect(wanted, proxy.mesh_gateway.mode))
-        ) is not None:
-            upstreams.append((_bind_of(wanted), upstream))
+        bind = _bind_of(wanted)
+        with answers.section(bind.listener) as upstream:
+            upstream.value = yield from collector.collect(wanted, proxy.mesh_gateway.mode)
+        if upstream.value is not None:
+            upstreams.append((bind, upstream.value))
         yield
     if leaf is None or access is None or protocol is None:
         return None

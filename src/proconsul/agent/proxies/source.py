@@ -122,7 +122,7 @@ class ProxySource:
         """
         answers, assembly = Answers(self._queries), Assembly(self._shared)
         unsubscribe = self._state.subscribe(answers.changed.set)
-        run, last, problems = self._queries.turns.run, None, set[str]()
+        run, last, resources, logged = self._queries.turns.run, None, ResourceSet(), set[str]()
         unparsed = proxy = NodeService()
         reading = _ReadingToken(proxy_id, token or self._default_token())
         try:
@@ -137,11 +137,12 @@ class ProxySource:
                 if answers.is_token_unknown and reading.replace(registered):
                     continue
                 if snapshot is not None and snapshot != last:
-                    resources = await run(kind.resources(snapshot, assembly))
-                    for problem in set(resources.problems) - problems:
-                        log.error("proxy %s: %s", proxy_id, problem)
-                    last, problems = snapshot, set(resources.problems)
+                    last, resources = snapshot, await run(kind.resources(snapshot, assembly))
                     yield resources
+                problems = {*answers.problems, *resources.problems}
+                for problem in problems - logged:
+                    log.error("proxy %s: %s", proxy_id, problem)
+                logged = problems
                 await self._next_change(answers.changed)
         finally:
             unsubscribe()

@@ -44,11 +44,20 @@ def _service(
 ) -> Steps[ExternalService | None]:
     """Returns None while the service has no certificate, or the gateway's token may not act for it."""
     name, subsets = link.service.name, {}
-    leaf = answers.get_addition(questions.leaf, name, ())
-    protocol = answers.get(questions.protocol, name)
-    access = answers.get(questions.access, name, agent.default_allows)
+    leaf = answers.get_section(f"the certificate of {name}", questions.leaf, name, ())
+    protocol = answers.get_section(f"the protocol of {name}", questions.protocol, name)
+    access = answers.get_section(
+        f"the access to {name}", questions.access, name, agent.default_allows
+    )
     for label, subset in {"": ServiceResolverSubset(), **(resolver.subsets or {})}.items():
-        found = answers.get(questions.instances, name, agent.datacenter, subset, False)
+        found = answers.get_section(
+            f"the subset {label!r} of {name}",
+            questions.instances,
+            name,
+            agent.datacenter,
+            subset,
+            False,
+        )
         subsets[label] = found.endpoints if found else ()
         yield
     if leaf is None or protocol is None or access is None:

@@ -11,9 +11,9 @@ from proconsul.agent.proxies.answers import Answers
 from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
 from proconsul.domain import catalog
 from proconsul.domain.discovery_chain import types as chains
-from proconsul.domain.discovery_chain.compile import CONNECT_TIMEOUT_NS
+from proconsul.domain.discovery_chain.compile import CONNECT_TIMEOUT_NS, customization_hash
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
-from proconsul.domain.mesh_rules import first_gateways
+from proconsul.domain.mesh_rules import first_gateways, gateway_mode_entries
 from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.names import service_sni
@@ -24,10 +24,16 @@ from proconsul.util.steps import Steps
 class Upstreams:
     """The upstreams of one proxy in `datacenter`."""
 
-    def __init__(self, answers: Answers, datacenter: str, trust_domain: str) -> None:
+    def __init__(
+        self, answers: Answers, datacenter: str, trust_domain: str, *, shares_routes: bool = False
+    ) -> None:
+        """`shares_routes` is True if the routes of several upstreams are in one resource of Envoy."""
+        self._shares_routes = shares_routes
         self._answers, self._datacenter, self._trust_domain = answers, datacenter, trust_domain
         self._owners: dict[str, str] = {}
         """The service that each cluster leads to, by the cluster's name."""
+        self._query_overrides: dict[str, DiscoveryChainRequest] = {}
+        """The settings of the first upstream for each prepared query, by the name of its cluster."""
 
     def collect(self, wanted: catalog.Upstream, default_mode: str = "") -> Steps[Upstream | None]:
         """Returns None while its chain is not known. `default_mode` is the proxy's gateway mode."""
@@ -35,7 +41,9 @@ class Upstreams:
         overrides = overrides_of(wanted, self._datacenter, default_mode)
         if wanted.destination_type == PREPARED_QUERY:
             return self._of_query(wanted, overrides)
-        chain = self._answers.get(questions.chain, wanted.destination_name, overrides)
+        chain = self._answers.get(
+            questions.chain, wanted.destination_name, overrides, self._shares_routes
+        )
         if chain is None:
             return None
         targets, renamed = {}, {}
@@ -43,7 +51,7 @@ class Upstreams:
             found = self._answers.get(
                 questions.instances, target.service, target.datacenter, target.subset, True
             )
-            targets[key] = self._target(target, found)
+            targets[key] = self._checked_target(target, found)
             # The service `v1.db` has the name of the subset `v1` of `db`, and must not get its calls.
             if self._owners.setdefault(target.name, target.service) != target.service:
                 renamed[key] = replace(target, name=f"{target.name}~{target.service}")
@@ -61,7 +69,11 @@ class Upstreams:
             default=True, connect_timeout_ns=timeout_ns, target=name
         )
         target = chains.DiscoveryTarget(service=name, datacenter=datacenter, name=cluster)
+        mode, digest = overrides.override_mesh_gateway.mode, ""
+        if self._query_overrides.setdefault(cluster, overrides) != overrides:
+            digest = customization_hash(mode, overrides.override_protocol, timeout_ns)
         chain = chains.CompiledDiscoveryChain(
+            customization_hash=digest,
             service_name=name,
             protocol=overrides.override_protocol or "tcp",
             start_node=name,
@@ -72,10 +84,37 @@ class Upstreams:
             target = chains.DiscoveryTarget(
                 service=found.service,
                 datacenter=found.datacenter,
-                mesh_gateway=overrides.override_mesh_gateway,
+                mesh_gateway=catalog.MeshGatewayConfig(mode or self._configured_mode(found)),
                 sni=service_sni(found.service, found.datacenter, self._trust_domain),
             )
         return Upstream(chain, {name: self._target(target, found)}, wanted.config)
+
+    def _configured_mode(self, found: questions.Instances) -> str:
+        """Returns the gateway mode that config entries set for the result of a prepared query."""
+        if found.datacenter == self._datacenter:
+            return ""
+        entries = gateway_mode_entries(found.service)
+        modes = (self._answers.get(questions.gateway_mode, kind, name) for kind, name in entries)
+        return next(filter(None, modes), "")
+
+    def _checked_target(
+        self, target: chains.DiscoveryTarget, found: questions.Instances | None
+    ) -> Target:
+        """Returns a target whose terminating gateways are only as healthy as the service behind them."""
+        unchecked = self._target(target, found)
+        if found is None or not found.terminating:
+            return unchecked
+        behind = self._answers.get(
+            questions.instances, target.service, target.datacenter, target.subset, False
+        )
+        if behind is None or behind.is_healthy:
+            return unchecked
+        endpoints = tuple(
+            replace(endpoint, healthy=False) if endpoint in found.terminating else endpoint
+            for endpoint in found.endpoints
+        )
+        checked = self._target(target, replace(found, endpoints=endpoints))
+        return replace(checked, last_resort=unchecked)
 
     def _target(self, target: chains.DiscoveryTarget, found: questions.Instances | None) -> Target:
         datacenter, through = target.datacenter, first_gateways(target, self._datacenter)
@@ -83,17 +122,13 @@ class Upstreams:
             "" if target.external else _identity(self._trust_domain, datacenter, target.service)
         )
         if not through:
-            is_routed = target.external or (found is not None and found.has_terminating_gateway)
+            is_routed = target.external or bool(found and found.terminating)
             return Target(
                 datacenter, target.sni, identity, found.endpoints if found else None, is_routed
             )
         gateways = self._gateways(through)
         # If only the servers of a datacenter are silent, its services may still work, so they are tried.
-        if (
-            gateways
-            and found is not None
-            and not any(instance.healthy for instance in found.endpoints)
-        ):
+        if gateways and found is not None and not found.is_healthy:
             gateways = tuple(replace(gateway, healthy=False) for gateway in gateways)
         return Target(datacenter, target.sni, identity, gateways, is_routed_by_sni=True)
 

@@ -208,28 +208,32 @@ class CatalogWriter:
     async def _deregister(
         self, entry: ServiceEntry | CheckEntry, *, service_id: str = "", check_id: str = ""
     ) -> bool:
-        """False if ACLs block it. It is then tried again, with the same token, after the next comparison."""
-        token = entry.token or self._tokens.default
+        """Returns False if ACLs block it. It is then tried again after the next comparison.
+
+        The agent's token comes first, as in today's Consul, since that of the registration may be deleted.
+        """
         request = DeregisterRequest(
             datacenter=self.node.datacenter,
             node=self.node.node,
             service_id=service_id,
             check_id=check_id,
-            token=token,
         )
-        try:
-            await self._caller.call("Catalog.Deregister", request)
-        except ProconsulError as error:
-            if is_blocked(error):
-                what = f"service={service_id}" if service_id else f"check={check_id}"
-                right = "service:write" if service_id else "service:write or node:write"
-                log.warning(
-                    "Deregistration blocked by ACLs: %s (%s)",
-                    what,
-                    missing_right(error, token, "the token it was registered with", right),
+        for token in dict.fromkeys((self._tokens.agent, entry.token or self._tokens.default)):
+            try:
+                await self._caller.call(
+                    "Catalog.Deregister", msgspec.structs.replace(request, token=token)
                 )
-                self._postpone(error, entry)
-                return False
-            if "Unknown service" not in str(error) and "Unknown check" not in str(error):
-                raise
-        return True
+            except ProconsulError as error:
+                if is_blocked(error):
+                    denial = error
+                    continue
+                if "Unknown service" not in str(error) and "Unknown check" not in str(error):
+                    raise
+            return True
+        log.warning(
+            "Deregistration blocked by ACLs: %s (%s; node:write for acl.tokens.agent would do, too)",
+            f"service={service_id}" if service_id else f"check={check_id}",
+            missing_right(denial, token, "the token it was registered with", "service:write"),
+        )
+        self._postpone(denial, entry)
+        return False

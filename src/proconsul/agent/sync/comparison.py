@@ -31,7 +31,8 @@ def compare_services(state: LocalState, remote: dict[str, NodeService]) -> Steps
     for service_id, entry in list(entries.items()):
         yield
         if service_id not in remote:
-            if entry.deleted:
+            # ACLs may hide the service from the list, so its removal has to be sent at least once.
+            if entry.deleted and entry.in_sync:
                 state.forget_service(entry)
             else:
                 entry.in_sync = False
@@ -57,7 +58,7 @@ def compare_checks(state: LocalState, remote: dict[str, HealthCheck]) -> Steps[N
     for check_id, entry in list(entries.items()):
         yield
         if check_id not in remote:
-            if entry.deleted:
+            if entry.deleted and entry.in_sync:
                 state.forget_check(entry)
             else:
                 entry.in_sync = False

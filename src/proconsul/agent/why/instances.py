@@ -174,7 +174,9 @@ def instances_hop(facts: Facts, service: str, datacenter: str) -> Steps[Hop]:
 def _tried_anyway(hop: Hop) -> Hop:
     """Unlike sidecars, gateways use unhealthy endpoints if they have no others (Envoy's panic mode)."""
     return hop.unknown(
-        "unhealthy", f"{hop.reason} The gateway before them still tries them.", _REPAIR
+        "unhealthy",
+        f"{hop.reason} The gateway before them still tries them if calls reach it.",
+        _REPAIR,
     )
 
 

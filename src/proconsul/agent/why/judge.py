@@ -1,7 +1,8 @@
 """Follows a call through its discovery chain, and combines the hops into one verdict. It does no I/O.
 
 Failover is that of `envoy/upstreams.py`: Envoy moves on if it cannot connect to a target, but not if the
-target accepts the connection and then refuses the call.
+target accepts the connection and then refuses the call. A terminating gateway before a failing service is
+used only if there is nothing else.
 """
 
 from __future__ import annotations
@@ -18,14 +19,20 @@ from proconsul.agent.why.intentions import intention_hop
 from proconsul.agent.why.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.agent.why.source import Entrance, entrances
 from proconsul.agent.why.trust import certificates_hop, datacenter_hop
-from proconsul.domain.catalog import TERMINATING_GATEWAY
+from proconsul.domain.catalog import MeshGatewayConfig
 from proconsul.domain.config_entries.kinds import ServiceRouteHTTPMatch
 from proconsul.domain.discovery_chain import types as chains
 from proconsul.domain.errors import QUERY_NOT_FOUND
-from proconsul.domain.mesh_requests import DiscoveryChainRequest
-from proconsul.domain.mesh_rules import failover_order
+from proconsul.domain.mesh_requests import ConfigEntryQuery, DiscoveryChainRequest
+from proconsul.domain.mesh_rules import (
+    failover_order,
+    gateway_mode_entries,
+    gateway_mode_of,
+    is_terminating,
+    without_ignored_checks,
+)
 from proconsul.domain.prepared_query import PreparedQueryExecuteRequest
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps
 
 PATHS_MAX = 64
 """Limits the questions to the servers, and the size of the report."""
@@ -38,6 +45,14 @@ class _Branch(NamedTuple):
     hops: tuple[Hop, ...]
     targets: Sequence[chains.DiscoveryTarget] = ()
     query_result: Fact | None = None
+
+
+class _Leg(NamedTuple):
+    """The hops to one target up to the end of the TLS handshake, and those after it."""
+
+    connecting: list[Hop]
+    serving: list[Hop]
+    is_last_resort: bool = False
 
 
 def judge(facts: Facts) -> Steps[Report]:
@@ -122,24 +137,38 @@ def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _B
         return _Branch((source, hop.fails("no-query", reason, "Create it with POST /v1/query.")))
     if found.error:
         return _Branch((source, found.unanswered(hop)))
+    result, here = found.answer, facts.call.datacenter
+    mode = overrides.override_mesh_gateway.mode
+    for kind, key in gateway_mode_entries(result.service):
+        if not mode and result.datacenter != here:
+            entry = facts.get(
+                "ConfigEntry.Get", ConfigEntryQuery(datacenter=here, kind=kind, name=key)
+            )
+            if entry.error:
+                return _Branch((source, entry.unanswered(hop)))
+            mode = gateway_mode_of(entry.answer.entry)
     target = chains.DiscoveryTarget(
-        service=found.answer.service,
-        datacenter=found.answer.datacenter,
-        mesh_gateway=overrides.override_mesh_gateway,
+        service=result.service, datacenter=result.datacenter, mesh_gateway=MeshGatewayConfig(mode)
     )
-    return _Branch(
-        (source, hop.works(f"The prepared query selects {_name(target)}.")), [target], found
-    )
+    hop = hop.works(f"The prepared query selects {_name(target)}.")
+    result = replace(result, nodes=without_ignored_checks(result.nodes or ()))
+    return _Branch((source, hop), [target], Fact(result))
 
 
 def _follow(facts: Facts, branch: _Branch) -> Steps[tuple[Verdict, list[Path]]]:
     """Returns the verdict of a branch, and a path for each of its targets."""
     if not branch.targets:
         return _all(branch.hops), [Path(facts.call.destination, _all(branch.hops), branch.hops)]
-    paths, outcomes, is_taken = [], set(), False
+    paths, outcomes, is_taken, legs = [], set(), False, []
     for target in branch.targets:
-        connecting, serving = yield from _target_hops(facts, target, branch.query_result)
-        role = "standby" if is_taken else "skipped" if _all(connecting) is Verdict.FAILS else "used"
+        leg = yield from _target_hops(facts, target, branch.query_result)
+        legs.append(leg)
+    has_healthy = any(
+        _all(leg.connecting) is not Verdict.FAILS and not leg.is_last_resort for leg in legs
+    )
+    for target, (connecting, serving, is_last_resort) in zip(branch.targets, legs, strict=True):
+        is_skipped = _all(connecting) is Verdict.FAILS or (is_last_resort and has_healthy)
+        role = "standby" if is_taken else "skipped" if is_skipped else "used"
         if role == "used":  # or perhaps used, if it is unknown whether Envoy can connect
             outcomes.add(_all(serving))
             is_taken = _all(connecting) is Verdict.WORKS
@@ -156,28 +185,27 @@ def _follow(facts: Facts, branch: _Branch) -> Steps[tuple[Verdict, list[Path]]]:
 
 def _target_hops(
     facts: Facts, target: chains.DiscoveryTarget, query_result: Fact | None
-) -> Steps[tuple[list[Hop], list[Hop]]]:
-    """Returns the hops up to the end of the TLS handshake, and those after it."""
+) -> Steps[_Leg]:
     name, here, there = target.service, facts.call.datacenter, target.datacenter
     connecting = yield from gateway_hops(facts, target)
     if there != here:
         answers = datacenter_hop(facts, there)
         connecting = [answers] if answers.verdict is Verdict.FAILS else [*connecting, answers]
         if answers.verdict is not Verdict.WORKS:  # intentions are replicated, so our copy will do
-            return connecting, [(yield from intention_hop(facts, name, here, ()))]
+            return _Leg(connecting, [(yield from intention_hop(facts, name, here, ()))])
     proxies = query_result or facts.instances(
         name, there, connect=True, subset=target.subset.filter
     )
     destination, healthy = yield from destination_hop(facts, target, proxies)
     connecting += [destination, (yield from certificates_hop(facts, there))]
     serving = [(yield from intention_hop(facts, name, there, healthy))]
-    if gateways := (
-        yield from chosen(healthy, lambda row: row.service.kind == TERMINATING_GATEWAY)
-    ):
-        behind = yield from external_hop(facts, target)
-        is_partial = behind.verdict is Verdict.FAILS and len(gateways) < len(healthy)
-        serving.append(replace(behind, verdict=Verdict.DEPENDS) if is_partial else behind)
-    return connecting, serving
+    if not any(map(is_terminating, healthy)):
+        return _Leg(connecting, serving)
+    behind = yield from external_hop(facts, target)
+    is_failing = behind.cause in ("not-registered", "unhealthy")
+    if is_failing and not all(map(is_terminating, healthy)):  # the other proxies get all calls
+        return _Leg(connecting, serving)
+    return _Leg(connecting, [*serving, behind], is_failing)
 
 
 def _all(hops: Sequence[Hop]) -> Verdict:

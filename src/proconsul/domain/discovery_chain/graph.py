@@ -41,12 +41,6 @@ _STEP_UNITS = 128
 """The `Effort` of one such step, in addition to the length of its name."""
 
 
-def is_chain_error(error: BaseException) -> bool:
-    """Returns True for a `ChainError`, also after an RPC, when only its text is left."""
-    texts = ('discovery chain "', "detected circular", "a subset named", "has an external SNI")
-    return any(text in str(error) for text in texts)
-
-
 class ChainError(DomainError):
     """The config entries do not form a valid chain. The text is Consul's."""
 

@@ -12,7 +12,9 @@ from msgspec.structs import replace
 
 from proconsul.domain import connect as ca
 from proconsul.domain import spiffe
+from proconsul.domain.config_entries.kinds import IngressGatewayConfigEntry
 from proconsul.domain.federation import raw_time
+from proconsul.domain.gateways import services_behind
 from proconsul.domain.messages import MessageType
 from proconsul.domain.spiffe import NAMES_MAX, AgentId, ServiceId, leaf_dns_name
 from proconsul.drivers.fair_slots import FairSlots
@@ -69,8 +71,21 @@ class LeafSigner:
         if len(names.dns) + len(names.addresses) > NAMES_MAX:
             raise CaError(f"CSR asks for more than {NAMES_MAX} names")
         service = found.service if isinstance(found, ServiceId) else ""
-        dns = dict.fromkeys(leaf_dns_name(name, self._domain, service) for name in names.dns)
+        hosts = self._ingress_hosts(service) if service and names.dns else set()
+        dns = dict.fromkeys(
+            leaf_dns_name(name, self._domain, service, is_ingress_host=_plain_host(name) in hosts)
+            for name in names.dns
+        )
         return found, replace(names, dns=tuple(dns))
+
+    def _ingress_hosts(self, service: str) -> set[str]:
+        """Returns the hosts for which an operator has configured `service` as an ingress gateway with TLS."""
+        entries = self._authority.context.store.config_entries
+        entry = entries.of_type(IngressGatewayConfigEntry, service).value
+        # The lookup ignores the case of letters, but ACLs do not.
+        if entry is None or entry.name != service or not entry.tls.enabled:
+            return set()
+        return {_plain_host(host) for link in services_behind(entry) for host in link.hosts or ()}
 
     async def sign(self, request_pem: str, identity: ServiceId | AgentId) -> ca.IssuedCert:
         """Returns a certificate for `identity`, with the chain to its root. Raises `ProconsulError`."""
@@ -117,6 +132,10 @@ class LeafSigner:
             create_index=int(index),
             modify_index=int(index),
         )
+
+
+def _plain_host(host: str) -> str:
+    return host.partition(":")[0].lower().removesuffix(".")
 
 
 def _subject(identity: ServiceId | AgentId, names: AskedNames) -> Subject:

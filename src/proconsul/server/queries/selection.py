@@ -7,6 +7,7 @@ from operator import itemgetter
 from typing import TypeVar
 
 from proconsul.domain.catalog import CheckServiceNode
+from proconsul.domain.mesh_rules import is_terminating
 from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
 from proconsul.state.catalog_results import has_meta, tags_cost
 from proconsul.state.store import Store
@@ -41,7 +42,11 @@ def selected(
         return 2 * len(row.checks or ()) + (tags_cost(row.service.tags) if wanted.tags else 0)
 
     selector = yield from selector_for(wanted)
-    return (yield from chosen_by_cost(found.value, selector.selects, cost))
+    rows = yield from chosen_by_cost(found.value, selector.selects, cost)
+    if (wanted.connect or connect) and any(map(is_terminating, rows)):
+        behind = yield from store.catalog.check_service_nodes(wanted.service)
+        return selector.without_dead_ends(rows, behind.value or [])
+    return rows
 
 
 def selector_for(query: ServiceQuery) -> Steps[Selector]:
@@ -84,17 +89,33 @@ class Selector:
         It must have no tag that the query names with `!`. The case of letters does not matter in tags.
         """
         query = self._query
-        for check in row.checks or ():
-            fails = check.status == "critical" or (query.only_passing and check.status != "passing")
-            if fails and check.check_id not in self._ignored:
-                return False
         own = set(map(str.lower, row.service.tags or ())) if query.tags else set()
         return (
-            has_meta(row.node.meta, query.node_meta)
+            self._is_healthy(row)
+            and has_meta(row.node.meta, query.node_meta)
             and has_meta(row.service.meta, query.service_meta)
             and self._required <= own
             and own.isdisjoint(self._excluded)
         )
+
+    def without_dead_ends(
+        self, rows: list[CheckServiceNode], behind: list[CheckServiceNode]
+    ) -> list[CheckServiceNode]:
+        """Drops the terminating gateways of `rows` if no instance `behind` them is healthy.
+
+        They stay if the query has no alternative, neither another proxy nor a failover.
+        """
+        others, failover = [row for row in rows if not is_terminating(row)], self._query.failover
+        has_alternative = others or failover.nearest_n > 0 or failover.datacenters
+        return others if has_alternative and not any(map(self._is_healthy, behind)) else rows
+
+    def _is_healthy(self, row: CheckServiceNode) -> bool:
+        only_passing = self._query.only_passing
+        for check in row.checks or ():
+            fails = check.status == "critical" or (only_passing and check.status != "passing")
+            if fails and check.check_id not in self._ignored:
+                return False
+        return True
 
 
 def node_first(node: str, rows: list[CheckServiceNode]) -> list[CheckServiceNode]:

@@ -1,0 +1,245 @@
+"""Turns a batch of cases into registrations and config entries, and puts faulty ones beside them."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import random
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from typing import Any
+
+from pairwise_cases import Batch, Case
+from pairwise_world import CALLERS, PATH, Federation, sidecar_of
+
+from proconsul.testing.datacenters.mesh import Json
+from proconsul.testing.datacenters.spec import GRPC_PORT
+
+_numbers = itertools.count()
+# A subset also has to select the terminating gateway, which has no tags.
+_SUBSETS = {
+    "wanted": {"Filter": '"decoy" not in Service.Tags'},
+    "decoy": {"Filter": '"wanted" not in Service.Tags'},
+}
+FAULTY_ROUTES: tuple[Json, ...] = (
+    {"Match": {"HTTP": {"PathRegex": "("}}},
+    {"Match": {"HTTP": {"PathRegex": r"\p{Klingon}"}}},
+    {"Match": {"HTTP": {"PathRegex": r"\pL{900}"}}},
+    {"Match": {"HTTP": {"QueryParam": [{"Name": "q" * 2000, "Present": True}]}}},
+    {"Match": {"HTTP": {"PathPrefix": "/a"}}, "Destination": {"PrefixRewrite": "/a\nb"}},
+    {"Match": {"HTTP": {"PathPrefix": "/b"}}, "Destination": {"RequestTimeout": "9223372036s"}},
+)
+_FAULTY_UPSTREAMS: tuple[Json, ...] = (
+    {"DestinationName": "no-query", "DestinationType": "prepared_query"},
+    {"DestinationName": "no-datacenter", "Datacenter": "dc9"},
+    {"DestinationName": "no-json", "Config": {"envoy_cluster_json": "{"}},
+    {"DestinationName": "no-address", "LocalBindAddress": "nowhere"},
+    {"DestinationName": "no/name\n"},
+    {"DestinationName": "long" * 80},
+)
+_FAULTY_LINKS: tuple[Json, ...] = (
+    {"Name": "forbidden"},
+    {"Name": "case-without-file", "CAFile": "/missing.pem"},
+    {"Name": "case/slash"},
+)
+
+
+@dataclass
+class Call:
+    """A deployed case."""
+
+    case: Case
+    service: str
+    """The service of the wanted instance."""
+    decoy_service: str
+    destination: str
+    """The name that the caller uses."""
+    port: int
+    fail_decoy: Callable[[], object]
+
+    @property
+    def caller(self) -> str:
+        if self.case.upstream == "ingress":
+            return "ingress"
+        return "job" if self.case.mode_set_in == "proxy" else "web"
+
+    @property
+    def host(self) -> str:
+        return f"{self.destination}.ingress.consul"
+
+
+class Deployment(ExitStack):
+    """Everything of one batch. It is removed at the end of the block. Every case has new names."""
+
+    def __init__(self, federation: Federation, batch: Batch, rng: random.Random) -> None:
+        super().__init__()
+        self._federation, self._mesh, self._batch, self._rng = (
+            federation,
+            federation.mesh,
+            batch,
+            rng,
+        )
+        self._spares = {datacenter: itertools.count() for datacenter in federation.hosts}
+        self._linked: set[str] = set()
+        self._upstreams: dict[str, list[Json]] = {name: [] for name in CALLERS}
+        self._listeners: list[Json] = []
+
+    def deploy(self) -> list[Call]:
+        self.configure("proxy-defaults", "global", MeshGateway={"Mode": self._batch.global_mode})
+        calls = [self._add(case) for case in self._batch.cases]
+        links = [*_FAULTY_LINKS, *({"Name": name} for name in sorted(self._linked))]
+        self._mesh.configure("terminating-gateway", "exit", Services=links)
+        self.configure("ingress-gateway", "ingress", Listeners=self._listeners)
+        for caller in CALLERS:
+            self._register_caller(caller)
+        return calls
+
+    def configure(self, kind: str, name: str, **fields: object) -> None:
+        self._mesh.configure(kind, name, **fields)
+        self.callback(self._mesh.primary.delete, f"/v1/config/{kind}/{name}")
+
+    def _register_caller(self, name: str) -> None:
+        first_port = 21000 + 100 * CALLERS.index(name)
+        faulty = [
+            {"LocalBindPort": port, "MeshGateway": {"Mode": "none"}, **upstream}
+            for port, upstream in enumerate(_FAULTY_UPSTREAMS, first_port)
+        ]
+        if self._rng.random() < 0.3:
+            faulty.append({"DestinationName": "port-in-use", "LocalBindPort": GRPC_PORT})
+        upstreams = [
+            {"LocalBindAddress": self._federation.address, **upstream}
+            for upstream in (*faulty, *self._upstreams[name])
+        ]
+        self._rng.shuffle(upstreams)
+        # With an instance's ID, the agent merges `proxy-defaults` into the registration. As in Consul 1.8,
+        # their mode then overrides that in the destination's `service-defaults`.
+        may_merge = all(case.mode_set_in != "service-defaults" for case in self._batch.cases)
+        sidecar = sidecar_of(
+            name,
+            DestinationServiceID=self._rng.choice(("", "app")) if may_merge else "",
+            MeshGateway={"Mode": self._batch.proxy_mode if name == "job" else ""},
+            Upstreams=upstreams,
+        )
+        self._federation.register("dc1", name, **sidecar)
+
+    def _add(self, case: Case) -> Call:
+        number = next(_numbers)
+        service = decoy_service = self._service(case, f"case{number}")
+        if case.feature not in ("subset", "failover-subset", "failover-datacenter"):
+            decoy_service = self._service(case, f"{service}-front")
+        instance = self._sidecar if case.has_sidecars else self._external
+        instance(case, service, case.datacenter, "wanted")
+        fail_decoy = instance(case, decoy_service, case.decoy_datacenter, "decoy")
+        if case.destination == "mixed":
+            self._external(case, service, case.datacenter, "decoy")()
+        if case.upstream == "prepared_query":
+            destination, datacenter = self._query(case, service), case.decoy_datacenter
+        else:
+            destination, datacenter = self._chain(case, service, decoy_service)
+        call = Call(case, service, decoy_service, destination, 23000 + number % 1000, fail_decoy)
+        if case.upstream == "ingress":
+            self._listeners.append(self._listener(call))
+        else:
+            self._upstreams[call.caller].append(self._upstream(call, datacenter))
+        return call
+
+    def _service(self, case: Case, name: str) -> str:
+        overridden = self._rng.choice(("", self._batch.global_mode))
+        mode = {"service-defaults": case.mode, "proxy-defaults": ""}.get(
+            case.mode_set_in, overridden
+        )
+        self.configure("service-defaults", name, Protocol=case.protocol, MeshGateway={"Mode": mode})
+        return name
+
+    def _sidecar(
+        self, case: Case, service: str, datacenter: str, role: str
+    ) -> Callable[[], object]:
+        """Registers an instance. Returns a function that makes it fail its check."""
+        federation, proxy_id = self._federation, f"spare-{next(self._spares[datacenter])}"
+        sidecar = sidecar_of(
+            service, LocalServicePort=federation.applications[role].port(case.protocol)
+        )
+        check = {"CheckID": f"{service}-{role}", "TTL": "1h", "Status": "passing"}
+        federation.register(datacenter, proxy_id, **sidecar, Tags=[role], Check=check)
+        agent = federation.agents[datacenter]
+        self.callback(agent.put, f"/v1/agent/check/deregister/{check['CheckID']}")
+        return lambda: agent.put(f"/v1/agent/check/fail/{check['CheckID']}")
+
+    def _external(
+        self, case: Case, service: str, datacenter: str, role: str
+    ) -> Callable[[], object]:
+        """Registers an instance. Returns a function that makes it fail its check, or deregisters it."""
+        agent, node = self._federation.agents[datacenter], {"Node": f"{service}-{role}"}
+        address = "localhost" if case.destination == "external-by-name" else "127.0.0.1"
+        port = self._federation.applications[role].port(case.protocol)
+        row = {
+            **node,
+            "Address": address,
+            "Service": {"Service": service, "Port": port, "Tags": [role]},
+        }
+        agent.put("/v1/catalog/register", row)
+        self.callback(agent.put, "/v1/catalog/deregister", node)
+        self._linked.add(service)
+        if self._rng.random() < 0.25:
+            return lambda: agent.put("/v1/catalog/deregister", node)
+        check = {"Name": "up", "Status": "critical", "ServiceID": service}
+        return lambda: agent.put("/v1/catalog/register", {**row, "Check": check})
+
+    def _query(self, case: Case, service: str) -> str:
+        selection = {
+            "Service": service,
+            "Tags": ["!decoy"] if case.feature == "subset" else [],
+            "Failover": {"Datacenters": [case.datacenter] if case.fails_over else []},
+        }
+        agent, name = self._federation.agents[case.decoy_datacenter], f"{service}-query"
+        created = json.loads(agent.post("/v1/query", {"Name": name, "Service": selection}))
+        self.callback(agent.delete, f"/v1/query/{created['ID']}")
+        return name
+
+    def _chain(self, case: Case, service: str, front: str) -> tuple[str, str]:
+        """Writes the entries for the feature. Returns the name and the datacenter for the upstream."""
+        resolvers: dict[str, Any] = {
+            "redirect": {"Redirect": {"Service": service, "Datacenter": case.datacenter}},
+            "subset": {"Subsets": _SUBSETS, "DefaultSubset": "wanted"},
+            "failover-datacenter": {"Failover": {"*": {"Datacenters": [case.datacenter]}}},
+            "failover-service": {"Failover": {"*": {"Service": service}}},
+            "failover-subset": {
+                "Subsets": _SUBSETS,
+                "DefaultSubset": "decoy",
+                "Failover": {"decoy": {"ServiceSubset": "wanted"}},
+            },
+        }
+        name, datacenter = service, "dc1" if case.feature == "redirect" else case.decoy_datacenter
+        if case.feature in resolvers:
+            self.configure("service-resolver", name := front, **resolvers[case.feature])
+        if case.upstream == "ingress" and datacenter != "dc1":
+            redirect = {"Service": name, "Datacenter": datacenter}
+            name = self._service(case, f"{service}-alias")
+            self.configure("service-resolver", name, Redirect=redirect)
+        if case.feature == "splitter":
+            splits = [{"Weight": 0}, {"Weight": 100, "Service": name}]
+            self.configure("service-splitter", name := front, Splits=splits)
+        if case.feature == "router":
+            route = {"Match": {"HTTP": {"PathPrefix": PATH}}, "Destination": {"Service": name}}
+            self.configure("service-router", name := front, Routes=[route])
+        return name, datacenter
+
+    def _listener(self, call: Call) -> Json:
+        services: list[Json] = [{"Name": call.destination}]
+        if call.case.protocol == "http":
+            faulty = self._service(call.case, f"{call.service}-faulty")
+            self.configure("service-router", faulty, Routes=FAULTY_ROUTES)
+            services.append({"Name": faulty, "Hosts": ["faulty.example", "a\nb"]})
+        return {"Port": call.port, "Protocol": call.case.protocol, "Services": services}
+
+    def _upstream(self, call: Call, datacenter: str) -> Json:
+        case = call.case
+        return {
+            "DestinationType": case.upstream,
+            "DestinationName": call.destination,
+            "Datacenter": datacenter,
+            "LocalBindPort": call.port,
+            "MeshGateway": {"Mode": case.mode if case.mode_set_in == "upstream" else ""},
+            "Config": self._rng.choice(({}, {"protocol": case.protocol})),
+        }

@@ -1,0 +1,191 @@
+"""Real calls through real Envoys for all pairs of settings. `mesh why` has to agree with each call.
+
+Every proxy also has faulty upstreams or services, which must not disturb the others.
+
+    FUZZ_SECONDS   go on for this long with random seeds, which give other covering arrays
+    FUZZ_SEED      the first seed, to repeat a failure
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import socket
+import ssl
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import partial
+from typing import Any
+
+import pytest
+from mesh_cases import CENTRAL, becomes
+from pairwise_cases import Batch, Case, batches, covering_array
+from pairwise_deployment import Call, Deployment
+from pairwise_world import PATH, Federation
+
+from proconsul.testing.datacenters import proof
+from proconsul.testing.datacenters.spec import GATEWAY_PORT
+from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing, until
+from proconsul.testing.worlds import AclSpec, Api, LoopbackNetwork, Worlds, world_spec
+
+pytestmark = pytest.mark.peer
+
+SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
+TIMEOUT_S = 60.0
+REPEATS = 4
+"""So many calls in a row have to agree, since Envoy takes turns among its endpoints."""
+_GATEWAY_HOPS = {"local": ["local-gateway", "remote-gateway"], "remote": ["remote-gateway"]}
+
+
+@pytest.fixture(scope="module")
+def federation(worlds: Worlds) -> Iterator[Federation]:
+    spec = world_spec(2, acl=AclSpec(), agent_config=CENTRAL, log_level="INFO")
+    with ExitStack() as stack, worlds(spec, LoopbackNetwork()) as world:
+        proof.whole(world, PATIENCE_S)
+        yield Federation(stack, world)
+
+
+@pytest.mark.timeout(300 + 2 * SECONDS)
+def test_calls_take_the_configured_route_and_mesh_why_agrees(federation: Federation) -> None:
+    deadline = time.monotonic() + SECONDS
+    seed = int(os.environ.get("FUZZ_SEED") or (random.randrange(1 << 32) if SECONDS else 1))
+    while True:
+        rng = random.Random(seed)
+        cases = covering_array(rng)
+        print(f"FUZZ_SEED={seed}: {len(cases)} cases")
+        for batch in batches(cases):
+            with Deployment(federation, batch, rng) as deployment:
+                _run(federation, deployment)
+        if time.monotonic() >= deadline:
+            return
+        seed += 1
+
+
+def _run(federation: Federation, deployment: Deployment) -> None:
+    calls = deployment.deploy()
+    for call in calls:
+        if call.case.fails_over:
+            _wait(_arrives, federation, call, "decoy")
+            call.fail_decoy()
+    for call in sorted(calls, key=lambda call: call.case.fails_over):
+        _wait(_arrives, federation, call, "wanted")
+        intention = federation.mesh.intention(call.caller, call.service, "deny")
+        deployment.callback(federation.mesh.primary.delete, intention)
+    for call in calls:
+        _wait(_is_denied, federation, call)
+
+
+def _wait(check: Callable[..., None], federation: Federation, call: Call, *more: str) -> None:
+    what = f"{check.__name__}{more} for {call.service}, {call.case}"
+    until(partial(check, federation, call, *more), what, TIMEOUT_S)
+
+
+def _expect(what: object, found: object, expected: object) -> None:
+    if found != expected:
+        raise Missing(f"{found} instead of {expected} in {what}")
+
+
+def _arrives(federation: Federation, call: Call, role: str) -> None:
+    """The right instance answers, the caller dials the right gateway, and `mesh why` says both."""
+    case = call.case
+    service, datacenter = call.service, case.datacenter
+    if role == "decoy":
+        service, datacenter = call.decoy_service, case.decoy_datacenter
+    mode = case.mode if datacenter == "dc2" else ""
+    before = federation.dialled(call.caller)
+    for _ in range(REPEATS):
+        _expect("the response", federation.call(call.port, call.host, case.protocol), role)
+    gateways = {
+        f"{federation.hosts['dc1'].lan}:{GATEWAY_PORT}": "local",
+        f"{federation.hosts['dc2'].wan}:{GATEWAY_PORT}": "remote",
+    }
+    dialled = federation.dialled(call.caller) - before
+    _expect(dialled, {gateways.get(address, "none") for _, address in dialled}, {mode or "none"})
+    path = _why(federation, call, "unknown" if mode == "none" else "works")
+    subset = f" (subset {role})" * ("subset" in case.feature and case.upstream != "prepared_query")
+    _expect(path, path["Target"], f"{service}{subset} in {datacenter}")
+    hops = [hop["Hop"] for hop in path["Hops"]]
+    _expect(path, [hop for hop in hops if hop.endswith("gateway")], _GATEWAY_HOPS.get(mode, []))
+    _expect(path, "external-service" in hops, not case.has_sidecars)
+    _expect(path, _causes(path), set())
+
+
+def _is_denied(federation: Federation, call: Call) -> None:
+    for _ in range(2):
+        try:
+            answer = federation.call(call.port, call.host, call.case.protocol)
+        except OSError:
+            continue
+        raise Missing(f"{answer} answers")
+    path = _why(federation, call, "fails")
+    _expect(path, _causes(path), {"denied"})
+
+
+def _why(federation: Federation, call: Call, verdict: str) -> Any:
+    """Checks the verdict, and returns the path that `mesh why` expects the call to take."""
+    agent = federation.world.api(federation.hosts["dc1"], token=federation.tokens[call.caller])
+    report = agent.get("/v1/internal/mesh/why", source=call.caller, destination=call.destination)
+    path = next(path for path in report["Paths"] if path["Role"] == "used")
+    _expect(report, path["Verdict"], verdict)
+    # The whole report also covers other requests, and the failover in case that there is no direct route.
+    if call.case.feature != "router" and not (call.case.fails_over and call.case.mode == "none"):
+        _expect(report, report["Verdict"], verdict)
+    return path
+
+
+def _causes(path: Any) -> set[str]:
+    """Without gateways, `mesh why` cannot know whether the network has a route."""
+    return {hop["Cause"] for hop in path["Hops"]} - {"", "gateways-unused"}
+
+
+def test_a_busy_grpc_stream_lasts_longer_than_envoys_15_s(federation: Federation) -> None:
+    cases = [
+        Case("service", "sidecar", "same-datacenter", "proxy-defaults", "grpc", "plain"),
+        Case("service", "external", "local", "proxy-defaults", "http2", "router"),
+        Case("ingress", "sidecar", "local", "proxy-defaults", "grpc", "splitter"),
+    ]
+    with Deployment(federation, Batch(cases, "local", ""), random.Random(1)) as deployment:
+        calls, streams = deployment.deploy(), list[Any]()
+        for call in calls:
+            _wait(_arrives, federation, call, "wanted")
+        for call in calls:
+            channel = deployment.enter_context(federation.channel(call.port, call.host))
+            streams += [
+                channel.unary_stream(f"{PATH}s")(b"16", timeout=limit) for limit in (60, None)
+            ]
+        assert [len(list(stream)) for stream in streams] == [16] * 6
+
+
+def test_no_host_keeps_an_ingress_gateway_with_tls_from_working(federation: Federation) -> None:
+    roots = federation.mesh.primary.get("/v1/connect/ca/roots")["Roots"]
+    context = ssl.create_default_context(cadata=roots[0]["RootCert"])
+
+    def answer(port: int, host: str, certified: str = "") -> bytes:
+        def connect(timeout_s: float) -> socket.socket:
+            with socket.create_connection((federation.address, port), timeout_s) as plain:
+                return context.wrap_socket(plain, server_hostname=certified or host)
+
+        return Api(connect).request("GET", PATH, headers={"Host": host})[2]
+
+    case = Case("ingress", "sidecar", "same-datacenter", "proxy-defaults", "http", "plain")
+    with Deployment(federation, Batch([case], "local", ""), random.Random(1)) as deployment:
+        (call,) = deployment.deploy()
+        odd = ["db.service.consul", "*.internal", "server.dc1.consul", "*.consul", "bücher.example"]
+        listeners = [
+            {"Port": port, "Protocol": "http", "Services": [{"Name": call.service, "Hosts": hosts}]}
+            for port, hosts in ((21901, odd), (21902, ["shop.example"]))
+        ]
+        deployment.configure(
+            "ingress-gateway", "ingress", Listeners=listeners, TLS={"Enabled": True}
+        )
+        for is_restarted in (False, True):
+            if is_restarted:
+                federation.envoys["ingress"].kill()
+                federation.envoys["ingress"].start()
+            becomes(lambda: answer(21902, "shop.example"), b"wanted")
+            becomes(lambda: answer(21901, "db.service.consul"), b"wanted")
+            # OpenSSL matches no wildcard that has a single label behind it.
+            becomes(lambda: answer(21901, "db.internal", "shop.example"), b"wanted")
+        with pytest.raises(ssl.SSLCertVerificationError):
+            answer(21901, "server.dc1.consul")
