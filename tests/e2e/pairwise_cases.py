@@ -40,7 +40,7 @@ class Case(NamedTuple):
 
     @property
     def has_sidecars(self) -> bool:
-        return self.destination in ("sidecar", "mixed")
+        return self.destination in ("sidecar", "native", "mixed")
 
     @property
     def fails_over(self) -> bool:
@@ -50,7 +50,7 @@ class Case(NamedTuple):
 _FAILOVERS = ("failover-datacenter", "failover-service", "failover-subset")
 _VALUES = (
     ("service", "prepared_query", "ingress"),
-    ("sidecar", "external", "external-by-name", "mixed"),
+    ("sidecar", "native", "external", "external-by-name", "mixed"),
     ("same-datacenter", *MODES),
     ("upstream", "proxy", "service-defaults", "proxy-defaults"),
     ("tcp", "http", "http2", "grpc"),

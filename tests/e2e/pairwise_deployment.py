@@ -35,6 +35,7 @@ _FAULTY_UPSTREAMS: tuple[Json, ...] = (
     {"DestinationName": "no-datacenter", "Datacenter": "dc9"},
     {"DestinationName": "no-json", "Config": {"envoy_cluster_json": "{"}},
     {"DestinationName": "no-address", "LocalBindAddress": "nowhere"},
+    {"DestinationName": "port-in-use", "LocalBindPort": GRPC_PORT},
     {"DestinationName": "no/name\n"},
     {"DestinationName": "long" * 80},
 )
@@ -105,8 +106,6 @@ class Deployment(ExitStack):
             {"LocalBindPort": port, "MeshGateway": {"Mode": "none"}, **upstream}
             for port, upstream in enumerate(_FAULTY_UPSTREAMS, first_port)
         ]
-        if self._rng.random() < 0.3:
-            faulty.append({"DestinationName": "port-in-use", "LocalBindPort": GRPC_PORT})
         upstreams = [
             {"LocalBindAddress": self._federation.address, **upstream}
             for upstream in (*faulty, *self._upstreams[name])
@@ -160,10 +159,18 @@ class Deployment(ExitStack):
         sidecar = sidecar_of(
             service, LocalServicePort=federation.applications[role].port(case.protocol)
         )
-        check = {"CheckID": f"{service}-{role}", "TTL": "1h", "Status": "passing"}
-        federation.register(datacenter, proxy_id, **sidecar, Tags=[role], Check=check)
-        agent = federation.agents[datacenter]
-        self.callback(agent.put, f"/v1/agent/check/deregister/{check['CheckID']}")
+        agent, check = federation.agents[datacenter], {"CheckID": f"{service}-{role}", "TTL": "1h"}
+        instance = {"Tags": [role], "Check": {**check, "Status": "passing"}}
+        if case.destination == "native":
+            # The Envoy plays the native application. As a sidecar, it is critical and gets no calls.
+            address = federation.register(datacenter, proxy_id, **sidecar, Check={"TTL": "1h"})
+            native = {"ID": check["CheckID"], "Name": service, "Connect": {"Native": True}}
+            agent.put("/v1/agent/service/register", {**native, **address, **instance})
+            self.callback(agent.put, f"/v1/agent/service/deregister/{native['ID']}")
+            self.callback(agent.put, f"/v1/agent/check/deregister/service:{proxy_id}")
+        else:
+            federation.register(datacenter, proxy_id, **sidecar, **instance)
+            self.callback(agent.put, f"/v1/agent/check/deregister/{check['CheckID']}")
         return lambda: agent.put(f"/v1/agent/check/fail/{check['CheckID']}")
 
     def _external(

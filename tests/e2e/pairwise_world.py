@@ -23,6 +23,7 @@ from pairwise_cases import SIDECARS
 
 from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
 from proconsul.testing.datacenters.mesh import Json, Mesh
+from proconsul.testing.datacenters.process import Process
 from proconsul.testing.worlds import Api, ApiError, World
 
 PATH = "/test.App/Name"
@@ -82,7 +83,7 @@ class Federation:
         self._destinations_token = self._token(_RULES)
         self._ports: dict[str, int] = {}
         self.admins: dict[str, EnvoyAdmin] = {}
-        self.envoys: dict[str, Any] = {}
+        self._envoys: dict[str, Process] = {}
         self._start("dc1", "ingress", Kind="ingress-gateway", Name="ingress")
         for name in CALLERS:
             self._start("dc1", name, **sidecar_of(name))
@@ -105,15 +106,22 @@ class Federation:
         self._ports.setdefault(proxy_id, self.mesh.port())
         self.register(datacenter, proxy_id, **definition)
         token = self.tokens.get(proxy_id, self._destinations_token)
-        self.envoys[proxy_id], self.admins[proxy_id] = self.mesh.envoy(
+        self._envoys[proxy_id], self.admins[proxy_id] = self.mesh.envoy(
             self.hosts[datacenter], proxy_id, f"-proxy-id={proxy_id}", token=token
         )
 
-    def register(self, datacenter: str, proxy_id: str, **definition: Any) -> None:
-        """Registers a proxy anew, at its usual address."""
-        host = self.hosts[datacenter]
-        definition |= {"ID": proxy_id, "Address": host.lan, "Port": self._ports[proxy_id]}
-        self.mesh.register(host, definition, self.tokens.get(proxy_id, self._destinations_token))
+    def register(self, datacenter: str, proxy_id: str, **definition: Any) -> Json:
+        """Registers a proxy anew. Returns its address, which stays the same."""
+        host, token = self.hosts[datacenter], self.tokens.get(proxy_id, self._destinations_token)
+        address = {"Address": host.lan, "Port": self._ports[proxy_id]}
+        self.mesh.register(host, {"ID": proxy_id, **address, **definition}, token)
+        return address
+
+    def restart(self, *proxy_ids: str) -> None:
+        """Restarts Envoys. Of two with the same ID, that in dc2 is meant."""
+        for proxy_id in proxy_ids:
+            self._envoys[proxy_id].kill()
+            self._envoys[proxy_id].start()
 
     def channel(self, port: int, host: str) -> grpc.Channel:
         options = [

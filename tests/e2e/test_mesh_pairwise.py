@@ -157,6 +157,18 @@ def test_a_busy_grpc_stream_lasts_longer_than_envoys_15_s(federation: Federation
         assert [len(list(stream)) for stream in streams] == [16] * 6
 
 
+def test_proxies_start_in_spite_of_their_faulty_entries(federation: Federation) -> None:
+    cases = [
+        Case(upstream, "external", "local", "proxy-defaults", "http", "plain")
+        for upstream in ("service", "ingress")
+    ]
+    with Deployment(federation, Batch(cases, "local", ""), random.Random(1)) as deployment:
+        calls = deployment.deploy()
+        federation.restart("web", "ingress", "exit")
+        for call in calls:
+            _wait(_arrives, federation, call, "wanted")
+
+
 def test_no_host_keeps_an_ingress_gateway_with_tls_from_working(federation: Federation) -> None:
     roots = federation.mesh.primary.get("/v1/connect/ca/roots")["Roots"]
     context = ssl.create_default_context(cadata=roots[0]["RootCert"])
@@ -181,8 +193,7 @@ def test_no_host_keeps_an_ingress_gateway_with_tls_from_working(federation: Fede
         )
         for is_restarted in (False, True):
             if is_restarted:
-                federation.envoys["ingress"].kill()
-                federation.envoys["ingress"].start()
+                federation.restart("ingress")
             becomes(lambda: answer(21902, "shop.example"), b"wanted")
             becomes(lambda: answer(21901, "db.service.consul"), b"wanted")
             # OpenSSL matches no wildcard that has a single label behind it.

@@ -13,7 +13,7 @@ answer to the last.
 Envoy may drop a whole response for one wrong resource, such as new intentions for another service's route.
 After a NACK, the response is therefore repeated in halves. A resource that is refused alone counts as sent
 until it changes. Envoy keeps its last good version, which may lead to clusters that are gone from the set.
-So no cluster is removed until then.
+So no cluster is removed until then, unless there is no such version.
 """
 
 from __future__ import annotations
@@ -145,6 +145,7 @@ class Subscriptions:
         (names, removed), state.offered, state.awaited = state.offered, ((), ()), ""
         if request.error is None:
             state.refused.difference_update(names)
+            state.unaccepted.difference_update(names)
             return None
         state.refused.update(name for name in names if name in state.sent)
         if (middle := len(names) // 2) and len(state.halves) < HALVES_MAX:
@@ -204,7 +205,10 @@ class Subscriptions:
     def _settled(self, type_url: str) -> bool:
         """True if Envoy has accepted all that it should have of a type, or does not use the type."""
         state = self._types.get(type_url)
-        return state is None or not (state.awaited or state.refused or state.owed())
+        if state is None:
+            return True
+        outdated = state.refused - state.unaccepted
+        return not (state.awaited or state.halves or outdated or state.owed())
 
     def _entrances_may_go(self, target: ResourceSet, now: float) -> bool:
         """True if Envoy has all destinations, or has taken too long, or if no entrance changes."""
@@ -237,5 +241,5 @@ class Subscriptions:
         return all(
             sent.get(name) == resource.version
             for name, resource in target.of_type(ENDPOINT).items()
-            if name in clusters.sent
+            if name in clusters.sent and name not in clusters.refused
         )

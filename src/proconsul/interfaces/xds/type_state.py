@@ -40,6 +40,8 @@ class TypeState:
     """Names that do not exist, although Envoy has them or has asked for them. It has not been told yet."""
     refused: set[str] = field(default_factory=set)
     """Names whose newest version Envoy refused. It still has an older one, or none."""
+    unaccepted: set[str] = field(default_factory=set)
+    """The names in `sent` of which Envoy has not accepted any version."""
     deferred: dict[str, int] = field(default_factory=dict)
     """The resources that did not fit into the last response, each with its place in the queue."""
     halves: list[tuple[str, ...]] = field(default_factory=list)
@@ -150,6 +152,7 @@ class TypeState:
         if not self.wildcard:
             self.sent.pop(name, None)
             self.refused.discard(name)
+            self.unaccepted.discard(name)
         if name not in self.sent:
             self.missing.pop(name, None)
 
@@ -157,6 +160,8 @@ class TypeState:
         """Notes a response that is being sent."""
         self.awaited, self.answered = nonce, True
         self.offered = tuple(resource.name for resource in resources), tuple(removed)
+        self.unaccepted.update(name for name in self.offered[0] if name not in self.sent)
+        self.unaccepted.difference_update(removed)
         self.sent.update((resource.name, resource.version) for resource in resources)
         for name in removed:
             self.sent.pop(name, None)
