@@ -135,14 +135,21 @@ def _is_usable(link: GatewayService) -> bool:
 
 async def instances(
     query: Query, service: str, datacenter: str, subset: kinds.ServiceResolverSubset, connect: bool
-) -> Instances:
-    """Returns the instances of a subset. With `connect`, they are the proxies that answer for it."""
+) -> Instances | None:
+    """Returns the instances of a subset. With `connect`, they are the proxies that answer for it.
+
+    Returns None if another datacenter hides the service, as it may from a local token. Calls through
+    gateways work all the same.
+    """
     if subset.filter:
         query.make_optional()  # the servers may refuse it for ever
     request = ServiceSpecificRequest(
         datacenter=datacenter, service_name=service, connect=connect, filter=subset.filter
     )
-    nodes = (await query.next("Health.ServiceNodes", request)).nodes or ()
+    answer = await query.next("Health.ServiceNodes", request)
+    if not answer.index and datacenter != query.datacenter:
+        return None
+    nodes = answer.nodes or ()
     return await _instances(query, service, datacenter, nodes, only_passing=subset.only_passing)
 
 

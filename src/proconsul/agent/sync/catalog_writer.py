@@ -218,14 +218,15 @@ class CatalogWriter:
             service_id=service_id,
             check_id=check_id,
         )
-        for token in dict.fromkeys((self._tokens.agent, entry.token or self._tokens.default)):
+        own, denials = entry.token or self._tokens.default, []
+        for token in dict.fromkeys((self._tokens.agent, own)):
             try:
                 await self._caller.call(
                     "Catalog.Deregister", msgspec.structs.replace(request, token=token)
                 )
             except ProconsulError as error:
                 if is_blocked(error):
-                    denial = error
+                    denials.append(error)
                     continue
                 if "Unknown service" not in str(error) and "Unknown check" not in str(error):
                     raise
@@ -233,7 +234,7 @@ class CatalogWriter:
         log.warning(
             "Deregistration blocked by ACLs: %s (%s; node:write for acl.tokens.agent would do, too)",
             f"service={service_id}" if service_id else f"check={check_id}",
-            missing_right(denial, token, "the token it was registered with", "service:write"),
+            missing_right(denials[-1], own, "the token it was registered with", "service:write"),
         )
-        self._postpone(denial, entry)
+        self._postpone(denials[-1], entry)
         return False

@@ -268,3 +268,19 @@ def test_without_rights_there_is_none() -> None:
             await agent.leaves.get(LeafRequest("dc1"))
 
     _run(test)
+
+
+@pytest.mark.parametrize("jump_s", [7200, -7200])
+def test_a_waiting_proxy_gets_a_new_leaf_when_the_clock_jumps_out_of_its_life(
+    monkeypatch: pytest.MonkeyPatch, jump_s: int
+) -> None:
+    async def test(agent: Agent) -> None:
+        agent.primary.now_ns += 86_400 * 10**9  # so that the root is valid after both jumps
+        first = (await agent.leaves.get(WEB)).cert
+        waiting = asyncio.create_task(agent.leaves.get(WEB, first.modify_index))
+        await until(lambda: agent.waiting)
+        agent.primary.now_ns += jump_s * 10**9
+        assert (await waiting).cert != first
+
+    monkeypatch.setattr(module, "CLOCK_CHECK_S", 0.2)
+    _run(test)

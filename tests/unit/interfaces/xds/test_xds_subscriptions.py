@@ -194,6 +194,24 @@ def test_refused_is_not_repeated_and_keeps_what_it_may_lead_to() -> None:
     assert names(subscriptions.poll(0)) == [("Cluster", [], ["a"])]
 
 
+def test_a_refused_cluster_delays_no_listener() -> None:
+    subscriptions = connected({"a": "1"})
+    subscriptions.update(target({"a": "1", "bad": "1"}, "2"))
+    (cluster,) = subscriptions.poll(0)
+    handle(subscriptions, Request(CLUSTER, nonce=cluster.nonce, error="no good"))
+    assert names(subscriptions.poll(0)) == [("Listener", ["listener"], [])]
+
+
+def test_a_listener_that_was_never_accepted_keeps_no_cluster() -> None:
+    subscriptions = connected({"a": "1"})
+    subscriptions.update(
+        ResourceSet.of(Resource(LISTENER, name, "1", b"") for name in ("listener", "bad"))
+    )
+    (listener,) = subscriptions.poll(0)
+    handle(subscriptions, Request(LISTENER, nonce=listener.nonce, error="port in use"))
+    assert names(subscriptions.poll(0)) == [("Cluster", [], ["a"])]
+
+
 def test_one_wrong_resource_does_not_keep_the_others_of_its_response_from_envoy() -> None:
     subscriptions, accepted = Subscriptions(), list[str]()
     subscriptions.update(ResourceSet.of(Resource(ROUTE, name, "1", b"") for name in "abcde"))
