@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 import random
+import secrets
 import socket
 import ssl
 import time
@@ -29,9 +30,9 @@ from proconsul.testing.datacenters.spec import GATEWAY_PORT
 from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing, until
 from proconsul.testing.worlds import AclSpec, Api, LoopbackNetwork, Worlds, world_spec
 
-pytestmark = pytest.mark.peer
-
 SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(300 + 2 * SECONDS)]
+
 TIMEOUT_S = 60.0
 REPEATS = 4
 """So many calls in a row have to agree, since Envoy takes turns among its endpoints."""
@@ -46,10 +47,9 @@ def federation(worlds: Worlds) -> Iterator[Federation]:
         yield Federation(stack, world)
 
 
-@pytest.mark.timeout(300 + 2 * SECONDS)
 def test_calls_take_the_configured_route_and_mesh_why_agrees(federation: Federation) -> None:
     deadline = time.monotonic() + SECONDS
-    seed = int(os.environ.get("FUZZ_SEED") or (random.randrange(1 << 32) if SECONDS else 1))
+    seed = int(os.environ.get("FUZZ_SEED") or (secrets.randbits(32) if SECONDS else 1))
     while True:
         rng = random.Random(seed)
         cases = covering_array(rng)
