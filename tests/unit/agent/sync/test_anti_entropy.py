@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -324,7 +325,7 @@ def test_tags_of_the_catalog_win_with_tag_override() -> None:
     virtual_time.run(run())
 
 
-def test_token_of_the_registration_is_used() -> None:
+def test_the_token_of_the_registration_registers_and_the_agents_deregisters() -> None:
     async def run() -> None:
         agent = _Agent()
         agent.sync = AntiEntropy(
@@ -336,7 +337,7 @@ def test_token_of_the_registration_is_used() -> None:
             assert agent.registers()[0].token == "secret"
             agent.state.remove_service("web")
             await until(lambda: not agent.catalog.services)
-            assert agent.catalog.calls[-1][1].token == "secret"
+            assert agent.catalog.calls[-1][1].token == "agent"
             assert agent.catalog.calls[0][1].token == "agent"
 
     virtual_time.run(run())
@@ -418,5 +419,32 @@ def test_many_changes_are_sent_together_but_no_more_than_the_bound() -> None:
             await agent.sync.settled()
         assert len(agent.catalog.services) == 50
         assert most == changes.SENT_AT_ONCE
+
+    virtual_time.run(run())
+
+
+@pytest.mark.parametrize("valid_token", ["agent", "secret"])
+def test_either_token_deregisters_a_service_even_if_the_agent_may_not_list_it(
+    valid_token: str,
+) -> None:
+    catalog = FakeCatalog(services={"web": _service("web")})
+
+    class WithAcls:
+        async def call(self, method: str, request: Any) -> Any:
+            if method == "Catalog.NodeServiceList":
+                return await FakeCatalog().call(method, request)
+            if method == "Catalog.Deregister" and request.token != valid_token:
+                raise RefusedError("ACL not found")
+            return await catalog.call(method, request)
+
+    async def run() -> None:
+        agent = _Agent()
+        agent.sync = AntiEntropy(
+            NODE, agent.state, WithAcls(), tokens(agent="agent"), random.Random(1), 60
+        )
+        agent.state.add_service(_service("web"), "secret")
+        agent.state.remove_service("web")
+        async with agent:
+            await until(lambda: not catalog.services)
 
     virtual_time.run(run())
