@@ -13,6 +13,7 @@ field that is not optional here, because Go reads nil as the zero value of any t
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import datetime
 from functools import cache
 from types import NoneType, UnionType
@@ -197,8 +198,9 @@ def decode(data: bytes | memoryview | Raw, type_: type[T]) -> T:
     except UnicodeDecodeError:
         return _decode_escaped(memoryview(data), type_)
     except (msgspec.MsgspecError, RecursionError) as error:
-        if "got `null` - at" in str(error):
-            return _decode_escaped(memoryview(data), type_)
+        if isinstance(error, msgspec.ValidationError) and bytes(NIL) in bytes(data)[1:]:
+            with suppress(WireError):
+                return _decode_escaped(memoryview(data), type_)
         raise WireError(f"{getattr(type_, '__name__', type_)}: {str(error)[:160]}") from error
     return result
 

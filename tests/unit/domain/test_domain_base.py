@@ -7,8 +7,11 @@ import pytest
 
 from proconsul.domain.base import NIL, bytes_of, decode, encode, is_nil, raw_bytes, wire_name
 from proconsul.domain.catalog import (
+    CheckServiceNode,
     ConnectProxyConfig,
+    HealthCheck,
     HealthCheckDefinition,
+    Node,
     NodeService,
     RegisterRequest,
     Upstream,
@@ -159,3 +162,9 @@ def test_an_unset_field_is_left_out_beside_text_that_is_not_utf8() -> None:
     data = encode(Intention(description="\udcff"))
     assert b"Permissions" not in data
     assert decode(data, Intention).description == "\udcff"
+
+
+def test_nil_is_the_zero_value_of_any_field_as_in_go() -> None:
+    row = {"Node": None, "Service": {"Port": None, "Tags": [None]}, "Checks": [None]}
+    wanted = CheckServiceNode(Node(), NodeService(tags=[""]), [HealthCheck()])
+    assert decode(encode(row), CheckServiceNode) == wanted
