@@ -21,12 +21,18 @@ from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.server.acl.settings import AclSettings
 from proconsul.server.acl.source import resolver
+from proconsul.rpc.table import EndpointTable
+from proconsul.server.acl.endpoints import access_control
+from proconsul.server.ca.endpoints import certificate_authority
+from proconsul.server.config_entries.endpoints import config_entries
+from proconsul.server.intentions.endpoints import intentions
+from proconsul.server.queries.endpoints import prepared_queries
 
 
 class HttpInMemory:
     """`ask` answers in the ordinary way, `recall` from memory. This is also the forwarder's `Forwarding`."""
 
-    def __init__(self, *, acls: bool = False, bytes_max: int = BYTES_MAX) -> None:
+    def __init__(self, *, acls: bool = False, bytes_max: int = BYTES_MAX, has_all_reads: bool = False) -> None:
         self.context: Any = ServerInMemory()
         self.now_ns = 1_700_000_000_000_000_000
         settings = AclSettings(enabled=acls, default_policy="deny" if acls else "allow")
@@ -34,7 +40,9 @@ class HttpInMemory:
         self.context.unix_ns = lambda: self.now_ns
         self.context.contact = self.contact
         self.context.spawn = None
-        tokens = resolver(self.context)
+        tokens = self.tokens = resolver(self.context)
+        if has_all_reads:
+            self._add_other_subjects()
         self.resolve_token, self.resolve_token_later = tokens.known, tokens.resolve
         self.turns, self.metrics = self.context.turns, self.context.metrics
         self.is_leader = self.whole = True
@@ -49,6 +57,7 @@ class HttpInMemory:
             self.context.table,
             self.metrics,
             random.Random(0),
+            tokens.watches,
         )
         core = self.core = ServerCore.__new__(ServerCore)  # without the server that it would make
         core.limit, core._request_limits = CallLimit(self.metrics), self.request_limits
@@ -64,6 +73,19 @@ class HttpInMemory:
         config = HttpApiConfig("dc1", "n1", lambda: self.default_token, acls_enabled=acls)
         self._api = build_api(agent, config)
         self.remembered = RememberedAnswers(self._api, agent, lambda: self.default_token, bytes_max)
+
+    def _add_other_subjects(self) -> None:
+        context = self.context
+        context.config = replace(context.config, connect_enabled=True)
+        others = (
+            access_control(context, self.tokens),
+            certificate_authority(context, None),
+            config_entries(context),
+            intentions(context),
+            prepared_queries(context, self.tokens, list),
+        )
+        added = [endpoint for subject in others for endpoint in subject.endpoints]
+        context.table = EndpointTable([*context.table, *added])
 
     # -- what the forwarder asks
 

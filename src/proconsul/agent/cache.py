@@ -17,6 +17,7 @@ Otherwise the servers are asked again, and check the token themselves.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Any
 
@@ -33,16 +34,15 @@ from proconsul.drivers.pace import TaskPace
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.slices import SLICE_S
 from proconsul.drivers.turns import client
+from proconsul.rpc.blocking import AHEAD_S
 from proconsul.util.clock import Rng
+from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.metrics import Metrics
 
 UNASKED_MAX = 3
 """An entry is forgotten after so many new answers that nobody asked for."""
 BACKOFF_AFTER = 3
 """After so many failed refreshes, the next one is delayed."""
-BACKOFF_S_MAX = 60.0
-CONNECTED_AFTER_S = 31.0
-"""A refresh that stays open for this time has reached a server, so contact is not lost any more."""
 _NS = 1_000_000_000
 
 Rpc = Callable[[str, Any], Awaitable[Any]]
@@ -105,14 +105,16 @@ class Cache:
     async def get(self, kind: CacheType, request: Any) -> tuple[Any, CacheMeta]:
         """The answer to `request`, from memory if it may be. Raises what the servers answered.
 
-        A `min_query_index` waits for a newer answer, for `max_query_time_ns` at most (0: for ever).
+        A `min_query_index` waits for a newer answer, for `max_query_time_ns` at most (0: for ever). The wait
+        also ends if the rows change under the same index, and after `AHEAD_S` if the index is lower.
         """
         key = kind.key(request)
         loop = asyncio.get_running_loop()
         wait_ns = request.max_query_time_ns
-        deadline = loop.time() + wait_ns / _NS if wait_ns > 0 else None
+        deadline = loop.time() + wait_ns / _NS if wait_ns > 0 else math.inf
         revalidate, first = request.must_revalidate, True
         awaited: Entry | None = None
+        seen = None
         while True:
             rights = await self._rights(request.token) if kind.depends_on_rights else None
             if rights is not None and not kind.may_read(rights, request):
@@ -124,7 +126,7 @@ class Cache:
                 if unjudged or entry.rights is not rights:
                     self._entries.remove(entry)
                     entry = awaited = None
-            if entry is not None and self._answers(entry, request, revalidate):
+            if entry is not None and self._answers(entry, request, revalidate, seen):
                 return entry.value, self._hit(entry, first)
             if awaited is not None and awaited.error is not None:
                 raise awaited.error
@@ -136,9 +138,13 @@ class Cache:
             if entry is None:
                 return await self._uncached(kind, request)
             awaited = entry
+            if entry.valid and kind.blocking:
+                seen = entry.value
+                if entry.index < request.min_query_index:
+                    deadline = min(deadline, loop.time() + AHEAD_S)
             entry.waiting += 1
             try:
-                async with asyncio.timeout_at(deadline):
+                async with asyncio.timeout_at(None if deadline == math.inf else deadline):
                     await entry.changed.wait()
             except TimeoutError:
                 return await self._unchanged(entry, kind, request, rights)
@@ -165,13 +171,13 @@ class Cache:
     # -- one answer
 
     @staticmethod
-    def _answers(entry: Entry, request: QueryOptions, revalidate: bool) -> bool:
-        """Whether the kept answer is good enough for the request."""
+    def _answers(entry: Entry, request: QueryOptions, revalidate: bool, seen: Any) -> bool:
+        """Returns True if the entry satisfies the request. `seen` is its value before the caller's wait."""
         kind = entry.kind
         if not entry.valid:
             return False
         if kind.blocking and 0 < entry.index <= request.min_query_index:
-            return False
+            return seen is not None and _differ(seen, entry.value)
         if kind.refresh:
             return True
         age = asyncio.get_running_loop().time() - (entry.fetched_at or 0.0)
@@ -242,9 +248,6 @@ class Cache:
 
     async def _fetch_once(self, entry: Entry, request: Any) -> None:
         kind, loop = entry.kind, asyncio.get_running_loop()
-        connected = None
-        if kind.refresh and entry.index > 0:
-            connected = loop.call_later(CONNECTED_AFTER_S, _in_contact, entry)
         try:
             if entry.limiter is not None:
                 await entry.limiter.wait()
@@ -263,16 +266,14 @@ class Cache:
             entry.index, entry.valid = max(index, 1), True
             entry.fetched_at = loop.time()
             self._count(kind, "fetch_success")
-        finally:
-            if connected is not None:
-                connected.cancel()
 
     async def _ask(self, entry: Entry, request: Any) -> tuple[Any, int]:
         """The servers' answer and its index (0: it has none)."""
         kind = entry.kind
         changes: dict[str, Any] = {"allow_stale": True} if kind.allow_stale else {}
         if kind.blocking:
-            changes["min_query_index"] = entry.index
+            # After a failure, the same index may stand for the data of a restored backup.
+            changes["min_query_index"] = entry.index if entry.error is None else 0
             changes["max_query_time_ns"] = int(kind.query_timeout_s * _NS)
         asked = msgspec.structs.replace(request, **changes) if changes else request
         return await self._answered(kind, asked)
@@ -292,8 +293,7 @@ class Cache:
     def _backoff_s(self, failures: int) -> float:
         if failures <= BACKOFF_AFTER:
             return 0.0
-        delay = min(float(1 << min(failures - BACKOFF_AFTER, 30)), BACKOFF_S_MAX)
-        return delay + self._rng.uniform(0, delay)
+        return self._rng.uniform(QUERY_RETRY_S / 2, QUERY_RETRY_S)
 
     # -- the end of entries
 
@@ -318,5 +318,7 @@ class Cache:
         self._entries.clear()
 
 
-def _in_contact(entry: Entry) -> None:
-    entry.lost_contact_at = None
+def _differ(old: QueryMeta, new: QueryMeta) -> bool:
+    """Returns True if two responses have different rows."""
+    names = set(new.__struct_fields__) - set(QueryMeta.__struct_fields__)
+    return old is not new and any(getattr(old, name) != getattr(new, name) for name in names)

@@ -11,7 +11,10 @@ import logging
 import random
 import time
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
 
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.config import ClientConfig
@@ -57,6 +60,9 @@ log = logging.getLogger("proconsul.client")
 
 PING_S = 3.0
 MEASURE_S = 5.0
+REJOIN_S = 1.0
+REJOINS_MAX = 16
+"""About this many clients of a datacenter try to rejoin a failed server in each `REJOIN_S`."""
 LAN_SNAPSHOT = "serf/local.snapshot"
 
 
@@ -88,6 +94,8 @@ class Client:
         self.federation: Federation | None = None
         self._scope = TaskScope("client")
         self._servers_changed = asyncio.Event()
+        self._failed_servers: dict[str, str] = {}
+        """The gossip addresses of the servers that have failed and not left, by name."""
         self._failures = News()
         self.acl = self._token_resolver()
 
@@ -125,6 +133,21 @@ class Client:
         await self.lan.start()
         _ = self._scope.supervise("router", self._rebalance)
         _ = self._scope.supervise("metrics", self._measure)
+        _ = self._scope.supervise("rejoin", self._rejoin)
+        _ = self._scope.supervise("acl-cache", self.acl.watch_remote_rows)
+
+    async def _rejoin(self) -> None:
+        """Looks for the failed servers while none is alive.
+
+        A server that has lost its data knows no members, and Serf would only try it every 30 s.
+        """
+        while True:
+            await asyncio.sleep(REJOIN_S)
+            if self.is_ready() or not self._failed_servers:
+                continue
+            if self._rng.random() * self.lan.member_count() < REJOINS_MAX:
+                with suppress(ProconsulError):
+                    await self.lan.join([self._rng.choice(list(self._failed_servers.values()))])
 
     async def _measure(self) -> None:
         while True:
@@ -157,6 +180,9 @@ class Client:
                 server = server_of(member)
                 if server is None or server.datacenter != self.config.identity.datacenter:
                     continue
+                self._failed_servers.pop(member.name, None)
+                if event.kind is MemberEventKind.FAILED:
+                    self._failed_servers[member.name] = host_port(member.address)
                 if event.kind in (MemberEventKind.JOIN, MemberEventKind.UPDATE):
                     log.info("adding server: server=%s", member.name)
                     self.router.add_server(AREA_LAN, server)
@@ -168,7 +194,11 @@ class Client:
         self.on_lan_event(event)
 
     async def call(self, method: str, request: Any) -> Any:
-        """Returns the answer of a server. Tries others for as long as `rpc_hold_timeout`."""
+        """Returns the answer of a server. Tries others for as long as `rpc_hold_timeout`.
+
+        A query does not block again after a failure: the next server may have been restored from a backup,
+        where the same index stands for other data.
+        """
         self.metrics.incr("consul.client.rpc", 1)
         self.limit.admit()
         signature = METHODS[method]
@@ -197,6 +227,8 @@ class Client:
                         raise failure from error
             if loop.time() >= give_up:
                 raise failure
+            if getattr(request, "min_query_index", 0):
+                body = encode(replace(request, min_query_index=0))
             await self._pause(server is not None)
 
     async def rpc(self, method: str, request: Any) -> Any:

@@ -23,6 +23,7 @@ from proconsul.drivers.probes import ProbeError, http_probe
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.slices import in_slices
 from proconsul.interfaces.http.api import HttpApi
+from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.goduration import parse_duration
 from proconsul.util.goquote import go_quote
 
@@ -152,17 +153,17 @@ class Watches:
         while True:
             response = await self._ask(plan.watch, progress.query())
             if response.status not in (200, 404):
-                seconds = progress.failed()
-                log.error(
+                log.log(
+                    logging.ERROR if progress.failed() else logging.DEBUG,
                     "Watch errored: type=%s error=%s retry=%ds",
                     plan.watch.type,
                     go_quote(
                         f"Unexpected response code: {response.status} "
                         f"({response.body.decode('utf-8', 'replace')})"
                     ),
-                    seconds,
+                    QUERY_RETRY_S,
                 )
-                await asyncio.sleep(seconds)
+                await asyncio.sleep(QUERY_RETRY_S)
                 continue
             if (body := await _news(progress, response)) is not None:
                 await _tell(plan, body, _index(response))

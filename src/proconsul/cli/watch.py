@@ -25,6 +25,7 @@ from proconsul.cli.patience import WAIT_FLAG, Patience
 from proconsul.config.goflags import Parsed, bool_flag, parse_bool, string_flag, strings_flag
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.watches import Progress, Watch, WatchError, parse_watch
+from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.goduration import format_duration
 from proconsul.util.goquote import go_quote
 
@@ -70,7 +71,9 @@ def _run(parsed: Parsed) -> int:
             try:
                 answer, index = client.get_indexed(watch.path, progress.query())
             except CommandError as error:
-                _wait_after(watch, error, progress.failed())
+                if progress.failed():
+                    _report(watch, error)
+                time.sleep(QUERY_RETRY_S)
                 continue
             is_news, state = progress.news(answer, index)
             if not is_news:
@@ -83,14 +86,13 @@ def _run(parsed: Parsed) -> int:
         return 0
 
 
-def _wait_after(watch: Watch, error: CommandError, seconds: float) -> None:
-    retry = format_duration(seconds)
+def _report(watch: Watch, error: CommandError) -> None:
+    retry = format_duration(QUERY_RETRY_S)
     stamp = time.strftime("%Y-%m-%dT%H:%M:%S%z")
     err(
         f"{stamp} [ERROR] watch: Watch errored: type={watch.type} "
         f"error={go_quote(str(error))} retry={retry}"
     )
-    time.sleep(seconds)
 
 
 def _handle(parsed: Parsed, state: Any, index: int) -> None:

@@ -51,10 +51,10 @@ class Signal:
 
 
 class Backoff:
-    """A delay that doubles from `RETRY_S_MIN` to `RETRY_S_MAX`. `hurry` ends a wait early."""
+    """A delay that doubles from `RETRY_S_MIN` to `max_s`. `hurry` ends a wait early."""
 
-    def __init__(self, hurry: Signal | None = None) -> None:
-        self._next = RETRY_S_MIN
+    def __init__(self, hurry: Signal | None = None, max_s: float | None = None) -> None:
+        self._next, self._max_s = RETRY_S_MIN, max_s or RETRY_S_MAX
         self._hurry = hurry or Signal()
 
     def reset(self) -> None:
@@ -63,5 +63,5 @@ class Backoff:
 
     async def wait(self) -> None:
         """Sleeps for the present delay and doubles it."""
-        delay, self._next = self._next, min(self._next * 2, RETRY_S_MAX)
+        delay, self._next = self._next, min(self._next * 2, self._max_s)
         await self._hurry.wait(delay)

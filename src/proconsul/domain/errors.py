@@ -5,6 +5,8 @@ from __future__ import annotations
 from proconsul.util.errors import ProconsulError
 
 NO_LEADER = "No cluster leader"
+DEPOSED = f"{NO_LEADER}: this server has just lost its leadership, send the write again"
+"""Consul's agents repeat a write if its error contains `NO_LEADER`."""
 NO_PATH_TO_DATACENTER = "No path to datacenter"
 DC_NOT_AVAILABLE = "Remote DC has no server currently reachable"
 NO_SERVERS = "No known Consul servers"
@@ -29,6 +31,11 @@ class DomainError(ProconsulError):
 class NoLeaderError(DomainError):
     def __init__(self) -> None:
         super().__init__(NO_LEADER)
+
+
+class DeposedError(DomainError):
+    def __init__(self) -> None:
+        super().__init__(DEPOSED)
 
 
 class OutcomeUnknownError(DomainError):

@@ -13,8 +13,6 @@ from typing import Any
 from proconsul.domain.events import event_index
 from proconsul.util.errors import ConfigError
 
-RETRY_S = 5.0
-RETRY_S_MAX = 180.0
 _NOTHING = object()
 
 
@@ -63,11 +61,11 @@ class Progress:
             query["hash" if self.watch.by_hash else "index"] = str(self._seen)
         return query
 
-    def failed(self) -> float:
-        """Reports a failure. Returns the seconds until the next request, which does not wait for a change."""
+    def failed(self) -> bool:
+        """Notes a failed request. Returns True if it should be logged: the 1st, 2nd, 4th, 8th... in a row."""
         self._failures += 1
         self._seen = None
-        return min(RETRY_S * self._failures**2, RETRY_S_MAX)
+        return self._failures.bit_count() == 1
 
     def news(self, answer: Any, index: int) -> tuple[bool, Any]:
         """Returns whether handlers should get an answer, and its form for them."""
@@ -82,8 +80,8 @@ class Progress:
     def is_news(self, state: object, mark: int | str) -> bool:
         """Returns True if handlers should get `state`, which comes from an answer with this index or hash."""
         self._failures = 0
-        is_same, self._seen = self._seen == mark, mark
-        if is_same or state == self._last:
+        self._seen = mark
+        if state == self._last:
             return False
         self._last = state
         return True

@@ -3,6 +3,9 @@
 Follows Consul's `blockingQuery` (agent/consul/rpc.go): the index of an answer is never 0, and the
 server limits the wait. Up to 1/16 of jitter is added, so that many clients do not return at the same
 moment. Queries that one change wakes together are answered a few at a time.
+
+Unlike Consul, a query does not wait long for an index that is ahead of its result's. The caller then has the
+index from a state that was replaced by a restore, and would miss all changes until the index is reached again.
 """
 
 from __future__ import annotations
@@ -20,6 +23,9 @@ from proconsul.util.clock import Rng
 T = TypeVar("T")
 
 JITTER_FRACTION = 16
+AHEAD_S = 1.0
+"""How long a query waits if the caller's index is ahead of the result's. This lets a follower catch up, and
+keeps a caller that never lowers its index from spinning."""
 
 
 class Watch(Protocol):
@@ -52,17 +58,24 @@ def wait_s(requested_ns: int, limits: BlockingLimits, rng: Rng) -> float:
     return base + rng.uniform(0, base / JITTER_FRACTION)
 
 
-async def block(query: Query[T], min_index: int, timeout_s: float, turns: Turns) -> tuple[int, T]:
+async def block(
+    query: Query[T],
+    min_index: int,
+    timeout_s: float,
+    turns: Turns,
+    has_leader: Callable[[], bool] = lambda: True,
+) -> tuple[int, T]:
     """Evaluates `query` until its index exceeds `min_index` or the time is over. Returns (index, value).
 
-    With `min_index` 0 it evaluates once. A restored snapshot also ends the wait, whatever its index.
+    With `min_index` 0 it evaluates once. A restored snapshot also ends the wait, whatever its index. An index
+    below `min_index` ends it after `AHEAD_S`, unless this server may merely lag because it has no leader.
     """
     index, value, watch = await query()
     generation = watch.generation
     if min_index == 0 or index > min_index:
         return max(index, 1), value
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + timeout_s
+    deadline, catch_up_by = loop.time() + timeout_s, loop.time() + AHEAD_S
     while True:
         del value  # otherwise many long waits would keep many old states in memory
         changed: asyncio.Future[None] = loop.create_future()
@@ -72,9 +85,10 @@ async def block(query: Query[T], min_index: int, timeout_s: float, turns: Turns)
                 changed.set_result(None)
 
         watch.add(wake)
+        # A timer is cheaper than `asyncio.timeout`, which cancels the task.
         timer = loop.call_at(
-            deadline, wake
-        )  # cheaper than `asyncio.timeout`, which cancels the task
+            min(deadline, catch_up_by) if max(index, 1) < min_index else deadline, wake
+        )
         try:
             await changed
         finally:
@@ -86,6 +100,10 @@ async def block(query: Query[T], min_index: int, timeout_s: float, turns: Turns)
         index, value, watch = await evaluation
         if over or index > min_index or watch.generation != generation:
             return max(index, 1), value
+        if max(index, 1) < min_index and loop.time() >= catch_up_by:
+            if has_leader():
+                return max(index, 1), value
+            catch_up_by = loop.time() + AHEAD_S
 
 
 async def next_change(watches: Sequence[Watch], timeout_s: float | None = None) -> None:

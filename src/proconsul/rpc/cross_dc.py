@@ -88,6 +88,9 @@ class CrossDatacenter:
                 async with outages.impatient(to, blocks=blocks) if impatient else nullcontext():
                     return await self._peers.send(to, method.name, body, deadline)
             except (ProconsulError, TimeoutError) as error:
+                if isinstance(error, RemoteError) and str(error) == errors.DEPOSED:
+                    failure = error
+                    continue
                 if isinstance(error, errors.DomainError | RemoteError | BusyError):
                     raise
                 failure = error_for_caller(method, error)

@@ -10,6 +10,7 @@ repeated.
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine
@@ -37,6 +38,7 @@ from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.shared_calls import SharedCalls
 from proconsul.rpc.shared_reads import Encodings
 from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, Route
+from proconsul.rpc.token_watches import TokenWatches
 from proconsul.util import defaults
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.errors import ProconsulError
@@ -51,6 +53,8 @@ Send: TypeAlias = Callable[[bytes], Awaitable[bytes]]
 HOLD_STEP_FRACTION = 16
 SUPERSEDED_S = 0.5
 """How long to wait for answers of the old leader once another one is known."""
+DEPOSED_S = 3.0
+"""For this long after it has learnt of its successor, a former leader returns writes to their senders."""
 FORWARDED_QUERIES_MAX = 16_384
 """How many blocking queries of clients may wait at other servers. By default, a server accepts 20,000 streams
 from another one, so that some remain for writes and other reads. Both follow `rpc_max_conns_per_client`."""
@@ -155,7 +159,9 @@ class Forwarder:
         table: EndpointTable,
         metrics: Metrics,
         rng: Rng,
+        token_watches: TokenWatches | None = None,
     ) -> None:
+        self._token_watches = token_watches or TokenWatches(server.resolve_token_later)
         self._config, self._server, self._table = config, server, table
         self._metrics, self._rng = metrics, rng
         self._cross_dc = CrossDatacenter(server, metrics)
@@ -166,11 +172,14 @@ class Forwarder:
         )
         self._changed = asyncio.Event()
         self._under_way: dict[Destination, set[TimeLimit]] = {}
+        self._deposed_until = 0.0
+        """Infinite from the time when this server leads until it knows a successor."""
 
     def leader_changed(self) -> None:
         """Call this whenever `is_leader`, `is_whole()` or `leader()` may have changed."""
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
+        self._note_leadership()
         leader = self._server.leader()
         if leader is None:
             return
@@ -179,6 +188,22 @@ class Forwarder:
             if to.address != leader.address:
                 for call in calls:
                     call.shorten(patience)
+
+    def _note_leadership(self) -> None:
+        if self._server.is_leader:
+            self._deposed_until = math.inf
+        elif self._deposed_until == math.inf and self._server.leader() is not None:
+            self._deposed_until = asyncio.get_running_loop().time() + DEPOSED_S
+
+    def _refuse_if_deposed(self, now: float) -> None:
+        """Raises `DeposedError` if another server has just taken over from this one.
+
+        A write may have been buffered while this server was paused or cut off. If its sender has given up
+        on it, forwarding it would overwrite newer values. A sender that still waits repeats it.
+        """
+        self._note_leadership()
+        if now < self._deposed_until < math.inf:
+            raise errors.DeposedError
 
     async def dispatch(self, name: str, body: bytes, peer: PeerInfo) -> list[bytes]:
         """Handles a call from the network. Returns the encoded answer in parts."""
@@ -304,12 +329,14 @@ class Forwarder:
             if endpoint.token_last:
                 await self._raise_other_errors(endpoint, request, source)
             raise refusal
-        answer = await self._handled(endpoint, request, Call(authorizer, source))
         if not getattr(request, "min_query_index", 0) or authorizer is EVERYTHING:
-            return answer
+            return await self._handled(endpoint, request, Call(authorizer, source))
+        answer = None
+        with self._token_watches.while_unchanged(token, authorizer):
+            answer = await self._handled(endpoint, request, Call(authorizer, source))
         # The query may have waited for minutes. The token may have been deleted or changed since.
         current = server.resolve_token(token) or await server.resolve_token_later(token)
-        if current is authorizer:
+        if current is authorizer and answer is not None:
             return answer
         request = msgspec.structs.replace(request, min_query_index=0)
         return await self._handled(endpoint, request, Call(current, source))
@@ -364,6 +391,8 @@ class Forwarder:
         loop, give_up = asyncio.get_running_loop(), 0.0
         while True:
             changed, began = self._changed, loop.time()
+            if source is not None and not method.is_read and not self._answers(method, request):
+                self._refuse_if_deposed(began)
             try:
                 if self._answers(method, request):
                     return await self._here(endpoint, request, source)

@@ -128,6 +128,9 @@ class RpcServerSession:
         self._hold(decoder.held_bytes, size if size >= COUNTED_REQUEST_BYTES else 0)
         body = parts[0] if len(parts) == 1 else await joined(parts)
         parts.clear()
+        if isinstance(self._stream, YamuxStream) and self._stream.broken:
+            # The request was buffered until its sender gave up. A write would now overwrite newer ones.
+            raise StreamError("the caller has abandoned its request")
         answer = await self._answer(request.method, request.seq, body)
         write_message(self._stream, request.method, answer[0])
         if len(answer) > 1 or self._stream.write_paused:

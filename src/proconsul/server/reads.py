@@ -130,6 +130,8 @@ async def _blocked(context: ServerContext, options: QueryOptions, query: Query[T
     timeout = wait_s(options.max_query_time_ns, context.blocking_limits, context.rng)
     context.metrics.shift("consul.rpc.queries_blocking", 1)
     try:
-        return await block(query, options.min_query_index, timeout, context.turns)
+        return await block(
+            query, options.min_query_index, timeout, context.turns, lambda: context.contact()[0]
+        )
     finally:
         context.metrics.shift("consul.rpc.queries_blocking", -1)

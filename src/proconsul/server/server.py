@@ -154,6 +154,7 @@ class Server:
             EndpointTable(endpoint for subject in self.subjects for endpoint in subject.endpoints),
             self.metrics,
             self.context.rng,
+            self.acl.watches,
         )
 
     def _leader_duties(self) -> LeaderDuties:

@@ -27,6 +27,9 @@ from proconsul.util.untracked import untracked
 
 T = TypeVar("T")
 
+_LINKED = {TOKENS.index: (POLICIES.index, ROLES.index), ROLES.index: (POLICIES.index,)}
+"""A row shows the names of the rows that it links to, so its queries also depend on their tables."""
+
 
 class AclQueries:
     """Reads for the endpoints, the resolver, replication and the leader.
@@ -102,8 +105,9 @@ class AclQueries:
         return answer._replace(value=(yield from self.refreshed(table, found)))
 
     def _answer(self, table: Table[Any], value: T) -> Answer[T]:
-        index = max(self._tables().max_index(table.index), 1)
-        return Answer(index, value, Watch(self._watches, (table.index,)))
+        names = (table.index, *_LINKED.get(table.index, ()))
+        index = self._tables().max_index(*names) if self.was_written(table) else 1
+        return Answer(index, value, Watch(self._watches, names))
 
     # -- tokens ----------------------------------------------------------------------------
 

@@ -33,6 +33,8 @@ from proconsul.state.tables import (
     CHECKS,
     COORDINATES,
     EXTINCTION,
+    NO_SERVICE,
+    NODE_EXTINCTION,
     NODES,
     SERVICES,
     InstanceKey,
@@ -137,6 +139,8 @@ def ensure_node(tx: Transaction, node: Node) -> Steps[None]:
     t.node_changes(key)
     if stored is None:
         tx.put_sorted(t.node_keys, key, True)
+    elif stored.node != node.node:  # ACLs may hide the new spelling
+        tx.raise_local(NODE_EXTINCTION)
     tx.put(t.nodes, key, node)
     tx.bump(NODES)
     tx.touch(NODES, ("node", key))
@@ -176,6 +180,7 @@ def delete_node(tx: Transaction, name: str) -> Steps[None]:
         tx.remove(t.node_ids, go_lower(node.id))
     tx.bump(NODES)
     tx.touch(NODES, ("node", key))
+    tx.raise_local(NODE_EXTINCTION)
     yield from sessions.delete_of_node(tx, key)
 
 
@@ -218,12 +223,18 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
         if not (is_linked := _linked_fields(existing) == _linked_fields(row)):
             _unlink_service(tx, key, existing)
             effort = _unlinking_effort(existing)
-            tx.touch(("service", go_lower(existing.service)))
+        if (existing.service, existing.kind) != (row.service, row.kind):
+            tx.raise_local(("service", go_lower(existing.service)), ("kind", existing.kind))
+            _note_extinct_spelling(tx, existing.service)
     elif not tx.preserve:
         row = replace(row, create_index=tx.index, modify_index=tx.index)
     tx.t.node_changes(key[0])
     tx.put(tx.group(tx.t.services, key[0]), key[1], row)
     if not is_linked:
+        if (existing is None or existing.service != row.service) and not _has_spelling(
+            tx.t, row.service
+        ):
+            tx.touch(("service", NO_SERVICE))
         _link_service(tx, key, row)
     if target := connect_target(row):
         tx.touch(("connect", target))
@@ -232,6 +243,17 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
     _raise_service(tx, row, row.modify_index)
     if tx.is_due(effort):
         yield
+
+
+def _has_spelling(t: Tables, name: str) -> bool:
+    """Returns True if an instance has exactly this name. Lookups ignore its case, but ACLs do not."""
+    return name in t.service_names.get(go_lower(name), {}).values()
+
+
+def _note_extinct_spelling(tx: Transaction, name: str) -> None:
+    """Raises the index of missing and hidden services if no instance has exactly this name any more."""
+    if not _has_spelling(tx.t, name):
+        tx.raise_local(EXTINCTION)
 
 
 def _tagged(service: NodeService) -> set[tuple[str, str | None]]:
@@ -278,7 +300,7 @@ def _unlink_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None
     target = connect_target(row)
     if target:
         tx.ungroup(tx.t.connect_names, target, key)
-        tx.touch(("connect", target))
+        tx.raise_local(("connect", target))
 
 
 def delete_service(tx: Transaction, node: str, service_id: str) -> Steps[None]:
@@ -301,6 +323,7 @@ def delete_service(tx: Transaction, node: str, service_id: str) -> Steps[None]:
     tx.touch(SERVICES, ("node-services", key[0]), ("service", name), ("kind", row.kind))
     if name in t.service_names:
         tx.raise_to(service_index(row.service), tx.index)
+        _note_extinct_spelling(tx, row.service)
     else:
         yield from _extinct(tx, row.service)
     if tx.is_due(_unlinking_effort(row)):
@@ -349,7 +372,7 @@ def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
         if tx.is_due(4 + _unlinking_effort(row)):
             yield
     t.node_changes(key)
-    tx.touched.update(("connect", target) for target in targets)
+    tx.raise_local(*(("connect", target) for target in targets))
     yield from tx.ungroup_all(t.service_names, names)
     yield from tx.ungroup_all(t.service_tags, tags)
     yield from tx.ungroup_all(t.service_addresses, addresses)
@@ -449,8 +472,12 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> Steps[None]:
             yield from _raise_services_of_node(tx, node)
         if not tx.preserve:
             check = replace(check, modify_index=tx.index)
-    elif existing != check:  # `is_same` ignores the type of a check, but answers show it
-        tx.touch_silently()
+    if (
+        existing is not None
+        and existing != check
+        and (not modified or existing.service_id != check.service_id)
+    ):
+        _raise_former_services(tx, existing)
     if check.status == CRITICAL and t.check_sessions:
         yield from sessions.delete_of_check(tx, node, check.check_id)
     if existing is not None:
@@ -462,10 +489,24 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> Steps[None]:
     if check.service_name:
         tx.put(tx.group(t.check_services, go_lower(check.service_name)), key, None)
     tx.bump(CHECKS)
-    if modified:
+    if existing != check:
         tx.touch(CHECKS, ("node-checks", node), ("check-service", go_lower(check.service_name)))
     if (effort := _extra_effort(check)) and tx.is_due(effort):
         yield
+
+
+def _raise_former_services(tx: Transaction, check: HealthCheck) -> None:
+    """Raises the local indexes of the services that showed this version of a check.
+
+    Consul raises none if the check moves to another service, or if only its type changes.
+    """
+    own = get_service(tx.t, check.node, check.service_id)
+    raised = ("raised-former-services", go_lower(check.node), own and own.id)
+    if raised in tx.touched:  # a command may write thousands of checks of a large node
+        return
+    tx.touch(raised)
+    for row in [own] if own else tx.t.services.get(go_lower(check.node), {}).values():
+        tx.raise_local(("service", go_lower(row.service)), ("kind", row.kind))
 
 
 def _extra_effort(check: HealthCheck) -> int:

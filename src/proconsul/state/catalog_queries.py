@@ -34,6 +34,7 @@ from proconsul.state.catalog_results import (
 from proconsul.state.service_lookup import ServiceLookup
 from proconsul.state.tables import (
     CHECKS,
+    NODE_EXTINCTION,
     NODES,
     SERVICES,
     NodeRows,
@@ -83,8 +84,11 @@ class CatalogQueries:
 
     def _seen(self, tables: tuple[str, ...], *keys: Hashable) -> tuple[int, Watch]:
         """The index of `tables`, and the watch of `keys`, for an answer from rows of these tables."""
-        watch = Watch(self._watches, keys, partial(self._index_of, *tables))
-        return self._index_of(*tables), watch
+
+        def index_now() -> int:
+            return max(self._index_of(*tables), self._watches.local_index(*keys))
+
+        return index_now(), Watch(self._watches, keys, index_now)
 
     def version(self) -> Answer[None]:
         """The index of the last change of nodes and services."""
@@ -131,20 +135,23 @@ class CatalogQueries:
         """
         key = go_lower(name_or_id)
         missing = Watch(self._watches, (("node", key), NODES))
-        if key not in self._tables().nodes:
+        may_be_id = len(key) >= _UUID_PREFIX_LENGTH_MIN and not key.strip("0123456789abcdef-")
+        by_id = may_be_id and key not in self._tables().nodes
+        if by_id:
             key = yield from self._with_id_prefix(key)
         t = self._tables()
         node = t.nodes.get(key)
         if node is None or not readable(node.node):
-            return Answer(1, None, missing)
-        index, watch = self._seen((NODES, SERVICES), ("node", key), ("node-services", key))
+            # Any change of a node may take an ID away, or make its prefix ambiguous.
+            index = t.max_index(NODES) if may_be_id else self._watches.local_index(NODE_EXTINCTION)
+            return Answer(index or 1, None, missing)
+        watched = NODES if by_id else ("node", key)
+        index, watch = self._seen((NODES, SERVICES), watched, ("node-services", key))
         services = yield from in_order(t.services.get(key, {}))
         return Answer(index, NodeServices(node, {row.id: row for row in services}), watch)
 
     def _with_id_prefix(self, prefix: str) -> Steps[str]:
         """Returns the key of the only node whose ID begins with `prefix`; "" if there is none."""
-        if len(prefix) < _UUID_PREFIX_LENGTH_MIN or prefix.strip("0123456789abcdef-"):
-            return ""
         ids, found = list(self._tables().node_ids), list[str]()
         for start in range(0, len(ids), SORTED_AT_ONCE):
             batch = ids[start : start + SORTED_AT_ONCE]
@@ -176,6 +183,11 @@ class CatalogQueries:
         for node, service_id in t.service_names.get(go_lower(service), ()):
             return t.services[node][service_id].service
         return service
+
+    def spellings(self, service: str) -> Iterable[str]:
+        """Returns all spellings of a service's name among its instances."""
+        t = self._tables()
+        return self._lookup.spellings(t, t.service_names.get(go_lower(service), {}))
 
     def check(self, node: str, check_id: str) -> HealthCheck | None:
         """A check of a node; both names in any case of letters."""
@@ -318,9 +330,9 @@ class CatalogQueries:
 
     def last_change(self, service: str) -> int:
         """Returns an index since which no instance with exactly this name has changed."""
-        return self._tables().index.get(service_index(service)) or self._index_of(
-            NODES, SERVICES, CHECKS
-        )
+        own = self._tables().index.get(service_index(service))
+        local = self._watches.local_index(("service", go_lower(service)))
+        return max(own or self._index_of(NODES, SERVICES, CHECKS), local)
 
     # --- checks
 
@@ -343,8 +355,7 @@ class CatalogQueries:
         t = self._tables()
         index, watch = self._seen((CHECKS,), ("check-service", go_lower(name)))
         if node_meta:
-            index = t.index.get(service_index(name)) or self._index_of(NODES, SERVICES, CHECKS)
-            watch = Watch(self._watches, (("check-service", go_lower(name)), NODES))
+            index, watch = self._seen((NODES, CHECKS), ("check-service", go_lower(name)), NODES)
         if not readable:
             return Answer(index, [], watch)
         rows_of = t.node_views.moment().get
@@ -363,7 +374,8 @@ class CatalogQueries:
     ) -> Steps[Answer[list[HealthCheck]]]:
         """All checks of one status, or of any; if they are not `readable`, only their index."""
         t = self._tables()
-        index, watch = self._seen((CHECKS,), *((CHECKS, NODES) if node_meta else (CHECKS,)))
+        tables = (NODES, CHECKS) if node_meta else (CHECKS,)
+        index, watch = self._seen(tables, *tables)
         rows_of = t.node_views.moment().get
         rows: list[HealthCheck] = untracked([])
         seen = 0

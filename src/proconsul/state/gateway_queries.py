@@ -40,7 +40,8 @@ class GatewayQueries:
     def gateways_of(self, service: str) -> Steps[Answer[list[CheckServiceNode]]]:
         """Returns the instances of ingress gateways that listen for a service."""
         t = self._tables()
-        index, watch = 1, Watch(self._watches, (GATEWAY_SERVICES,))
+        index = self._watches.local_index(("gateways-of", go_lower(service))) or 1
+        watch = Watch(self._watches, (GATEWAY_SERVICES,))
         names: dict[str, None] = {}
         for key in sorted(t.gateway_names.get(go_lower(service), ())):
             row = t.gateway_services[key]

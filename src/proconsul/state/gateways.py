@@ -114,6 +114,8 @@ def _put(tx: Transaction, row: GatewayService, index: int) -> bool:
     existing = tx.t.gateway_services.get(key)
     if existing is not None and existing.is_same(row):
         return False
+    if existing is not None and existing.gateway_kind != row.gateway_kind:
+        tx.raise_local(("gateways-of", key[1]))
     created = existing.create_index if existing is not None else index
     tx.put(tx.t.gateway_services, key, replace(row, create_index=created, modify_index=index))
     tx.put(tx.group(tx.t.gateway_names, key[1]), key, None)
@@ -131,6 +133,7 @@ def _drop(tx: Transaction, gateway: str) -> Steps[None]:
 def _remove(tx: Transaction, key: tuple[str, str, int]) -> None:
     tx.remove(tx.t.gateway_services, key)
     tx.ungroup(tx.t.gateway_names, key[1], key)
+    tx.raise_local(("gateways-of", key[1]))
 
 
 def _changed(tx: Transaction, index: int) -> None:

@@ -136,6 +136,8 @@ def delete_tree(tx: Transaction, prefix: str) -> Steps[None]:
         tx.trees.append(tree)
     if prefix:
         add_tombstone(tx, prefix, tx.index)
+    else:
+        tx.raise_local(TOMBSTONES)
     tx.bump(KVS)
     if tx.is_due(_CUT_EFFORT):
         yield
@@ -278,19 +280,20 @@ class KvQueries:
         t, watch = self._tables(), self._watch(prefix, scopes)
         kvs, tombstones, index_of_all = t.kvs, t.tombstones, t.max_index(KVS, TOMBSTONES)
         if len(scopes) > SCOPES_PER_STEP:
-            kvs, tombstones = kvs.part(prefix), tombstones.part(prefix)
-        index, parts = 0, list[_Part]()
+            kvs, tombstones = kvs.part(prefix), tombstones.part()
+        index, cut_at, parts = 0, self._watches.local_index(TOMBSTONES), list[_Part]()
         for number, scope in enumerate(scopes):
             if number and not number % SCOPES_PER_STEP:
                 yield
             index = max(index, _index_in(kvs, tombstones, scope))
+            cut_at = max(cut_at, _cut_at(kvs, tombstones, scope))
             if scope.is_prefix:
                 # Empty parts are left out, because readers pause only after rows.
                 if part := kvs.part(scope.name):
                     parts.append(part)
             elif (row := kvs.get(scope.name)) is not None:
                 parts.append({scope.name: row})
-        return Answer(index or index_of_all or 1, parts, watch)
+        return Answer(max(index, cut_at) if index else index_of_all or 1, parts, watch)
 
     def _watch(self, prefix: str, scopes: Sequence[Scope]) -> Watch:
         if len(scopes) > SCOPES_WATCHED_MAX:  # keys outside of the scopes then wake the query, too
@@ -303,10 +306,23 @@ class KvQueries:
                 return 0
             t = self._tables()
             index = max((_index_in(t.kvs, t.tombstones, scope) for scope in scopes), default=0)
-            return index or t.max_index(KVS, TOMBSTONES) or 1
+            if not index:
+                return t.max_index(KVS, TOMBSTONES) or 1
+            cuts = (_cut_at(t.kvs, t.tombstones, scope) for scope in scopes)
+            return max(index, self._watches.local_index(TOMBSTONES), *cuts)
 
         is_cheap = len(scopes) <= SCOPES_PER_STEP
         return Watch(self._watches, tuple(watched), index_now if is_cheap else None)
+
+
+def _cut_at(kvs: SortedRows[DirEntry], tombstones: SortedRows[int], scope: Scope) -> int:
+    """Returns the index at which a tree around an empty scope was last deleted, or 0.
+
+    The only tombstone of such a tree is outside of the scope. Rows in the scope are newer than it.
+    """
+    name, is_prefix = scope
+    has_rows = kvs.has_prefix(name) if is_prefix else name in kvs
+    return 0 if has_rows else max(tombstones.ancestors(name), default=0)
 
 
 def _index_in(kvs: SortedRows[DirEntry], tombstones: SortedRows[int], scope: Scope) -> int:

@@ -38,7 +38,7 @@ class ServiceLookup:
         self._spellings_version = (-1, 0)
         """The version of the services for which `_kept_spellings` is valid."""
 
-    def _spellings(self, t: Tables, group: dict[InstanceKey, str]) -> Iterable[str]:
+    def spellings(self, t: Tables, group: dict[InstanceKey, str]) -> Iterable[str]:
         """Returns the different names in a group. Those of large groups are kept until a service changes."""
         if len(group) <= _SPELLINGS_KEPT_MIN:
             return dict.fromkeys(group.values())
@@ -64,13 +64,9 @@ class ServiceLookup:
         """
         groups = [(t.connect_names if connect else t.service_names).get(go_lower(name))]
         if connect:  # terminating gateways answer for services without proxies
-            groups += [
-                t.service_names.get(at[0])
-                for at in sorted(t.gateway_names.get(go_lower(name), ()))
-                if t.gateway_services[at].gateway_kind == TERMINATING_GATEWAY
-            ]
+            groups += map(t.service_names.get, _terminating(t, go_lower(name)))
         found = [group for group in groups if group]
-        names = {service: None for group in found for service in self._spellings(t, group)}
+        names = {service: None for group in found for service in self.spellings(t, group)}
         if tags and not connect:  # anybody may ask for one tag after the other
             lower, some = go_lower(name), islice(tags, ROWS_PER_STEP)
             tagged = (t.service_tags.get((lower, tag), {}) for tag in some)
@@ -92,34 +88,49 @@ class ServiceLookup:
 
         If it has no instances, or if proxies answer for it, the answer also depends on other rows.
         """
+        lower = go_lower(name)
+        services = {
+            *map(go_lower, names),
+            *(_terminating(self._tables(), lower) if connect else ()),
+        }
+        keys: list[Hashable] = [("service", service) for service in services]
+        keys += [("connect", lower), ("gateways-of", lower)] if connect else [("service", lower)]
 
         def index_now() -> int:
-            return self._service_index(self._tables(), name, names, connect, checks=checks)
+            t = self._tables()
+            indexes = [self._index_of(t, service, checks=checks) for service in services]
+            if not names:
+                indexes.append(self._index_of_missing(t, lower, checks=checks))
+            if connect:
+                indexes += (
+                    t.gateway_services[at].modify_index for at in t.gateway_names.get(lower, ())
+                )
+            return max(*indexes, self._watches.local_index(*keys), 1)
 
-        own: list[Hashable] = [("connect" if connect else "service", go_lower(name))]
-        if connect:
-            own.append(GATEWAY_SERVICES)
-        keys = (*own, *(("service", go_lower(other)) for other in names))
+        watched = (*keys, GATEWAY_SERVICES) if connect else tuple(keys)
         is_known = bool(names) and not connect
-        return index_now(), Watch(self._watches, keys, index_now if is_known else None)
+        return index_now(), Watch(self._watches, watched, index_now if is_known else None)
 
-    @staticmethod
-    def _service_index(
-        t: Tables, name: str, names: dict[str, None], connect: bool, *, checks: bool
-    ) -> int:
-        """Returns the highest index of the named services.
+    def _index_of(self, t: Tables, service: str, *, checks: bool) -> int:
+        if service not in t.service_names:
+            return self._last_extinction(t)
+        return _own_index(t, service, checks=checks)
 
-        For a missing service, this is the index at which a service last vanished.
-        """
-        tables = (NODES, SERVICES, CHECKS) if checks else (NODES, SERVICES)
-        least = 1
-        if connect:
-            behind = (t.gateway_services[at] for at in t.gateway_names.get(go_lower(name), ()))
-            least = max((row.modify_index for row in behind), default=1)
-        if not names and EXTINCTION in t.index:
-            return max(t.index[EXTINCTION], least)
-        found = [
-            t.index.get(service_index(service)) or t.max_index(*tables)
-            for service in names or (name,)
-        ]
-        return max(*found, least)
+    def _index_of_missing(self, t: Tables, service: str, *, checks: bool) -> int:
+        """Returns the index at which a service last vanished, or that of the catalog if none has."""
+        fallback = 0 if EXTINCTION in t.index else _own_index(t, service, checks=checks)
+        return max(self._last_extinction(t), fallback)
+
+    def _last_extinction(self, t: Tables) -> int:
+        return max(t.max_index(EXTINCTION), self._watches.local_index(EXTINCTION))
+
+
+def _own_index(t: Tables, service: str, *, checks: bool) -> int:
+    tables = (NODES, SERVICES, CHECKS) if checks else (NODES, SERVICES)
+    return t.index.get(service_index(service)) or t.max_index(*tables)
+
+
+def _terminating(t: Tables, service: str) -> list[str]:
+    """Returns the terminating gateways of a service, also those without instances. Names are lower case."""
+    keys = sorted(t.gateway_names.get(service, ()))
+    return [key[0] for key in keys if t.gateway_services[key].gateway_kind == TERMINATING_GATEWAY]

@@ -10,7 +10,7 @@ a reader gets the rows of one moment at once, and may read them in steps while t
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator
 from itertools import chain
 from operator import attrgetter
@@ -95,6 +95,24 @@ class SortedRows(Generic[V]):
         place = bisect_left(self._last, prefix)
         keys = self._chunks[place].keys if place < len(self._last) else None
         return keys is not None and keys[bisect_left(keys, prefix)].startswith(prefix)
+
+    def ancestors(self, key: str) -> Iterator[V]:
+        """Yields the rows whose keys are non-empty prefixes of `key`, including that of `key` itself."""
+        while key and (floor := self._floor(key)) is not None:
+            found, row = floor
+            if key.startswith(found):
+                yield row
+                key = found[:-1]
+            else:
+                key = key[: next(at for at, letter in enumerate(found) if letter != key[at])]
+
+    def _floor(self, key: str) -> tuple[str, V] | None:
+        """Returns the greatest key that is at most `key`, with its row."""
+        place = bisect_left(self._last, key)
+        for chunk in reversed(self._chunks[max(place - 1, 0) : place + 1]):
+            if at := bisect_right(chunk.keys, key):
+                return chunk.keys[at - 1], chunk.rows[chunk.keys[at - 1]]
+        return None
 
     def count(self, prefix: str) -> int:
         """Returns how many keys start with `prefix`."""

@@ -157,7 +157,9 @@ class Store:
                 yield
 
     def _commit(self, tx: Transaction) -> None:
-        self._watches.fire(tx.touched, tx.trees, outdates_all=tx.outdates_all)
+        if tx.raised_locally:
+            self._watches.raise_local(tx.raised_locally, tx.index)
+        self._watches.fire(tx.touched, tx.trees)
         if tx.dropped:
             self._watches.run(_in_order(tx.dropped))
 

@@ -44,6 +44,10 @@ INTENTION_ENTRIES = "service-intentions"
 """These entries have an index of their own, so that they and the discovery chains do not wake each other."""
 GATEWAY_SERVICES = "gateway-services"
 EXTINCTION = "service_last_extinction"
+NODE_EXTINCTION = "node_last_extinction"
+"""The local index at which the name of a node last vanished."""
+NO_SERVICE = "\0"
+"""The name of a service that cannot exist. Queries for a hidden service look it up instead."""
 
 _RELEASE_ROWS = 512
 """How many rows are freed in one step."""

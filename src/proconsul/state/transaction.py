@@ -85,7 +85,7 @@ class Transaction:
 
     __slots__ = (
         "_due_at", "_unchanged", "_undo", "checks_by_service", "dropped", "index", "lock_delays",
-        "outdates_all", "preserve", "service_ids", "t", "touched", "trees",
+        "preserve", "raised_locally", "service_ids", "t", "touched", "trees",
     )  # fmt: skip
 
     def __init__(
@@ -108,8 +108,8 @@ class Transaction:
         """The steps that free many deleted rows. That takes longer than deleting them."""
         self.trees: list[SortedRows[Any]] = []
         """Many keys of the key-value store that were deleted together. They are not in `touched`."""
-        self.outdates_all = False
-        """True after `touch_silently`."""
+        self.raised_locally: list[Hashable] = []
+        """The arguments of `raise_local`."""
         self.service_ids: Sequence[str] = ()
         """The services that the operations of this command name, in lower case."""
         self.checks_by_service: dict[str, dict[str, list[str]]] = {}
@@ -241,9 +241,13 @@ class Transaction:
         """Names questions whose answers this command changes."""
         self.touched.update(keys)
 
-    def touch_silently(self) -> None:
-        """Invalidates all cached answers, for a change that wakes nobody and moves no index."""
-        self.outdates_all = True
+    def raise_local(self, *keys: Hashable) -> None:
+        """Wakes the queries of `keys` and raises their index, without changing the replicated state.
+
+        This is for changes of a result that Consul's indexes miss.
+        """
+        self.touched.update(keys)
+        self.raised_locally += keys
 
     # -- the end
 

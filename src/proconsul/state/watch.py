@@ -23,6 +23,8 @@ _KEYS_PER_STEP = 256
 _CHANGES_KEPT = 4096
 """How many keys of each kind keep the version of their last change. This is more than the number that change
 while one answer is computed."""
+LOCAL_INDEXES_MAX = 16_384
+"""With more local indexes, one common index replaces them all."""
 _KV = "kv"
 _KV_PREFIX = "kv-prefix"
 
@@ -53,8 +55,8 @@ class WatchRegistry:
     """The waiting callbacks of one store, by key."""
 
     __slots__ = (
-        "_by_key", "_changed", "_known_since", "_kv_changed", "_kv_known_since", "_prefix_lengths",
-        "generation", "run", "version",
+        "_by_key", "_changed", "_known_since", "_kv_changed", "_kv_known_since", "_local_floor",
+        "_local_indexes", "_prefix_lengths", "generation", "run", "version",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -68,6 +70,9 @@ class WatchRegistry:
         """Changes up to this version are forgotten, so all older answers count as outdated."""
         self._kv_known_since = 0
         """Changes of KV keys up to this version are forgotten. That does not outdate other answers."""
+        self._local_indexes: dict[Hashable, int] = {}
+        self._local_floor = 0
+        """The local index of all keys that are not in `_local_indexes`."""
         self.run: Callable[[Steps[None]], object] = finished
         """Runs what wakes the callbacks: at once, or in slices where there is an event loop."""
         self.version = 0
@@ -78,6 +83,21 @@ class WatchRegistry:
     def __len__(self) -> int:
         """Keys that somebody waits for."""
         return len(self._by_key)
+
+    def local_index(self, *keys: Hashable) -> int:
+        """Returns the Raft index of the last change of `keys` that the replicated indexes miss, or 0.
+
+        The replicated indexes must equal Consul's, and some of them stand still or fall when rows leave a
+        result. Queries therefore also count these indexes, which are not part of snapshots.
+        """
+        indexes, floor = self._local_indexes, self._local_floor
+        return max(indexes.get(key, floor) for key in keys) if indexes else floor
+
+    def raise_local(self, keys: Iterable[Hashable], index: int) -> None:
+        """Sets the local index of `keys` to that of the command that is being committed."""
+        self._local_indexes.update(dict.fromkeys(keys, index))
+        if len(self._local_indexes) > LOCAL_INDEXES_MAX:
+            self._local_indexes, self._local_floor = {}, index
 
     def register(self, keys: tuple[Hashable, ...], callback: Callback) -> _Registration:
         registration = _Registration(callback, keys)
@@ -100,24 +120,15 @@ class WatchRegistry:
                 del self._by_key[key]
                 self._count_prefix(key, -1)
 
-    def fire(
-        self,
-        touched: AbstractSet[Hashable],
-        trees: Sequence[SortedRows[Any]] = (),
-        *,
-        outdates_all: bool = False,
-    ) -> None:
+    def fire(self, touched: AbstractSet[Hashable], trees: Sequence[SortedRows[Any]] = ()) -> None:
         """Calls everyone who waits for one of `touched`, or for a key of one of the `trees`, each once.
 
         Trees are parts of the key-value store that were deleted. They are emptied afterwards.
-        With `outdates_all`, no earlier answer is current any more, but nobody is woken because of that.
         """
         self.version += 1
         self._keep_changes(touched)
         if trees:
             self._kv_known_since = self.version
-        if outdates_all:
-            self._known_since = self.version
         if trees or len(touched) * (1 + len(self._prefix_lengths)) > _KEYS_PER_STEP:
             self.run(self._fired(touched, trees))
         elif self._by_key:
@@ -200,6 +211,7 @@ class WatchRegistry:
         """Call everyone, for when the whole state was replaced."""
         self.version += 1
         self.generation += 1
+        self._local_indexes, self._local_floor = {}, 0
         self._changed.clear()
         self._kv_changed.clear()
         self._known_since = self.version

@@ -26,6 +26,8 @@ RPC_CONNS_PER_CLIENT_MAX = 100
 HTTP_CONNS_PER_CLIENT_MAX = 200
 QUERY_S = 300.0
 QUERY_MAX_S = 600.0
+QUERY_RETRY_S = 2.0
+"""The longest delay before an agent repeats a failed blocking query. Its data is stale in the meantime."""
 KV_VALUE_BYTES_MAX = 512 * 1024
 GRPC_KEEPALIVE_INTERVAL_S = 30.0
 GRPC_KEEPALIVE_TIMEOUT_S = 20.0

@@ -20,6 +20,7 @@ from proconsul.domain.options import NodeSpecificRequest
 from proconsul.drivers.slices import SLICE_S, in_slices
 from proconsul.drivers.turns import Crowd
 from proconsul.rpc.caller import RpcCaller
+from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import UNITS_PER_STEP, Steps
@@ -30,7 +31,6 @@ QUERY_NS = 60 * 10**9
 MAX_STALE_NS = 15 * 10**9
 FAILURES_MIN = 3
 """After so many failures in a row, the next attempt waits."""
-BACKOFF_S_MAX = 60.0
 EXISTENCE_ATTEMPTS = 4
 PAUSE_S = 0.05
 """The least time between two evaluations of a local alias. Changes that come meanwhile count as one."""
@@ -151,12 +151,12 @@ class AliasChecks:
         index = failures = 0
         while True:
             if failures > FAILURES_MIN:
-                await asyncio.sleep(min(2.0 ** (failures - FAILURES_MIN), BACKOFF_S_MAX))
+                await asyncio.sleep(QUERY_RETRY_S)
             asked = msgspec.structs.replace(request, min_query_index=index)
             try:
                 answer = await self._caller.call("Health.NodeChecks", asked)
             except (ProconsulError, TimeoutError) as error:
-                failures += 1
+                failures, index = failures + 1, 0
                 if failures > 1:
                     text = f"Failure checking aliased node or service: {error}"
                     self._update(spec.check_id, CRITICAL, text)

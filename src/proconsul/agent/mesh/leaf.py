@@ -29,6 +29,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.drivers.fair_slots import FairSlots
 from proconsul.drivers.scope import TaskScope
+from proconsul.rpc.blocking import AHEAD_S
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
@@ -132,15 +133,16 @@ class LeafManager:
         self, entry: _Entry, cert: IssuedCert, min_index: int, deadline: float
     ) -> IssuedCert:
         clock = asyncio.get_running_loop().time
+        if cert.modify_index < min_index:  # the caller's leaf is from before a restore
+            deadline = min(deadline, clock() + AHEAD_S)
         entry.waiting += 1
         try:
-            while cert.modify_index <= min_index and clock() < deadline:
+            if cert.modify_index <= min_index:
                 await entry.changed.wait(deadline - clock())
-                cert = entry.cert or cert
         finally:
             entry.waiting -= 1
             entry.used_at = clock()
-        return cert
+        return entry.cert or cert
 
     def of_services(self) -> list[tuple[IssuedCert, str]]:
         """Returns the present leaves of services, each with the ID of the key that signed it."""
@@ -196,13 +198,13 @@ class LeafManager:
         return roots
 
     async def _follow_roots(self) -> None:
-        index = 0
+        known = None
         async with aclosing(mesh_roots(self._cache, self._roots_request.datacenter)) as coming:
             async for roots in coming:
                 if not self._entries:
                     return
-                if roots.index != index:
-                    index = roots.index
+                if roots.roots != known:
+                    known = roots.roots
                     self._roots_changed.fire()
 
     # -- making ----------------------------------------------------------------------------

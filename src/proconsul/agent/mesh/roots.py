@@ -10,6 +10,7 @@ from proconsul.agent.cache_types import CA_ROOTS
 from proconsul.cluster.rate import Backoff
 from proconsul.domain.connect import IndexedCARoots
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.agent.connect")
@@ -22,7 +23,7 @@ async def mesh_roots(cache: Cache, datacenter: str) -> AsyncGenerator[IndexedCAR
 
     Errors are not raised but retried, because the last roots stay valid.
     """
-    index, backoff = 0, Backoff()
+    index, backoff = 0, Backoff(max_s=QUERY_RETRY_S)
     while True:
         request = DCSpecificRequest(
             datacenter=datacenter, min_query_index=index, max_query_time_ns=int(QUERY_S * 1e9)

@@ -47,9 +47,12 @@ async def mesh_instances(query: Query) -> Mapping[str, Registered]:
     known: Mapping[str, Registered] = query.value or {}
     await asyncio.sleep(len(known) * PAUSE_PER_SERVICE_S)
     while True:
-        request = ServiceDumpRequest(filter=_IN_MESH, mesh_since=query.index)
+        since = query.index
+        request = ServiceDumpRequest(filter=_IN_MESH, mesh_since=since)
         answer = await query.next("Internal.ServiceDump", request)
-        if (merged := await query.compute(_merged(known, answer))) is not None:
+        # Unless the index has risen, equal versions may stand for other rows.
+        is_usable = answer.versions is None or not since or answer.index > since
+        if is_usable and (merged := await query.compute(_merged(known, answer))) is not None:
             return merged
         query.index = 0  # a snapshot was restored, or the token's rights have changed
 

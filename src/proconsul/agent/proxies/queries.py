@@ -22,12 +22,13 @@ from proconsul.drivers.pace import TaskPace
 from proconsul.drivers.scope import TaskScope
 from proconsul.drivers.turns import Turns
 from proconsul.rpc.caller import RpcCaller
+from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.proxycfg")
 
 WAIT_NS = 600_000_000_000
-RETRY_S_MIN, RETRY_S_MAX = 0.1, 2.0
+RETRY_S_MIN, RETRY_S_MAX = 0.1, QUERY_RETRY_S
 FAILURES_MAX = 3
 """A warning is logged after this many failures in a row."""
 PATIENCE_S = 1.0

@@ -21,6 +21,7 @@ from proconsul.domain.config_entries.messages import ServiceConfigResponse
 from proconsul.domain.mesh_requests import ServiceConfigRequest, ServiceId
 from proconsul.drivers.scope import TaskScope
 from proconsul.rpc.caller import RpcCaller
+from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.agent.manager")
@@ -128,7 +129,7 @@ class CentralConfig:
         )
 
     async def _follow(self, registered: _Registered) -> None:
-        index, backoff = 0, Backoff()
+        index, backoff = 0, Backoff(max_s=QUERY_RETRY_S)
         service_id = registered.service.id
         complaint = ""
         while True:
@@ -141,12 +142,12 @@ class CentralConfig:
                     log.error(
                         "error handling service update: error watching service config: %s", text
                     )
-                complaint = text
+                complaint, index = text, 0
                 await backoff.wait()
                 continue
             backoff.reset()
             complaint = ""
-            index = answer.index if answer.index >= index else 0
+            index = answer.index
             before = merged(registered.service, self._defaults.get(service_id))
             self._defaults[service_id] = answer
             after = merged(registered.service, answer)

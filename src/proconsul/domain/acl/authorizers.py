@@ -40,8 +40,19 @@ class PolicyAuthorizer:
     """Answers for a token with these rules. `default_allow` decides if no rule applies."""
 
     __slots__ = (
-        "_acl", "_agents", "_default", "_events", "_intentions", "_keyring", "_keys", "_nodes",
-        "_operator", "_queries", "_services", "_sessions",
+        "__weakref__",
+        "_acl",
+        "_agents",
+        "_default",
+        "_events",
+        "_intentions",
+        "_keyring",
+        "_keys",
+        "_nodes",
+        "_operator",
+        "_queries",
+        "_services",
+        "_sessions",
     )  # fmt: skip
 
     def __init__(self, rules: PolicyRules, *, default_allow: bool) -> None:

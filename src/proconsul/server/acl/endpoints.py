@@ -40,5 +40,6 @@ def access_control(context: ServerContext, resolver: TokenResolver) -> Subject:
         endpoints(system),
         partial(leader.initialize, system),
         leader.duties(system),
+        loops={"acl-cache": resolver.watch_remote_rows, "token-watches": resolver.watches.run},
         replicators=system.replication.by_kind if system.replication is not None else {},
     )

@@ -1,8 +1,8 @@
 """Tokens, policies and roles that only other servers know.
 
 Client agents ask their servers for them. Servers of a secondary without token replication ask the primary
-datacenter. Answers are remembered for as long as the configuration says, and callers that need the same
-answer at the same time share one call. If nobody answers, `down_policy` decides whether old answers still
+datacenter. Answers are remembered until the ACLs change, at most for their TTL. Concurrent callers that need
+the same answer share one call. If nobody answers, `down_policy` decides whether old answers still
 count. This is the part of `ACLResolver` in agent/consul/acl.go that makes calls.
 """
 
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -22,6 +23,7 @@ from proconsul.domain.acl.requests import (
 from proconsul.domain.acl.types import ID_SECRET, ACLPolicy, ACLRole, ACLToken
 from proconsul.drivers.turns import Turns
 from proconsul.server.acl.settings import AclSettings
+from proconsul.util.defaults import ANONYMOUS_SECRET, QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
 from proconsul.util.metrics import Metrics
 
@@ -31,6 +33,8 @@ T = TypeVar("T")
 
 TOKENS_MAX = 10_240
 ROWS_MAX = 1024
+TTL_FRACTION = 10
+"""While ACLs change all the time, cached rows still live for this part of `token_ttl`."""
 INDEX_WITHOUT_TOKENS = 1
 """The index of an answer from servers that never had a token. They may be about to copy the primary's, so a
 client does not remember that they do not know one."""
@@ -89,12 +93,14 @@ class Memory(Generic[T]):
         self._answers: dict[str, _Answer[T]] = {}
         self._absent: dict[str, _Answer[T]] = {}
         """Rows that do not exist are kept apart, so that invented tokens cannot push out real ones."""
+        self.expired_at = -math.inf
+        """Responses up to this time are used only while the servers are unreachable."""
 
     def get(self, key: str) -> _Answer[T] | None:
         return self._answers.get(key) or self._absent.get(key)
 
     def is_fresh(self, answer: _Answer[T]) -> bool:
-        return self._monotonic() - answer.at < self.ttl_s
+        return answer.at > self.expired_at and self._monotonic() - answer.at < self.ttl_s
 
     def put(self, key: str, value: T | None) -> None:
         self.forget(key)
@@ -123,6 +129,34 @@ class RemoteRows:
         self.roles: Memory[ACLRole] = Memory("role", settings.role_ttl_s, ROWS_MAX, now)
         self._calls: dict[tuple[str, ...], asyncio.Future[Any]] = {}
         """Calls under way, by what they ask for."""
+        self._cached = asyncio.Event()
+        """Set when the first token after an expiry is cached."""
+        self._index = 0
+        """The index of the ACLs in the response for that token; 0 if the servers gave none."""
+
+    async def expire_at_change(self) -> None:
+        """Waits until the ACLs may differ from the cached rows, as after a restore, and expires the rows."""
+        await self._cached.wait()
+        earliest = self._env.monotonic() + self.tokens.ttl_s / TTL_FRACTION
+        while not self.are_disabled:
+            try:
+                await self._read_token(ANONYMOUS_SECRET, self._index)
+                break
+            except (ProconsulError, TimeoutError) as error:
+                if errors.ACL_NOT_FOUND in str(error):  # later versions of Consul respond like this
+                    break
+                self._note_disabled(error)
+                self._index = 0
+                await asyncio.sleep(QUERY_RETRY_S)
+        await asyncio.sleep(earliest - self._env.monotonic())
+        self._cached.clear()
+        for memory in (self.tokens, self.policies, self.roles):
+            memory.expired_at = self._env.monotonic()
+
+    def _watch_from(self, index: int) -> None:
+        if not self._cached.is_set():
+            self._index = index
+            self._cached.set()
 
     def forget(self, noun: str, row_id: str) -> None:
         """Forget a `token` (given by its secret), `policy` or `role`."""
@@ -152,17 +186,22 @@ class RemoteRows:
         until.limit(now() + self.tokens.ttl_s)
         return token
 
-    async def _ask_token(self, secret: str, known: _Answer[ACLToken] | None) -> ACLToken | None:
+    async def _read_token(self, secret: str, min_index: int = 0) -> Any:
         request = ACLTokenGetRequest(
             datacenter=self._env.acl_datacenter,
             token_id=secret,
             token_id_type=ID_SECRET,
             token=secret,
             allow_stale=True,
+            min_query_index=min_index,
         )
+        return await self._env.call("ACL.TokenRead", request)
+
+    async def _ask_token(self, secret: str, known: _Answer[ACLToken] | None) -> ACLToken | None:
         try:
-            answer = await self._env.call("ACL.TokenRead", request)
+            answer = await self._read_token(secret)
         except (ProconsulError, TimeoutError) as error:
+            self._watch_from(0)
             self._note_disabled(error)
             if errors.ACL_NOT_FOUND in str(error):
                 self.tokens.put(secret, None)
@@ -172,6 +211,7 @@ class RemoteRows:
                 return known.value
             self.tokens.forget(secret)
             raise AclRemoteError(error) from error
+        self._watch_from(answer.index)
         token: ACLToken | None = answer.token
         if token is not None and token.local and answer.source_datacenter != self._env.datacenter:
             self.tokens.put(secret, None)

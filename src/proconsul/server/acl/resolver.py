@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import logging
 from collections.abc import Hashable
+from weakref import WeakValueDictionary
 
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
@@ -23,6 +24,7 @@ from proconsul.domain.acl.rules import (
     rules_in_steps,
 )
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
+from proconsul.rpc.token_watches import TokenWatches
 from proconsul.server.acl.remote_rows import AclRemoteError, Environment, RemoteRows, Until
 from proconsul.server.acl.settings import AclSettings
 from proconsul.server.acl.token_rows import TokenRows, TokenSource, computed
@@ -84,6 +86,9 @@ class TokenResolver:
         self._failures = News()
         self._parsed: dict[tuple[str, int], PolicyRules] = {}
         self._authorizers: dict[Hashable, Authorizer] = {}
+        self._in_use: WeakValueDictionary[Hashable, Authorizer] = WeakValueDictionary()
+        """Equal rules keep their authorizer while it is in use, since a new one ends blocking queries."""
+        self.watches = TokenWatches(self.resolve)
 
     # -- authorizers -----------------------------------------------------------------------
 
@@ -153,6 +158,12 @@ class TokenResolver:
         self._remote.forget(noun, row_id)
         self._forget_all()
 
+    async def watch_remote_rows(self) -> None:
+        """Expires the rows that were cached from other servers whenever they change, until cancelled."""
+        while True:
+            await self._remote.expire_at_change()
+            self._forget_all()
+
     # -- rules -----------------------------------------------------------------------------
 
     def _remember(self, secret: str, found: Authorizer, until: float | None) -> None:
@@ -173,6 +184,7 @@ class TokenResolver:
 
     def _forget_all(self) -> None:
         self._changes += 1
+        self.watches.acls_changed.set()
         self._known.clear()
 
     async def _compiled(self, policies: list[ACLPolicy]) -> Authorizer:
@@ -183,13 +195,14 @@ class TokenResolver:
             if are_few
             else await computed(turns, _digest(policies), is_short=False)
         )
-        found = self._authorizers.get(key)
+        found = self._in_use.get(key)
         if found is None:
             is_short = are_few and sum(len(row.rules) for row in policies) <= SHORT_RULES_CHARS
             made = await computed(turns, self._made(policies), is_short=is_short)
             if len(self._authorizers) >= POLICIES_MAX:
                 self._authorizers.clear()
-            found = self._authorizers.setdefault(key, made)  # others may have been faster
+            found = self._in_use.setdefault(key, made)  # others may have been faster
+            self._authorizers[key] = found
         return found
 
     def merged_rules(self, policies: list[ACLPolicy]) -> Steps[PolicyRules]:

@@ -10,10 +10,8 @@ from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.state.catalog_queries import CatalogQueries
+from proconsul.state.tables import NO_SERVICE
 from proconsul.util.steps import Steps, chosen
-
-NO_SERVICE = "\0"
-"""The name of a service that cannot exist."""
 
 
 def require(allowed: bool) -> None:
@@ -48,7 +46,8 @@ def visible_name(service: str, authorizer: Authorizer, catalog: CatalogQueries) 
     The index of a hidden service would tell that it exists, and when it changes.
     """
     readable = readable_services(authorizer)
-    return service if readable(service) or readable(catalog.spelled(service)) else NO_SERVICE
+    is_visible = readable(service) or any(map(readable, catalog.spellings(service)))
+    return service if is_visible else NO_SERVICE
 
 
 def allowed_instances(
