@@ -20,6 +20,7 @@ from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 from wake_commands import REQUESTS, RULES, Command, commands, of
+from wake_examples import FILLED
 from wake_queries import BLOCKING, FIELDS
 from wake_watchers import WRITE_S, WatchedServer
 
@@ -43,12 +44,13 @@ class BlockingQueries(RuleBasedStateMachine):
 
     @initialize(
         rules=of(None, None, *RULES),
-        history=st.lists(commands(Type.REGISTER) | _ROWS, min_size=20, max_size=30),
+        history=st.lists(commands(Type.REGISTER) | _ROWS, max_size=12),
+        is_filled=of(True, True, True, False),
     )
-    def start(self, rules: str | None, history: list[Command]) -> None:
+    def start(self, rules: str | None, history: list[Command], is_filled: bool) -> None:
         async def begin() -> None:
             self.server = WatchedServer(rules)
-            for command in history:
+            for command in [*FILLED, *history] if is_filled else history:
                 self.server.commit(command)
             await self.server.check(WRITE_S)
 
@@ -102,7 +104,9 @@ def test_every_blocking_query_of_the_method_table_has_requests() -> None:
 
 
 @pytest.mark.timeout(120 + 2 * _SECONDS)
-def test_every_change_of_a_result_reaches_its_watchers_and_caches(caplog: pytest.LogCaptureFixture) -> None:
+def test_every_change_of_a_result_reaches_its_watchers_and_caches(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     caplog.set_level(logging.CRITICAL, "proconsul")
     first = random.SystemRandom().randrange(1 << 32) if _SECONDS else 1
     number = int(os.environ.get("FUZZ_SEED") or first)

@@ -80,3 +80,13 @@ def test_many_rows_are_taken_in_any_order(batches: list[dict[str, int]], chunk: 
             table.extend(dict(batch))
             model |= batch
         _assert_equal(table, model, "a")
+
+
+@given(st.sets(st.text("ab/", min_size=1, max_size=4)), st.text("ab/", max_size=6))
+def test_ancestors_are_the_prefixes_of_a_key(keys: set[str], wanted: str) -> None:
+    table = SortedRows[str]()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("proconsul.state.sorted_rows.CHUNK_ROWS_MAX", 2)
+        for key in sorted(keys):
+            table.put(key, key)
+    assert set(table.ancestors(wanted)) == set(filter(wanted.startswith, keys))

@@ -50,8 +50,7 @@ def rows(type_: Any, **fields: Any) -> st.SearchStrategy[Any]:
             return value
         return of(*value) if isinstance(value, tuple) else st.just(value)
 
-    drawn = st.tuples(*map(strategy, fields.values()))
-    return drawn.map(lambda values: type_(**dict(zip(fields, values, strict=True))))
+    return st.builds(type_, **{name: strategy(value) for name, value in fields.items()})
 
 
 def some(items: st.SearchStrategy[Any], most: int = 1) -> st.SearchStrategy[list[Any]]:

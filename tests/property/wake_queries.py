@@ -18,7 +18,9 @@ NEVER_BLOCK = frozenset({
 BLOCKING = [
     name
     for name, method in METHODS.items()
-    if method.is_read and QueryMeta in getattr(method.response, "__mro__", ()) and name not in NEVER_BLOCK
+    if method.is_read
+    and QueryMeta in getattr(method.response, "__mro__", ())
+    and name not in NEVER_BLOCK
 ]
 
 
@@ -58,7 +60,11 @@ FIELDS: dict[str, list[dict[str, Any]]] = {
     "Session.NodeSessions": _NODES,
     "Internal.NodeInfo": _NODES,
     "Internal.NodeDump": _ALL,
-    "Internal.ServiceDump": [{}, {"mesh_since": 0}, *_each("service_kind", "", "mesh-gateway", use_service_kind=True)],
+    "Internal.ServiceDump": [
+        {},
+        {"mesh_since": 0},
+        *_each("service_kind", "", "mesh-gateway", use_service_kind=True),
+    ],
     "Internal.GatewayServiceDump": _each("service_name", "gw", "gw2"),
     "Coordinate.ListNodes": _ALL,
     "Coordinate.Node": _NODES,
@@ -92,7 +98,9 @@ FIELDS: dict[str, list[dict[str, Any]]] = {
     "ConfigEntry.ResolveServiceConfig": _each("name", "web", upstreams=["db"]),
     "Intention.Get": _each("intention_id", IDS[0]),
     "Intention.List": [{}, {"stored_intentions": True}],
-    "Intention.Match": _each("match", *(mr.IntentionQueryMatch(side, _WEB) for side in ("source", "destination"))),
+    "Intention.Match": _each(
+        "match", *(mr.IntentionQueryMatch(side, _WEB) for side in ("source", "destination"))
+    ),
     "PreparedQuery.Get": _each("query_id", IDS[0]),
     "PreparedQuery.List": _ALL,
 }
@@ -100,7 +108,8 @@ FIELDS: dict[str, list[dict[str, Any]]] = {
 PATHS = (
     "kv/cfg/app/a", "kv/cfg/?recurse", "kv/cfg/app/?keys", "catalog/nodes?near=n2", "catalog/services",
     "catalog/service/web", "catalog/connect/web", "catalog/node/n1", "catalog/node-services/aa",
-    "catalog/gateway-services/gw", "health/node/n1", "health/checks/web", "health/checks/web?node-meta=zone:a",
+    "catalog/gateway-services/gw", "health/node/n1", "health/checks/web",
+    "health/checks/web?node-meta=zone:a",
     "health/state/any?node-meta=zone:a", "health/service/web", "health/service/db?passing",
     "health/connect/web", "health/ingress/web", "internal/ui/node/n1", "internal/ui/services", "session/list",
     "coordinate/nodes", "discovery-chain/web", "config/service-defaults", "connect/intentions", "acl/tokens",

@@ -78,14 +78,22 @@ class WatchedServer:
         self._token = "management" if rules is None else "restricted"
         self._scope = TaskScope("watchers")
         _ = self._scope.spawn("tokens", http.tokens.watches.run())
-        self._cache = Cache(http.core.rpc, self._scope, random.Random(0), http.metrics, CacheOptions(), self._authorizer)
+        self._cache = Cache(
+            http.core.rpc,
+            self._scope,
+            random.Random(0),
+            http.metrics,
+            CacheOptions(),
+            self._authorizer,
+        )
         self._queries = [
             (name, METHODS[name].request(**{"datacenter": "dc1", "token": self._token, **fields}))
             for name in BLOCKING
             for fields in FIELDS[name]
         ]
         self._watchers = [
-            [Watcher(call, request) for call in self._calls(name)] for name, request in self._queries
+            [Watcher(call, request) for call in self._calls(name)]
+            for name, request in self._queries
         ]
         self._results = [Result(0, None)] * len(self._queries)
         self.changed: set[str] = set()
@@ -109,7 +117,11 @@ class WatchedServer:
     def commit(self, command: Command) -> None:
         """Applies a command without any check, completed as a leader would."""
         (type_, request), store = command, self._http.context.store
-        if type_ is Type.SESSION and request.op == "create" and request.session.id in store.tables.sessions:
+        if (
+            type_ is Type.SESSION
+            and request.op == "create"
+            and request.session.id in store.tables.sessions
+        ):
             return  # a leader never reuses an ID
         if type_ is Type.CONNECT_CA and (config := store.connect.config().value):
             expected = replace(request.config, modify_index=config.modify_index)
@@ -124,10 +136,11 @@ class WatchedServer:
         if await self._authorizer(self._token) is not authorizer:
             return  # an index belongs to the rows, so other permissions wake a query without raising it
         for query, old, new in zip(self._queries, before, self._results, strict=True):
+            if old.content != new.content:
+                self.changed.add(query[0])
             if not old.raft_index or not new.raft_index:
                 continue
             if old.content != new.content:
-                self.changed.add(query[0])
                 assert new.raft_index > old.raft_index, f"the index did not rise: {query}"
             elif command[0] is not Type.TOMBSTONE:
                 assert new.raft_index >= old.raft_index, f"the index fell: {query}"

@@ -19,10 +19,10 @@ from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
-from proconsul.server.acl.settings import AclSettings
-from proconsul.server.acl.source import resolver
 from proconsul.rpc.table import EndpointTable
 from proconsul.server.acl.endpoints import access_control
+from proconsul.server.acl.settings import AclSettings
+from proconsul.server.acl.source import resolver
 from proconsul.server.ca.endpoints import certificate_authority
 from proconsul.server.config_entries.endpoints import config_entries
 from proconsul.server.intentions.endpoints import intentions
@@ -32,7 +32,9 @@ from proconsul.server.queries.endpoints import prepared_queries
 class HttpInMemory:
     """`ask` answers in the ordinary way, `recall` from memory. This is also the forwarder's `Forwarding`."""
 
-    def __init__(self, *, acls: bool = False, bytes_max: int = BYTES_MAX, has_all_reads: bool = False) -> None:
+    def __init__(
+        self, *, acls: bool = False, bytes_max: int = BYTES_MAX, has_all_reads: bool = False
+    ) -> None:
         self.context: Any = ServerInMemory()
         self.now_ns = 1_700_000_000_000_000_000
         settings = AclSettings(enabled=acls, default_policy="deny" if acls else "allow")

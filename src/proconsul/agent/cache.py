@@ -118,7 +118,7 @@ class Cache:
         while True:
             rights = await self._rights(request.token) if kind.depends_on_rights else None
             if rights is not None and not kind.may_read(rights, request):
-                return await self._uncached(kind, request)
+                return await self._uncached(kind, request, blocks=first)
             entry = self._entries.get(key) or awaited  # which may have been forgotten meanwhile
             if entry is not None and entry.valid and kind.depends_on_rights:
                 # Only servers can judge a token that is unknown here: another datacenter's, or none.
@@ -136,7 +136,7 @@ class Cache:
                 first = False
             entry = self._fetch(key, kind, request, rights)
             if entry is None:
-                return await self._uncached(kind, request)
+                return await self._uncached(kind, request, blocks=seen is None)
             awaited = entry
             if entry.valid and kind.blocking:
                 seen = entry.value
@@ -159,12 +159,15 @@ class Cache:
         if entry.value is None:
             raise StaleOrDeadError from None
         if kind.depends_on_rights and await self._rights(request.token) is not rights:
-            value, index = await self._ask_now(kind, request)
-            return value, CacheMeta(index=index)
+            return await self._uncached(kind, request, blocks=False)
         return entry.value, CacheMeta(index=entry.index)
 
-    async def _uncached(self, kind: CacheType, request: Any) -> tuple[Any, CacheMeta]:
-        """Ask the servers, and do not keep the answer."""
+    async def _uncached(
+        self, kind: CacheType, request: Any, *, blocks: bool
+    ) -> tuple[Any, CacheMeta]:
+        """Asks the servers, and does not cache the response."""
+        if not blocks:
+            request = msgspec.structs.replace(request, min_query_index=0)
         value, index = await self._answered(kind, request)
         return value, CacheMeta(index=index)
 
@@ -277,10 +280,6 @@ class Cache:
             changes["max_query_time_ns"] = int(kind.query_timeout_s * _NS)
         asked = msgspec.structs.replace(request, **changes) if changes else request
         return await self._answered(kind, asked)
-
-    async def _ask_now(self, kind: CacheType, request: Any) -> tuple[Any, int]:
-        """Ask the servers without using anything that is kept."""
-        return await self._answered(kind, msgspec.structs.replace(request, min_query_index=0))
 
     async def _answered(self, kind: CacheType, request: Any) -> tuple[Any, int]:
         value = await self._rpc(kind.method, request)

@@ -72,6 +72,8 @@ def run(config: AgentConfig, warnings: Sequence[str] = ()) -> int:
         if config.log.file or config.log.syslog_facility:
             _log_warnings(warnings)
         allow_open_files(AGENT_FILES)
+        # gRPC's fork handlers sometimes crash a watch handler or a script check before its `exec`.
+        os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
         return uvloop.run(_Process(config).run())
     except (ProconsulError, OSError) as error:
         log.error("Error starting agent: %s", error)

@@ -4,8 +4,8 @@ Follows Consul's `blockingQuery` (agent/consul/rpc.go): the index of an answer i
 server limits the wait. Up to 1/16 of jitter is added, so that many clients do not return at the same
 moment. Queries that one change wakes together are answered a few at a time.
 
-Unlike Consul, a query does not wait long for an index that is ahead of its result's. The caller then has the
-index from a state that was replaced by a restore, and would miss all changes until the index is reached again.
+Unlike Consul, a query does not wait long for an index that is ahead of its result's. Such an index is from
+before a restore, and the caller would miss all changes until the new state reaches it.
 """
 
 from __future__ import annotations

@@ -386,10 +386,12 @@ def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
     tx.bump(CHECKS)
     tx.bump(SERVICES)
     tx.touch(SERVICES, ("node-services", key))
-    for name in names:
+    for spelling in dict.fromkeys(row.service for row in rows.values()):
+        name = go_lower(spelling)
         tx.touch(("service", name))
         if name in t.service_names:
             tx.raise_to(service_index(name), tx.index)
+            _note_extinct_spelling(tx, spelling)
         else:
             yield from _extinct(tx, name)
         if tx.is_due():
@@ -488,6 +490,8 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> Steps[None]:
     tx.put(tx.group(t.checks, node), key[1], check)
     if check.service_name:
         tx.put(tx.group(t.check_services, go_lower(check.service_name)), key, None)
+        if existing is None or existing.service_name != check.service_name:
+            tx.touch(("check-service", NO_SERVICE))
     tx.bump(CHECKS)
     if existing != check:
         tx.touch(CHECKS, ("node-checks", node), ("check-service", go_lower(check.service_name)))

@@ -189,6 +189,12 @@ class CatalogQueries:
         t = self._tables()
         return self._lookup.spellings(t, t.service_names.get(go_lower(service), {}))
 
+    def spellings_in_checks(self, service: str) -> Iterable[str]:
+        """Returns all spellings of a service's name among checks, which keep it if an instance is renamed."""
+        t = self._tables()
+        keys = t.check_services.get(go_lower(service), ())
+        return {t.checks[node][check_id].service_name for node, check_id in keys}
+
     def check(self, node: str, check_id: str) -> HealthCheck | None:
         """A check of a node; both names in any case of letters."""
         return get_check(self._tables(), node, check_id)

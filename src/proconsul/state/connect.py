@@ -63,6 +63,8 @@ def set_config(tx: Transaction, config: CAConfiguration, index: int) -> None:
     )
     tx.put(tx.t.ca_config, _ONLY, row)
     tx.touch(CA_CONFIG)
+    if existing is not None and existing.cluster_id != row.cluster_id:
+        tx.raise_local(CA_CONFIG)
 
 
 def check_and_set_config(
@@ -162,6 +164,14 @@ class ConnectQueries:
         """The index that `set_roots` must expect; 0 before the first roots."""
         return self._tables().max_index(CA_ROOTS)
 
+    @property
+    def trust_domain_index(self) -> int:
+        """The local index at which the cluster ID last changed.
+
+        The configuration's own index may be ahead of the log (see `apply`), and would hide the next write.
+        """
+        return self._watches.local_index(CA_CONFIG)
+
     def active_root(self) -> Answer[CARoot | None]:
         index, rows, watch = self.roots()
         return Answer(index, next((row for row in rows if row.active), None), watch)
@@ -173,8 +183,9 @@ class ConnectQueries:
     def roots_and_config(self) -> Answer[tuple[list[CARoot], CAConfiguration | None]]:
         """Both, with a watch on both. The trust domain contains the cluster ID of the configuration."""
         roots, config = self.roots(), self.config()
+        created = config.value.create_index if config.value else 0
         return Answer(
-            max(roots.index, config.index),
+            max(roots.index, created, self.trust_domain_index),
             (roots.value, config.value),
             roots.watch.merged(config.watch),
         )

@@ -47,7 +47,8 @@ EXTINCTION = "service_last_extinction"
 NODE_EXTINCTION = "node_last_extinction"
 """The local index at which the name of a node last vanished."""
 NO_SERVICE = "\0"
-"""The name of a service that cannot exist. Queries for a hidden service look it up instead."""
+"""The name of a service that cannot exist. Queries for a hidden service look it up instead. They are
+woken by new names, because ACLs may allow another spelling of the same one."""
 
 _RELEASE_ROWS = 512
 """How many rows are freed in one step."""

@@ -163,7 +163,7 @@ def test_errors_keep_the_old_answer_and_tell_its_age() -> None:
 
 
 def test_failing_refreshes_back_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cache_module, "BACKOFF_S_MAX", 30.0)
+    monkeypatch.setattr(cache_module, "QUERY_RETRY_S", 30.0)
 
     async def test(cache: Cache, servers: Servers) -> None:
         await cache.get(HEALTH_SERVICES, REQUEST)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 import pytest
-from server_support import LOOPBACK, client, server_config
+from server_support import LOOPBACK, client, running, server_config
 
 from proconsul.domain import errors
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.rpc.errors import TransportError
 from proconsul.server.server import Server
 from proconsul.util.metrics import Metrics
 
@@ -44,5 +46,23 @@ def test_without_a_server_the_call_ends_in_consuls_words() -> None:
                 await asking.call("Catalog.ListNodes", DCSpecificRequest(datacenter="dc1"))
         finally:
             await asking.aclose()
+
+    asyncio.run(main())
+
+
+def test_a_query_does_not_block_again_after_a_broken_connection(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def break_once(*_: Any) -> bytes:
+        monkeypatch.undo()
+        raise TransportError("EOF", safe_to_retry=False)
+
+    async def main() -> None:
+        asking = client("c1", rpc_hold_s=10.0)
+        async with running(Server(server_config("s1"), Metrics()), asking), asyncio.timeout(60):
+            first = await asking.call("PreparedQuery.List", DCSpecificRequest(datacenter="dc1"))
+            monkeypatch.setattr(asking.pool, "rpc", break_once)
+            request = DCSpecificRequest(datacenter="dc1", min_query_index=first.index)
+            assert (await asking.call("PreparedQuery.List", request)).index == first.index
 
     asyncio.run(main())

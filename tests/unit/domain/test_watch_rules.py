@@ -78,10 +78,10 @@ def test_only_changes_are_news() -> None:
     assert progress.news({"a": []}, 5)[0] is False, "the same index"
     assert progress.news({"a": []}, 6)[0] is False, "another index, the same content"
     assert progress.news({"b": []}, 7)[0] is True
-    assert progress.failed() == 5.0
+    assert progress.failed()
     assert progress.query() == {}, "after a failure the next request does not wait"
-    assert progress.failed() == 20.0
-    assert [progress.failed() for _ in range(9)][-1] == 180.0
+    assert progress.failed()
+    assert [count for count in range(3, 20) if progress.failed()] == [4, 8, 16]
     assert progress.news({"b": []}, 7)[0] is False, "a failure makes no news of what was told"
     assert progress.news({"c": []}, 8)[0] is True
 

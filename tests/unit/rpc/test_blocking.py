@@ -8,7 +8,7 @@ import pytest
 
 from proconsul.domain.kv import DirEntry
 from proconsul.drivers.turns import Turns
-from proconsul.rpc.blocking import BlockingLimits, block, wait_s
+from proconsul.rpc.blocking import AHEAD_S, BlockingLimits, block, wait_s
 from proconsul.state import kv
 from proconsul.state.store import Store
 from proconsul.state.watch import Answer
@@ -174,3 +174,16 @@ def test_an_answer_that_takes_long_is_not_made_anew_for_changes_of_something_els
         assert (await asyncio.wait_for(waiting, 10))[0] == 50
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("leader_at_s", [0, 7])
+def test_an_index_from_before_a_restore_waits_only_until_the_server_has_a_leader(
+    leader_at_s: int,
+) -> None:
+    async def run() -> None:
+        clock = asyncio.get_running_loop().time
+        result = await block(_Table(5).query, 400, 600.0, Turns(), lambda: clock() >= leader_at_s)
+        assert result == (5, "value 5")
+        assert clock() == pytest.approx(max(leader_at_s, AHEAD_S), abs=0.1)
+
+    virtual_time.run(run())

@@ -144,12 +144,12 @@ def test_expired_tokens_come_in_the_order_of_their_ends() -> None:
     assert expired(9) == ["a"]
 
 
-def test_a_write_wakes_who_waits_for_its_table_alone() -> None:
+def test_a_write_wakes_who_waits_for_its_table_or_links_to_it() -> None:
     world, woken = World(), list[str]()
     finished(world.acl.all(POLICIES)).watch.add(lambda: woken.append("policies"))
     finished(world.acl.all(ROLES)).watch.add(lambda: woken.append("roles"))
     world.policies(ACLPolicy(id=P1, name="one"))
-    assert woken == ["policies"]
+    assert woken == ["policies", "roles"]
 
 
 def test_hashes_are_consuls() -> None:
@@ -182,7 +182,7 @@ def test_who_waits_for_one_row_wakes_at_any_of_its_kind() -> None:
     world.tokens(_token(A2, "other"))
     world.policies(ACLPolicy(id=P2, name="two"))
     assert woken == ["token", "policy"]
-    assert found.index < world.acl.token_by_accessor(A1).index < world.index, "which it shows"
+    assert found.index < world.acl.token_by_accessor(A1).index == world.index, "which it shows"
 
 
 def test_many_tokens_are_listed_in_steps() -> None:

@@ -244,6 +244,8 @@ class LeafManager:
         )
         signer, authorities = await self._signing.in_thread(signers, reply.cert_pem)
         self._take(entry, replace(reply, private_key_pem=key_pem), signer, authorities)
+        if (await self._current_roots()).roots != roots.roots:  # `_keep` has missed this change
+            asyncio.get_running_loop().call_later(RETRY_S_MIN, self._roots_changed.fire)
 
     def _take(
         self, entry: _Entry, cert: IssuedCert, signer: str, authorities: frozenset[str]

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.state.catalog_queries import CatalogQueries
 from proconsul.state.tables import NO_SERVICE
 from proconsul.util.steps import Steps, chosen
 
@@ -40,13 +39,16 @@ def readable_services(authorizer: Authorizer) -> Callable[[str], bool]:
     return lambda service: sees_service(authorizer, service)
 
 
-def visible_name(service: str, authorizer: Authorizer, catalog: CatalogQueries) -> str:
+def visible_name(
+    service: str, authorizer: Authorizer, spellings: Callable[[str], Iterable[str]]
+) -> str:
     """The service to look up: `NO_SERVICE` if the caller may not see its instances.
 
-    The index of a hidden service would tell that it exists, and when it changes.
+    The index of a hidden service would tell that it exists, and when it changes. ACLs apply to the
+    `spellings` of the name in the rows, which may differ from that in the request.
     """
     readable = readable_services(authorizer)
-    is_visible = readable(service) or any(map(readable, catalog.spellings(service)))
+    is_visible = readable(service) or any(map(readable, spellings(service)))
     return service if is_visible else NO_SERVICE
 
 

@@ -164,7 +164,7 @@ class Catalog:
             wanted = yield from filter_in_steps(request.filter, c.ServiceNode)
             catalog, name = self._context.store.catalog, request.service_name
             index, rows, watch = yield from catalog.service_nodes(
-                name and visible_name(name, authorizer, catalog),
+                name and visible_name(name, authorizer, catalog.spellings),
                 tags=wanted_tags(request),
                 address=request.service_address,
                 node_meta=request.node_meta_filters,

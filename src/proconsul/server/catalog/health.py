@@ -87,7 +87,7 @@ class Health:
         def query() -> Steps[Answer[list[c.HealthCheck]]]:
             catalog = self._context.store.catalog
             return catalog.service_checks(
-                visible_name(request.service_name, authorizer, catalog),
+                visible_name(request.service_name, authorizer, catalog.spellings_in_checks),
                 request.node_meta_filters,
                 readable=authorizer.node_read_any() and authorizer.service_read_any(),
             )
@@ -109,7 +109,7 @@ class Health:
 
         def found() -> Steps[Answer[list[c.CheckServiceNode]]]:
             store = self._context.store
-            name = visible_name(request.service_name, authorizer, store.catalog)
+            name = visible_name(request.service_name, authorizer, store.catalog.spellings)
             if request.ingress and not request.connect and not tags:
                 return store.gateways.gateways_of(name)
             return store.catalog.check_service_nodes(

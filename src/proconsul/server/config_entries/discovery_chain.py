@@ -52,6 +52,7 @@ class DiscoveryChain:
                 require_for_entries(store, request.name, call.authorizer.service_read)
                 found = store.config_entries.get(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
                 watch = found.watch.merged(store.connect.config().watch)
+                index = max(found.index, store.connect.trust_domain_index)
                 problem, fields = None, dict[str, Any]()
                 entries = ChainEntries.of(store.config_entries.find)
                 try:
@@ -63,7 +64,7 @@ class DiscoveryChain:
                     continue  # an entry has changed in the meantime
                 if problem is not None:
                     raise problem
-                return Answer(found.index, fields, watch)
+                return Answer(index, fields, watch)
 
         sharing = Sharing(self._reads, "Get", call.authorizer)
         return await scan(self._context, request, sharing, query, DiscoveryChainResponse)

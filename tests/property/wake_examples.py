@@ -1,0 +1,103 @@
+"""Hand-written commands: a state with rows for every query, and the changes that once woke nobody."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from wake_commands import IDS, KEYS, RULES, Command, proxy
+
+from proconsul.domain import catalog as c
+from proconsul.domain import connect as ca
+from proconsul.domain import coordinate, federation, intention, kv, prepared_query, session
+from proconsul.domain.acl import requests as r
+from proconsul.domain.acl import types as t
+from proconsul.domain.acl.legacy import ACL
+from proconsul.domain.config_entries import kinds as k
+from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.messages import MessageType as Type
+
+
+def _key(op: str, key: str) -> Command:
+    return Type.KVS, kv.KVSRequest(op=op, dir_ent=kv.DirEntry(key=key))
+
+
+def _register(node: str, zone: str = "a", **fields: Any) -> Command:
+    node_id = IDS[0] if node == "n1" else ""
+    return Type.REGISTER, c.RegisterRequest(
+        node=node, id=node_id, address="10.0.0.1", node_meta={"zone": zone}, **fields
+    )
+
+
+def _service(node: str, service_id: str, name: str, kind: str = "") -> Command:
+    return _register(node, service=c.NodeService(id=service_id, service=name, kind=kind))
+
+
+def _check(service_id: str, **fields: Any) -> Command:
+    return _register(
+        "n1", check=c.HealthCheck("n1", "c1", "up", c.PASSING, service_id=service_id, **fields)
+    )
+
+
+def _deregister(node: str, service_id: str = "") -> Command:
+    return Type.DEREGISTER, c.DeregisterRequest(node=node, service_id=service_id)
+
+
+def _entry(entry: k.ConfigEntry, op: str = k.UPSERT) -> Command:
+    return Type.CONFIG_ENTRY, ConfigEntryRequest(op=op, datacenter="dc1", entry=entry)
+
+
+def _policy(name: str, rules: str = "", policy_id: str = IDS[1]) -> Command:
+    return Type.ACL_POLICY_SET, r.ACLPolicyBatchSetRequest(
+        [t.ACLPolicy(id=policy_id, name=name, rules=rules)]
+    )
+
+
+# fmt: off
+_TERMINATING = k.TerminatingGatewayConfigEntry(
+    kind=k.TERMINATING_GATEWAY, name="gw", services=[k.LinkedService(name="web")])
+_INGRESS = k.IngressGatewayConfigEntry(
+    kind=k.INGRESS_GATEWAY, name="gw2", listeners=[k.IngressListener(80, "tcp", [k.IngressService("web")])])
+_GATEWAY = _service("n2", "s3", "gw", c.TERMINATING_GATEWAY)
+
+FILLED: list[Command] = [
+    *(_key(kv.KV_SET, key) for key in reversed(KEYS)),
+    _service("n1", "s1", "web"), _service("n1", "s2", "db"), _service("n2", "s1", "web"), _check("s1"),
+    _register("n1", service=proxy("proxy", "web", "s3")), _service("n2", "s2", "gw2", c.INGRESS_GATEWAY),
+    _entry(_TERMINATING), _entry(_INGRESS), _policy("b"),
+    _entry(k.ServiceConfigEntry(kind=k.SERVICE_DEFAULTS, name="web", protocol="tcp")),
+    (Type.SESSION, session.SessionRequest(op="create", session=session.Session(id=IDS[0], node="n1"))),
+    (Type.COORDINATE_BATCH_UPDATE, [coordinate.NodeCoordinate("n1", "", coordinate.Coordinate([0.0] * 8))]),
+    (Type.PREPARED_QUERY, prepared_query.PreparedQueryRequest(
+        op="create", query=prepared_query.PreparedQuery(id=IDS[0], name="a", session=IDS[0]))),
+    (Type.INTENTION, intention.IntentionRequest(op="create", intention=intention.Intention(
+        IDS[0], "", "default", "db", "default", "web", action="allow"))),
+    (Type.CONNECT_CA, ca.CARequest(
+        op=ca.CA_SET_CONFIG, config=ca.CAConfiguration(cluster_id=IDS[1], provider="consul"))),
+    (Type.FEDERATION_STATE, federation.FederationStateRequest(op="upsert", state=federation.FederationState(
+        "dc2", [c.CheckServiceNode(c.Node(node="n1"), c.NodeService(service="gw"))]))),
+    (Type.ACL, r.ACLRequest(op="set", acl=ACL(id="legacy", type="client"))),
+    (Type.ACL_ROLE_SET, r.ACLRoleBatchSetRequest([t.ACLRole(IDS[0], "a", policies=[t.ACLLink(IDS[1])])])),
+    (Type.ACL_AUTH_METHOD_SET, r.ACLAuthMethodBatchSetRequest([t.ACLAuthMethod("a", "jwt")])),
+    (Type.ACL_BINDING_RULE_SET, r.ACLBindingRuleBatchSetRequest([t.ACLBindingRule(IDS[0], auth_method="a")])),
+]
+CHANGES: dict[str, list[Command]] = {
+    "a tree around a readable prefix is deleted": [_key(kv.KV_DELETE_TREE, "cfg/app")],
+    "a tree around a tombstone is deleted": [_key(kv.KV_DELETE, "cfg/app/a"), _key(kv.KV_DELETE_TREE, "c")],
+    "all keys are deleted": [_key(kv.KV_DELETE, "cfg/app/a"), _key(kv.KV_DELETE_TREE, "")],
+    "a node is deleted": [_deregister("n1")],
+    "a node leaves a filter": [_register("n1", zone="b")],
+    "an instance is renamed": [_service("n1", "s1", "db")],
+    "an instance changes its kind": [_service("n1", "s1", "web", c.MESH_GATEWAY)],
+    "a spelling comes and goes": [_service("n2", "s3", "Web"), _deregister("n2", "s3")],
+    "a check gets a readable spelling": [_service("n1", "s1", "Web"), _check("s1")],
+    "a check moves to another service": [_check("s2")],
+    "a check changes its type": [_check("s1", type="ttl")],
+    "a proxy changes its destination": [_register("n1", service=proxy("proxy", "db", "s3"))],
+    "one of two proxies goes": [_register("n2", service=proxy("p2", "web", "s3")), _deregister("n2", "s3")],
+    "a terminating gateway comes and goes": [_GATEWAY, _deregister("n2", "s3")],
+    "gateways lose their services": [_GATEWAY, _entry(_TERMINATING, k.DELETE), _entry(_INGRESS, k.DELETE)],
+    "the policy of the token changes": [_policy("c", RULES[2], IDS[0])],
+    "the token is deleted": [(Type.ACL_TOKEN_DELETE, r.ACLTokenBatchDeleteRequest([IDS[0]]))],
+}
+"""Each list of commands starts from `FILLED`."""
+# fmt: on
