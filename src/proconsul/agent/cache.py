@@ -230,10 +230,16 @@ class Cache:
         while True:
             entry.fetching = True
             await self._fetch_once(entry, request)
+            # Otherwise these rows would be served once the token has its former permissions again.
+            is_mislabelled = (
+                entry.kind.depends_on_rights
+                and entry.error is None
+                and await self._rights(request.token) is not entry.rights
+            )
             entry.fetching = False
             changed, entry.changed = entry.changed, asyncio.Event()
             changed.set()
-            if not self._is_worth_it(entry):
+            if is_mislabelled or not self._is_worth_it(entry):
                 self._entries.remove(entry)
                 return
             if not entry.kind.refresh:
