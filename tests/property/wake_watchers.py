@@ -46,6 +46,7 @@ async def result_of(call: Call, request: Any) -> Result:
         fields = asdict(await call(request))
     except ProconsulError as error:
         return Result(0, str(error))
+    fields.pop("versions", None)  # these are indexes too, and may rise without a change
     return Result(fields.pop("index"), fields)
 
 
