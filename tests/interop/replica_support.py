@@ -83,18 +83,29 @@ def _values(data: bytes) -> list[Any]:
 def rows_of(state: bytes) -> set[str]:
     """Returns the rows of a snapshot, with their indexes, in a form that is the same for both programs."""
     values = _values(state)[1:]
-    return {
-        f"{MessageType(type_).name} {_without_zeros(_row(type_, record))}"
-        for type_, record in zip(values[::2], values[1::2], strict=True)
-    }
+    records = list(zip(values[::2], values[1::2], strict=True))
+    services = (record[b"Service"] for type_, record in records if type_ == MessageType.REGISTER)
+    living = {_index_key(b"service." + service[b"Service"]) for service in services if service}
+    rows = set()
+    for type_, record in records:
+        row = _row(type_, record)
+        # No query reads the index that a renamed service leaves behind.
+        if type_ != MessageType.INDEX or not row[0].startswith("service.") or row[0] in living:
+            rows.add(f"{MessageType(type_).name} {_without_zeros(row)}")
+    return rows
+
+
+def _index_key(key: bytes) -> str:
+    """Consul's table of indexes ignores case."""
+    return go_lower(key.decode(errors="surrogateescape"))
 
 
 def _row(type_: int, record: Any) -> Any:
     if type_ == MessageType.CONFIG_ENTRY:
         entry = _values(record)[1][b"Entry"]
         return _values(entry)[0] if isinstance(entry, bytes) else entry
-    if type_ == MessageType.INDEX:  # Consul's table of indexes ignores case
-        return [go_lower(record[b"Key"].decode(errors="surrogateescape")), record[b"Value"]]
+    if type_ == MessageType.INDEX:
+        return [_index_key(record[b"Key"]), record[b"Value"]]
     if type_ == MessageType.REGISTER and record[b"Service"]:
         return [record[b"Node"], record[b"Service"]]
     if type_ == MessageType.REGISTER and record[b"Check"]:

@@ -551,7 +551,11 @@ def delete_check(tx: Transaction, node: str, check_id: str) -> Steps[None]:
     if existing.service_id:
         service = get_service(tx.t, node, existing.service_id)
         if service is not None:
-            _raise_service(tx, service)
+            _raise(tx, existing.service_name, service.kind, tx.index)
+            if (
+                existing.service_name != service.service
+            ):  # Consul raises only the name before a rename
+                tx.raise_local(("service", go_lower(service.service)))
     else:
         yield from _raise_services_of_node(tx, key)
         tx.bump(SERVICES)
@@ -578,6 +582,10 @@ def _delete_checks_of(tx: Transaction, key: str) -> Steps[None]:
             of_services[go_lower(check.service_name)].append((key, check_id))
         if not check.service_id:
             has_node_check = True
+        elif (
+            service := get_service(t, key, check.service_id)
+        ) and service.service != check.service_name:
+            _raise(tx, check.service_name, service.kind, tx.index)
         if tx.is_due(1 + len(check.service_name) // 32):
             yield
     tx.touched.update(("check-service", name) for name in of_services)

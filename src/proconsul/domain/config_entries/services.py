@@ -9,6 +9,7 @@ from typing import Any
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.config_entries import kinds as c
+from proconsul.util.gocase import go_lower
 
 
 def can_read(entry: c.ConfigEntry, authorizer: Authorizer) -> bool:
@@ -64,8 +65,8 @@ def related_services(entry: c.ConfigEntry) -> set[str]:
 def protocol_of(defaults: c.ServiceConfigEntry | None, proxy: c.ProxyConfigEntry | None) -> str:
     """Returns a service's protocol: that of its own defaults or, if it has none, that of all proxies."""
     if defaults is not None:
-        return defaults.protocol.lower() or "tcp"
-    return _weak_text(default_protocol(proxy) if proxy is not None else None).lower() or "tcp"
+        return go_lower(defaults.protocol) or "tcp"
+    return go_lower(_weak_text(default_protocol(proxy) if proxy is not None else None)) or "tcp"
 
 
 def default_protocol(proxy: c.ProxyConfigEntry) -> Any:
