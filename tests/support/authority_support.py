@@ -18,13 +18,16 @@ from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.spiffe import AgentId, ServiceId
 from proconsul.drivers.mesh_keys import generate
+from proconsul.federation.replicator import Source
 from proconsul.pki.ca import Subject, leaf_request
 from proconsul.pki.certificates import key_pem_of
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.secondary import SecondaryCa
 from proconsul.server.ca.signing import LeafSigner
+from proconsul.server.replication.primary import Primary
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
+from proconsul.util.metrics import Metrics
 
 CLUSTER = "11111111-2222-3333-4444-555555555555"
 
@@ -40,7 +43,11 @@ class Datacenter:
             connect_enabled=True,
             replication_token=str,
         )
-        self.primary: Datacenter = self
+        self.remote: Datacenter = self
+        self.metrics = Metrics()
+        self.primary = SimpleNamespace(
+            read=Primary(self).read, source=lambda: Source(str, self.primary_appeared)
+        )
         self.primary_appeared = Signal()
         self.now_ns = 1_900_000_000_000_000_000
         self.fsm = Fsm()
@@ -76,7 +83,7 @@ class Datacenter:
         )
 
     async def call_datacenter(self, method: str, _datacenter: str, request: Any) -> Any:
-        primary = self.primary
+        primary = self.remote
         if method == "ConnectCA.Roots":
             return await primary.roots(request)
         assert method == "ConnectCA.SignIntermediate"
@@ -85,7 +92,7 @@ class Datacenter:
         return await primary.ca.provider().sign_intermediate(request.csr)
 
     def secondary_of(self, primary: Datacenter) -> SecondaryCa:
-        self.primary = primary
+        self.remote = primary
         return SecondaryCa(self.ca)
 
     async def leaf(self, service: str = "web") -> tuple[ca.IssuedCert, str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any
@@ -13,6 +14,7 @@ from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.drivers.turns import Turns
 from proconsul.federation.replicator import Progress, ReplicationStatus
+from proconsul.server.replication.primary import Primary
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 
@@ -21,7 +23,7 @@ from proconsul.state.fsm import Fsm
 class Secondary:
     """A leader with a real state and a made-up primary."""
 
-    primary: bool = False
+    is_primary: bool = False
     connect: bool = True
     beside_consul: bool = False
     answers: dict[str, Any] = field(default_factory=dict)
@@ -33,12 +35,13 @@ class Secondary:
         self.asked: list[tuple[str, DCSpecificRequest]] = []
         self.applied: list[tuple[MessageType, Any]] = []
         self.config = SimpleNamespace(
-            identity=SimpleNamespace(primary_datacenter="dc1", is_primary=self.primary),
+            identity=SimpleNamespace(primary_datacenter="dc1", is_primary=self.is_primary),
             connect_enabled=self.connect,
             config_entries=self.entries,
             replication_token=lambda: "secret",
         )
         self.primary_appeared = self.metrics = None
+        self.primary = Primary(self)  # type: ignore[arg-type]
 
     @property
     def store(self) -> Any:
@@ -47,7 +50,9 @@ class Secondary:
     def has_consul_servers(self) -> bool:
         return self.beside_consul
 
-    async def call(self, method: str, request: DCSpecificRequest) -> Any:
+    async def call_datacenter(
+        self, method: str, _datacenter: str, request: DCSpecificRequest
+    ) -> Any:
         self.asked.append((method, request))
         return self.answers[method]
 
@@ -62,5 +67,7 @@ class Secondary:
 
 def commit(replica: Any, rows: Any) -> ReplicationStatus:
     status = ReplicationStatus()
-    asyncio.run(replica.commit(rows, 0, Progress(status, RateLimiter(1000.0, 100))))
+    asyncio.run(
+        replica.commit(rows, 0, Progress(status, RateLimiter(1000.0, 100), logging.getLogger()))
+    )
     return status

@@ -281,7 +281,7 @@ class Agent:
     async def federation_status(self, token: str) -> Mapping[str, Any]:
         """Returns the state of the federation, for JSON. Raises `DefinitionError` on clients."""
         await self.access.require_federation_read(token)
-        report = await self.core.federation_status()
+        report = await self.core.federation_status(token)
         return {**report, "Certificates": self.certificates.report()}
 
     @cached_property

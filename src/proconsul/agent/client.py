@@ -279,7 +279,7 @@ class Client:
         """The certificate between agents."""
         return agent_certificate(self.tls)
 
-    async def federation_status(self) -> dict[str, Any]:
+    async def federation_status(self, _token: str) -> dict[str, Any]:
         """Always raises `DefinitionError`: only servers federate."""
         raise DefinitionError(
             "federation status is known to servers alone: ask a server's HTTP address"

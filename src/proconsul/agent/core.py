@@ -116,7 +116,7 @@ class AgentCore(Protocol):
         """The certificates that the core uses."""
         ...
 
-    async def federation_status(self) -> dict[str, Any]:
+    async def federation_status(self, token: str, /) -> dict[str, Any]:
         """The state of the federation, for `federation status`. Raises `DefinitionError` on clients."""
         ...
 

@@ -16,6 +16,7 @@ from proconsul.rpc.grounds import Grounds
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.methods import METHODS
 from proconsul.server.config import ServerConfig
+from proconsul.server.replication.status import federation_status
 from proconsul.server.server import Server
 from proconsul.util.metrics import Metrics
 
@@ -99,6 +100,6 @@ class ServerCore:
         identity, connect = self.server.config.identity, self.server.store.connect
         return [*agent_certificate(self.tls), *mesh_certificates(identity, connect)]
 
-    async def federation_status(self) -> dict[str, Any]:
+    async def federation_status(self, token: str) -> dict[str, Any]:
         """Ask all datacenters how they are, for at most `STATUS_S`."""
-        return await self.server.federation_port.report()
+        return await federation_status(self.server, token)

@@ -14,7 +14,7 @@ _DASH = "-"
 
 
 def _show(parsed: Parsed) -> int:
-    """Returns 0 if every datacenter is reachable, and 1 if one is not."""
+    """Returns 0 if every datacenter is reachable and replication works, and 1 otherwise."""
     try:
         report = connect(parsed).get("/v1/internal/federation-status")
     except CommandError as error:
@@ -48,19 +48,26 @@ def render(report: dict[str, Any]) -> Iterator[str]:
 def _replication(status: dict[str, Any] | None) -> Iterator[str]:
     if status is None:
         return
-    if not status["Running"]:
-        yield "Replication: runs on the leader of this datacenter; ask it for its status"
-        return
-    yield (
-        f"Replication: index {status['RemoteIndex']}, lag {status['LagIndexes']} indexes,"
-        f" {status['LagStates']} states,"
-        f" last success {status['LastSuccess'] or 'never'},"
-        f" failures in a row {status['FailuresInARow']}"
-    )
-    if status["LastError"]:
+    problems = status.get("Problems")
+    if status["Running"]:
+        yield (
+            f"Replication: index {status['RemoteIndex']}, lag {status['LagIndexes']} indexes,"
+            f" {status['LagStates']} states,"
+            f" last success {status['LastSuccess'] or 'never'},"
+            f" failures in a row {status['FailuresInARow']}"
+        )
+    elif problems is None:
+        yield "Replication: runs on the leader of this datacenter, which does not report on it"
+    else:
+        yield f"Replication: runs on the leader of this datacenter{'' if problems else ', and works'}"
+    for problem in problems or ():
+        yield f"  NOT IN SYNC with the primary: {', '.join(problem['Kinds'])}"
+        yield f"    {problem['Reason']}"
+        yield f"    what to do: {problem['Remedy']}"
+    if problems is None and status["Running"] and status["LastError"]:  # from an older server
         yield f"  last error: {status['LastError']}"
-    if status["Remedy"]:
-        yield f"  remedy: {status['Remedy']}"
+        if status["Remedy"]:
+            yield f"  remedy: {status['Remedy']}"
 
 
 def _summary(row: dict[str, Any]) -> list[str]:
@@ -151,7 +158,8 @@ Usage: proconsul federation status [options]
 
   Shows every datacenter as seen from the agent's server: reachable, or which hop on
   the way fails, why, and what to do about it. The exit status is 0 if all are
-  reachable, 1 if one is not, and 2 if the agent did not answer.
+  reachable, 1 if one is not or if this datacenter cannot replicate the primary's
+  data, and 2 if the agent did not answer.
 
       $ proconsul federation status
       $ proconsul federation status -json""",

@@ -61,6 +61,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
         "Runs a world of federated datacenters on this machine",
     ),
     "exec": (".exec:EXEC", "Executes a command on Consul nodes"),
+    "federation follow-primary": (".federation_follow:COMMAND", "Accepts a rebuilt primary"),
     "federation matrix": (".federation_matrix:MATRIX", "Shows which datacenter reaches which"),
     "federation test": (".federation_matrix:TEST", "Tests one path hop by hop"),
     "federation status": (

@@ -85,6 +85,19 @@ def each_with_unknown(
     return zip(rows or (), unknown.get(field) or repeat(None), strict=False)
 
 
+def used_paths(unknown: Any, path: str = "") -> Iterator[str]:
+    """Yields the dotted paths of the unknown fields that do not have Go's zero value."""
+    if isinstance(unknown, dict):
+        for key, value in unknown.items():
+            name = key.decode(errors="replace") if isinstance(key, bytes) else str(key)
+            yield from used_paths(value, f"{path}.{name}" if path else name)
+    elif isinstance(unknown, list):
+        for item in unknown:
+            yield from used_paths(item, path)
+    elif unknown:
+        yield path
+
+
 def _missing(tree: Any, type_: Any) -> Any:
     """Returns the parts of `tree` for which `type_` has no field; None if there are none."""
     if not tree or not isinstance(tree, (dict, list)):

@@ -118,6 +118,8 @@ class FederationStateAntiEntropy:
             settled = published is not None and await in_slices(
                 are_same(gateways, published.mesh_gateways or ())
             )
+            if settled:
+                sent = None  # If a restore in the primary takes it back, it is sent without delay.
             is_recent = sent is not None and clock() - sent_at < RESEND_S
             if settled or (is_recent and await in_slices(are_same(gateways, sent or ()))):
                 backoff.reset()

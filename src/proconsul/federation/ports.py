@@ -48,6 +48,14 @@ class FederationServer(Protocol):
         """Makes a blocking `FederationState.List` call to the primary, with the replication token."""
         ...
 
+    async def confirmed_datacenters(self) -> set[str]:
+        """Returns the datacenters that have a state on the primary's leader. Raises `ForeignPrimaryError`."""
+        ...
+
+    def replication_token(self) -> str:
+        """Returns the current `acl.tokens.replication`."""
+        ...
+
     async def apply_in_primary(self, request: FederationStateRequest) -> None:
         """Makes a `FederationState.Apply` call to the primary, with the replication token."""
         ...

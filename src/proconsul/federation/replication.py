@@ -20,7 +20,7 @@ from proconsul.domain.federation import (
     FederationStateRequest,
 )
 from proconsul.drivers.slices import in_slices
-from proconsul.federation.replicator import Pace, Progress, Replicator
+from proconsul.federation.replicator import ForeignPrimaryError, Pace, Progress, Replicator, Source
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
@@ -68,7 +68,7 @@ class FederationStates:
     def __init__(self, server: FederationServer, locator: GatewayLocator | None) -> None:
         self._server, self._locator = server, locator
 
-    async def fetch(self, min_index: int) -> tuple[int, Sequence[FederationState]]:
+    async def fetch(self, min_index: int, _token: str) -> tuple[int, Sequence[FederationState]]:
         """Makes a blocking `FederationState.List` call to the primary. Returns its index and states."""
         try:
             remote = await self._server.fetch_from_primary(min_index)
@@ -83,14 +83,42 @@ class FederationStates:
     async def commit(
         self, rows: Sequence[FederationState], last_index: int, progress: Progress
     ) -> None:
-        """Commits deletions first, then new and changed states."""
+        """Commits new and changed states, then deletions.
+
+        Only deletions need the known primary. Each datacenter reports its own gateways, and without
+        these routes we could not reach a primary that is being restored.
+        """
         todo = await in_slices(diff(self._server.states(), rows, last_index))
         progress.begin(len(todo.deletions) + len(todo.updates))
-        for state in todo.deletions:
-            await progress.apply(partial(self._apply, FEDERATION_DELETE, state))
         for state in todo.updates:
             replica = msgspec.structs.replace(state, primary_modify_index=state.modify_index)
             await progress.apply(partial(self._apply, FEDERATION_UPSERT, replica))
+        if todo.deletions:
+            await self._delete(todo.deletions, progress)
+
+    async def _delete(self, missing: Sequence[FederationState], progress: Progress) -> None:
+        try:
+            kept = await self._server.confirmed_datacenters()
+        except ForeignPrimaryError:
+            await self._publish_own(missing)  # noqa: ASYNC120 - if this is cancelled, the error does not matter
+            raise
+        gone = [state for state in missing if state.datacenter not in kept]
+        progress.begin(len(gone))
+        for state in gone:
+            await progress.apply(partial(self._apply, FEDERATION_DELETE, state))
+            progress.log_deleted([state.datacenter])
+
+    async def _publish_own(self, missing: Sequence[FederationState]) -> None:
+        """Gives a new primary its route to us. Anti-entropy does not, because our copy looks current."""
+        server = self._server
+        for state in missing:
+            if state.datacenter == server.datacenter:
+                own = msgspec.structs.replace(state, primary_modify_index=0)
+                await server.apply_in_primary(
+                    FederationStateRequest(
+                        datacenter=server.primary_datacenter, op=FEDERATION_UPSERT, state=own
+                    )
+                )
 
     async def _apply(self, operation: str, state: FederationState) -> None:
         await self._server.apply_locally(
@@ -109,7 +137,7 @@ def federation_state_replicator(
     return Replicator(
         "federation_state",
         FederationStates(server, locator),
-        server.primary_appeared,
+        Source(server.replication_token, server.primary_appeared),
         metrics,
         wall,
         pace,

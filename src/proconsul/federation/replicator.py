@@ -2,14 +2,17 @@
 
 Follows `agent/consul/replication.go`: it makes a blocking query to the primary, compares the answer with
 our own state, and commits the differences to our Raft, at a limited rate. There is one `Replica` for each
-kind of data: federation states, config entries, intentions, ACL tokens, policies and roles.
+kind of data: federation states, config entries, intentions, CA roots, ACL tokens, policies and roles.
+Unlike in Consul, a list counts only if its source passed the same check before and after it (ADR 17).
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Awaitable, Callable
-from typing import Protocol, TypeVar
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import NamedTuple, Protocol, TypeVar
 
 from msgspec import Struct
 
@@ -25,6 +28,38 @@ ROUNDS_PER_S = 10.0
 ROUNDS_BURST = 20
 APPLIES_PER_S = 10.0
 APPLIES_BURST = 10
+TOKEN_POLL_S = 1.0
+NAMES_PER_LINE = 20
+
+TOKEN_RULES = (
+    '`acl = "write"`, `operator = "write"` and '
+    '`service_prefix "" { policy = "read", intentions = "read" }`'
+)
+"""The permissions that the replication token needs in the primary."""
+CANNOT_STORE = "cannot store"
+FOREIGN_PRIMARY = "another cluster answers as the primary datacenter"
+"""Parts of errors that reports carry as strings, and that `remedy_for` recognises."""
+
+
+class ForeignPrimaryError(ProconsulError):
+    """The primary is not the cluster from which this datacenter has its data."""
+
+    def __init__(self, datacenter: str, reason: str) -> None:
+        super().__init__(
+            f"{FOREIGN_PRIMARY} {datacenter}: {reason}; this datacenter keeps its data"
+        )
+
+
+class Source(NamedTuple):
+    """A replicator's access to the primary."""
+
+    token: Callable[[], str]
+    """Returns the replication token, which may change at any time."""
+    appeared: Signal
+    """Fires when a failed round should be repeated without delay."""
+    verify: Callable[[str], Awaitable[object]] | None = None
+    """Raises unless the token gets complete lists from the right cluster. Equal results of two calls mean
+    that this also held between them. It is None for a replica that checks its own deletions."""
 
 
 class Pace(Struct, frozen=True):
@@ -59,11 +94,17 @@ class ReplicationStatus(Struct):
         """How far our index is behind the primary's newest known index."""
         return max(0, self.primary_index - self.committed_index)
 
+    @property
+    def problem(self) -> str:
+        """Why our copy may differ from the primary's; "" if the last round made them equal."""
+        is_checked = self.running and self.last_success
+        return self.last_error or ("" if is_checked else "the first comparison has not ended yet")
+
 
 class Replica(Protocol[Rows]):
     """One kind of replicated data: how to read it in the primary and how to write it here."""
 
-    async def fetch(self, min_index: int) -> tuple[int, Rows]:
+    async def fetch(self, min_index: int, token: str) -> tuple[int, Rows]:
         """Returns the primary's index and rows, when the index exceeds `min_index` or the query times out.
 
         Raises `ProconsulError` or `TimeoutError`.
@@ -88,11 +129,36 @@ def token_hint(reason: str) -> str:
     return ""
 
 
+def remedy_for(reason: str) -> str:
+    """Returns what an operator should do about an error of replication."""
+    if FOREIGN_PRIMARY in reason:
+        return (
+            "restore the primary from a snapshot, or run `proconsul federation follow-primary` in this "
+            "datacenter to replace its data with the new primary's"
+        )
+    if CANNOT_STORE in reason:
+        return "change or delete these rows in the primary"
+    if token_hint(reason):
+        return (
+            f"set acl.tokens.replication on this datacenter's servers to a token with {TOKEN_RULES}, "
+            "and without a rule that denies a service"
+        )
+    return "check that the primary is reachable and has a leader, and read the log of this leader"
+
+
 class Progress:
     """Limits the rate of commits in one round, and counts how many remain."""
 
-    def __init__(self, status: ReplicationStatus, limiter: RateLimiter) -> None:
-        self._status, self._limiter = status, limiter
+    def __init__(
+        self, status: ReplicationStatus, limiter: RateLimiter, log: logging.Logger
+    ) -> None:
+        self._status, self._limiter, self.log = status, limiter, log
+
+    def log_deleted(self, names: Sequence[str]) -> None:
+        """Logs the rows that were just deleted. The names must not be secrets."""
+        for start in range(0, len(names), NAMES_PER_LINE):
+            batch = list(names[start : start + NAMES_PER_LINE])
+            self.log.info("deleted rows that the primary no longer has: %r", batch)
 
     def begin(self, rows: int) -> None:
         """Sets how many rows differ."""
@@ -112,37 +178,41 @@ class Replicator:
         self,
         name: str,
         replica: Replica[Rows],
-        hurry: Signal,
+        source: Source,
         metrics: Metrics,
         wall: Callable[[], float],
         pace: Pace | None = None,
         metrics_prefix: str = "",
     ) -> None:
-        """`name` is the logger's name below `proconsul.replication`. `wall` returns Unix seconds.
-
-        `hurry` fires when a failed round should be repeated at once.
-        """
+        """`name` is the logger's name below `proconsul.replication`. `wall` returns Unix seconds."""
         pace = pace or Pace()
         self._log = logging.getLogger(f"proconsul.replication.{name}")
-        self._round_once: Callable[[], Awaitable[None]] = lambda: self._round(replica)
-        self._hurry, self._metrics, self._wall = hurry, metrics, wall
+        self._round_once: Callable[[str], Awaitable[None]] = lambda token: self._round(
+            replica, token
+        )
+        self._source, self._metrics, self._wall = source, metrics, wall
         self._prefix = metrics_prefix or f"consul.leader.replication.{name.replace('_', '-')}"
         self._limiter = RateLimiter(pace.rounds_per_s, pace.rounds_burst)
         self._apply_limiter = RateLimiter(pace.applies_per_s, pace.applies_burst)
         self.status = ReplicationStatus()
+        self.round_ended = Signal()
+        self._verified: tuple[str, object] = ("", None)
+        """The token and the result of the last check. It is valid while `status.remote_index` is not 0."""
 
     async def run(self) -> None:
         """Replicates until it is cancelled. Each term of leadership starts with a full comparison."""
-        backoff = Backoff(self._hurry)
+        backoff = Backoff(self._source.appeared)
         status = self.status = ReplicationStatus(running=True)
         try:
             while True:
                 await self._limiter.wait()
+                token = self._source.token()
                 try:
-                    await self._round_once()
+                    await self._round_once(token)
                 except (ProconsulError, TimeoutError) as error:
                     self._failed(error)
-                    await backoff.wait()
+                    async with self._until_token_changes(token):
+                        await backoff.wait()
                 else:
                     backoff.reset()
         finally:
@@ -150,40 +220,87 @@ class Replicator:
                 False  # of this run only: the next term may have replaced `self.status`
             )
 
-    async def _round(self, replica: Replica[Rows]) -> None:
-        status = self.status
-        index, rows = await replica.fetch(status.remote_index)
+    async def _round(self, replica: Replica[Rows], token: str) -> None:
+        status, fetched = self.status, None
+        if token != self._verified[0]:
+            status.remote_index = 0
+        async with self._until_token_changes(token):
+            fetched = await self._fetch(replica, token, status.remote_index)
+        if fetched is None:
+            status.remote_index = 0
+            return
+        index, rows = fetched
         status.primary_index = index
-        last = status.remote_index
+        progress = Progress(status, self._apply_limiter, self._log)
+        await replica.commit(rows, status.remote_index, progress)
+        status.remote_index = status.committed_index = index
+        self._succeeded()
+
+    async def _fetch(
+        self, replica: Replica[Rows], token: str, last: int
+    ) -> tuple[int, Rows] | None:
+        """Returns the primary's index and rows, or None if the round has to start again from index 0."""
+        verify = self._source.verify
+        if not last:
+            self._verified = token, await verify(token) if verify else None
+        index, rows = await replica.fetch(last, token)
         if index < last:
             self._log.warning(
                 "replication remote index moved backwards, forcing a full sync: from=%d to=%d",
                 last,
                 index,
             )
-            last = 0
-        await replica.commit(rows, last, Progress(status, self._apply_limiter))
-        status.remote_index = status.committed_index = index
-        self._succeeded()
+            return None
+        if verify and await verify(token) != self._verified[1]:
+            return None
+        return index, rows
+
+    @asynccontextmanager
+    async def _until_token_changes(self, token: str) -> AsyncIterator[None]:
+        """Leaves the block early, without an error, once the replication token is another one."""
+        loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)
+
+        def poll() -> None:
+            nonlocal timer
+            if self._source.token() == token:
+                timer = loop.call_later(TOKEN_POLL_S, poll)
+            else:
+                self._log.info("the replication token changed, forcing a full sync")
+                limit.reschedule(loop.time())
+
+        timer = loop.call_later(TOKEN_POLL_S, poll)
+        try:
+            async with limit:
+                yield
+        except TimeoutError:
+            if not limit.expired():
+                raise
+        finally:
+            timer.cancel()
 
     def _succeeded(self) -> None:
         status = self.status
+        if status.last_error:
+            self._log.info("replication works again")
         status.last_success = self._wall()
         status.failures_in_a_row = 0
         status.last_error = ""
         self._metrics.gauge(f"{self._prefix}.status", 1)
         self._metrics.gauge(f"{self._prefix}.last_success", status.last_success)
         self._metrics.gauge(f"{self._prefix}.index", status.remote_index)
-        self._measure_lag()
+        self._end_round()
 
-    def _measure_lag(self) -> None:
+    def _end_round(self) -> None:
+        self.round_ended.fire()
         self._metrics.gauge(f"{self._prefix}.lag", self.status.lag)
         self._metrics.gauge(f"{self._prefix}.lag_indexes", self.status.lag_indexes)
 
     def _failed(self, error: BaseException) -> None:
         status = self.status
         text = str(error) or type(error).__name__
-        if text != status.last_error:
+        if text != status.last_error and FOREIGN_PRIMARY in text:
+            self._log.error("replication is suspended: %s: %s", text, remedy_for(text))
+        elif text != status.last_error:
             self._log.warning(
                 "replication error (will retry if still leader): %s%s", text, token_hint(text)
             )
@@ -194,4 +311,4 @@ class Replicator:
         status.remote_index = 0
         self._metrics.gauge(f"{self._prefix}.status", 0)
         self._metrics.incr(f"{self._prefix}.failures", 1)
-        self._measure_lag()
+        self._end_round()

@@ -8,10 +8,11 @@ directly, if it has a route to them. The answers show whether the local gateway 
 The report is the JSON of `GET /v1/internal/federation-status` and of `federation status -json`:
 
     Datacenter, PrimaryDatacenter, Node, Leader
-    Healthy          true if every datacenter is reachable
+    Healthy          true if every datacenter is reachable, and replication has no problems
     Route            how this server reaches the others, in words
     Replication      null in the primary, else Running (only on the leader), LastSuccess, LastFailure,
                      LastError, Remedy, FailuresInARow, RemoteIndex, LagStates, LagIndexes
+      Problems[]         of all replicated data: Kinds, Reason, Remedy; null if Consul leads
     Certificates[]   that this server uses: Use, Subject, ValidUntil, EndsSoon, Remedy
     Datacenters[]    Datacenter, Primary, Local, <outcome>, Leader, AliveServers, FailedServers,
                      FederationState (null or Gateways, UsableGateways, ModifyIndex, PrimaryModifyIndex)

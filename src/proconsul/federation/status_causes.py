@@ -25,6 +25,7 @@ from proconsul.drivers.tls_errors import (
     TlsTimeoutError,
     TlsUnknownAuthorityError,
 )
+from proconsul.federation.replicator import TOKEN_RULES
 from proconsul.rpc.dialer import Hop, HopError
 from proconsul.rpc.errors import DeadlineError
 from proconsul.util.errors import RemoteError
@@ -239,7 +240,7 @@ def is_denial(reason: str) -> bool:
 
 def denied(primary: str, right: str, reason: str, *, has_token: bool) -> Failure:
     """The primary does not allow our server `operator = "<right>"` on federation states."""
-    wanted = f'a token of {primary} with `operator = "write"`'
+    wanted = f"a token of {primary} with {TOKEN_RULES}"
     if not has_token:
         problem = "no replication token is set here"
         remedy = f"set acl.tokens.replication on this datacenter's servers to {wanted}"
@@ -248,7 +249,7 @@ def denied(primary: str, right: str, reason: str, *, has_token: bool) -> Failure
         remedy = f"correct acl.tokens.replication on this datacenter's servers: {wanted}"
     else:
         problem = f'the replication token lacks `operator = "{right}"`'
-        remedy = f"add that permission in {primary}, or set acl.tokens.replication to {wanted}"
+        remedy = f"correct its policy in {primary}, or set acl.tokens.replication to {wanted}"
     reason = (
         f"datacenter {primary} does not allow us to {right} federation states: {reason}; {problem}"
     )
@@ -259,10 +260,10 @@ def _of_rpc(error: BaseException, hop: Hop, reason: str, gateway: str) -> Failur
     if is_denial(reason):
         remedy = (
             "correct this server's replication token (`acl.tokens.replication`), which the primary does "
-            'not know: a token with `operator = "write"` there'
+            f"not know: a token with {TOKEN_RULES} there"
             if ACL_NOT_FOUND in reason
             else "give this server a replication token (`acl.tokens.replication`) with "
-            '`operator = "write"` in the primary datacenter'
+            f"{TOKEN_RULES} in the primary datacenter"
         )
         return Failure(Hop.ACL, Cause.ACL, reason, remedy, gateway)
     if NO_LEADER in reason:

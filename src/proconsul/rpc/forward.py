@@ -115,6 +115,10 @@ class Forwarding(Peers, Protocol):
         """Returns the token's authorizer, or None if other servers have to be asked. Raises `DomainError`."""
         ...
 
+    def is_local_token(self, token: str) -> bool:
+        """Returns True if the token exists, and is valid only in this datacenter."""
+        ...
+
     async def resolve_token_later(self, token: str) -> Authorizer:
         """Returns the token's authorizer, and asks other servers for it if necessary."""
         ...
@@ -263,9 +267,16 @@ class Forwarder:
 
     async def call_datacenter(self, name: str, datacenter: str, request: Any) -> Any:
         """Sends the request to a server of `datacenter`, regardless of the method's route."""
-        method = METHODS[name]
+        method, request = METHODS[name], self._without_local_token(request)
         answer = await self._cross_dc.send(method, datacenter, request, encode(request))
         return await decoded_answer(self._server.turns, method, answer)
+
+    def _without_local_token(self, request: Any) -> Any:
+        """Another datacenter would not know a local token. Without it, the anonymous policy applies."""
+        token = getattr(request, "token", "")
+        if token and self._config.acls and self._server.is_local_token(token):
+            return msgspec.structs.replace(request, token="")
+        return request
 
     def _prepared(self, endpoint: Endpoint, request: Any) -> Any:
         """Returns the request with the endpoint's changes; the same object if there are none."""
@@ -356,6 +367,8 @@ class Forwarder:
         routed = method.route is not Route.HERE
         datacenter = getattr(request, method.datacenter_field) if routed else ""
         if datacenter not in ("", self._config.datacenter):
+            if (stripped := self._without_local_token(request)) is not request:
+                request, body = stripped, b""
             if not body and method.route is Route.PRIMARY:  # it may list all gateways
                 body = await self._server.turns.run(encode_joined(request))
             there = partial(self._cross_dc.send, method, datacenter, request)

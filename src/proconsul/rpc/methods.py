@@ -111,6 +111,9 @@ _METHODS = (
     # The server that receives these passes them on to the one that the request names.
     _read("Internal.FederationSurvey", f.ServerReportRequest, f.ServerReport, _HERE),
     _read("Internal.ServerDetails", f.ServerReportRequest, f.ServerReport, _HERE),
+    # Not a read, because only the leader replicates. A stale response would be wrong.
+    _write("Internal.ReplicationProblems", o.DCSpecificRequest, dict[str, str]),
+    _write("Operator.FollowPrimary", o.DCSpecificRequest, bool),
     _read("Operator.RaftGetConfiguration", o.DCSpecificRequest, op.RaftConfigurationResponse),
     _write("Operator.RaftRemovePeerByAddress", op.RaftRemovePeerRequest, Empty),
     _write("Operator.RaftRemovePeerByID", op.RaftRemovePeerRequest, Empty),

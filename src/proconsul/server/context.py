@@ -18,6 +18,7 @@ from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, enc
 from proconsul.drivers.raft.errors import ApplyTimeout
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.server.large_values import LargeValues
+from proconsul.server.replication.primary import Primary
 from proconsul.server.under_way import AWAITED_ONLY_WITH_ACLS, WritesUnderWay, rows_of
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
@@ -69,6 +70,8 @@ class ServerContext:
         self.blocking_limits = BlockingLimits(config.default_query_s, config.max_query_s)
         self.primary_appeared = Signal()
         """Fires when the primary datacenter can be reached again. Retry at once then."""
+        self.primary = Primary(self)
+        """The source of replication in a secondary datacenter."""
         self.call = call
         """`call(method, request)` returns the answer of the responsible server, which may be this one."""
         self.call_datacenter = call_datacenter

@@ -49,6 +49,10 @@ class ServerRoutes:
     def is_leader(self) -> bool:
         return self._raft.is_leader
 
+    def is_local_token(self, token: str) -> bool:
+        row = self._context.store.acl.token_by_secret(token).value
+        return row is not None and row.local and not row.is_expired(self._context.unix_ns())
+
     def is_whole(self) -> bool:
         return self._readiness.is_whole
 

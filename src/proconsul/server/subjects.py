@@ -18,6 +18,7 @@ from proconsul.server.intentions.endpoints import intentions
 from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.queries.endpoints import prepared_queries
+from proconsul.server.replication.endpoints import replication
 from proconsul.server.reports.endpoints import Relay, reports
 from proconsul.server.sessions.endpoints import sessions
 from proconsul.server.subject import Subject
@@ -44,4 +45,8 @@ def subjects(server: Server) -> list[Subject]:
     ]
     replicators = {kind: loop for subject in found for kind, loop in subject.replicators.items()}
     relay, port = Relay(context, network.router, server.routes), server.federation_port
-    return [*found, reports(context, relay, port, replicators, server.raft, server.views)]
+    return [
+        *found,
+        replication(context, replicators),
+        reports(context, relay, port, replicators, server.raft, server.views),
+    ]

@@ -30,6 +30,8 @@ ELSEWHERE = {
     "Internal.ServerDetails",
     "AutoEncrypt.Sign",
     "ACL.Bootstrap",
+    "Internal.ReplicationProblems",
+    "Operator.FollowPrimary",
     "Operator.TransferLeader",
     "Operator.Usage",
     "Internal.Certificates",

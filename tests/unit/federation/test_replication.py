@@ -89,6 +89,12 @@ class FakeServer:
             await self.changed.wait(60)
         return self.remote
 
+    async def confirmed_datacenters(self) -> set[str]:
+        return {state.datacenter for state in self.remote.states or ()}
+
+    def replication_token(self) -> str:
+        return ""
+
     async def apply_in_primary(self, request: FederationStateRequest) -> None:
         if self.error is not None:
             raise self.error
@@ -189,14 +195,14 @@ def test_upserts_deletions_and_the_index() -> None:
     async def test(it: Replicator) -> None:
         server.primary_has(5, state("dc1", gateway_node(LOCAL), index=5), state("dc2", index=3))
         await until(lambda: it.status.remote_index == 5)
-        assert server.applied == [("delete", "dc9"), ("upsert", "dc1"), ("upsert", "dc2")]
+        assert server.applied == [("upsert", "dc1"), ("upsert", "dc2"), ("delete", "dc9")]
         assert server.own["dc1"].primary_modify_index == 5
         assert it.status.running
         assert (it.status.last_success, it.status.lag) == (1234.0, 0)
         server.applied.clear()
         server.primary_has(8, state("dc1", gateway_node(LOCAL), index=8))
         await until(lambda: it.status.remote_index == 8)
-        assert server.applied == [("delete", "dc2"), ("upsert", "dc1")]
+        assert server.applied == [("upsert", "dc1"), ("delete", "dc2")]
         assert server.asked[:2] == [0, 5]
 
     replicate(server, test)

@@ -117,6 +117,9 @@ class FakeServer:
             return EVERYTHING
         return self.rights.get(token)
 
+    def is_local_token(self, _token: str) -> bool:
+        return False
+
     async def resolve_token_later(self, token: str) -> Authorizer:
         raise errors.AclNotFoundError
 

@@ -7,14 +7,14 @@ from collections.abc import Sequence
 from msgspec import field
 
 from proconsul.agent.survey.findings import Problem, State, View
-from proconsul.federation.replicator import token_hint
+from proconsul.federation.replicator import remedy_for, token_hint
 from proconsul.federation.reports import (
     DatacenterProbe,
     Record,
     RegisteredGateway,
     ReplicaProgress,
 )
-from proconsul.federation.status_causes import Cause, is_denial
+from proconsul.federation.status_causes import Cause
 
 Finding = tuple[State, Problem | None]
 WORKS: Finding = (State.WORKS, None)
@@ -148,6 +148,7 @@ def replication(replica: ReplicaProgress, to_primary: DatacenterProbe | None) ->
         return Replication(State.FAILS, Problem.of(to_primary), *known)
     if error:
         reason = f"The replication of {replica.kind} fails: {error}{token_hint(error)}"
-        remedy = "Correct acl.tokens.replication." if is_denial(error) else "Read the leader's log."
+        advice = remedy_for(error)
+        remedy = f"{advice[0].upper()}{advice[1:]}."
         return Replication(State.FAILS, Problem("replication", reason, remedy), *known)
     return Replication(State.WORKS, None, *known, replica.lag_rows, replica.lag_indexes)

@@ -155,6 +155,11 @@ class PolicyAuthorizer:
     def prepared_query_write(self, name: str) -> bool:
         return level == MAY_WRITE if (level := self._queries(name)) else self._default
 
+    def reads_all(self, resource: str) -> bool:
+        """Returns True if the token may read every `service`, or every `intention`."""
+        names = {"service": self._services, "intention": self._intentions}[resource]
+        return level >= MAY_READ if (level := names.all_allow(MAY_READ)) else self._default
+
     def reads_whole_catalog(self) -> bool:
         levels = (self._nodes.all_allow(MAY_READ), self._services.all_allow(MAY_READ))
         return all(level >= MAY_READ if level else self._default for level in levels)

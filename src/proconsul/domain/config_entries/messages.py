@@ -39,6 +39,7 @@ from proconsul.domain.decode_steps import (
 )
 from proconsul.domain.mesh_requests import ServiceId
 from proconsul.domain.options import QueryMeta
+from proconsul.domain.unknown_fields import decode_whole, used_paths
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps, Tally, finished
 from proconsul.wire import msgpack
@@ -244,10 +245,28 @@ def _kind_in(raw: Raw) -> str:
     return decode(raw, _Kind).kind if _is_map(raw) else c.PROXY_DEFAULTS
 
 
+class Unsupported(GoStruct, frozen=True, gc=False):
+    """An entry whose kind or fields our structs lack."""
+
+    kind: str = ""
+    name: str = ""
+    reason: str = ""
+
+
+def _unsupported(kind: str, raw: Raw) -> Unsupported | None:
+    if kind not in c.ENTRY_TYPES:
+        return Unsupported(kind, decode(_struct(raw), c.AnyConfigEntry).name, "unknown kind")
+    entry, unknown = decode_whole(*_packed(kind, raw))
+    fields = ", ".join(sorted(set(used_paths(unknown)) - {"Hash"}))
+    return Unsupported(kind, entry.name, f"unknown field {fields}") if fields else None
+
+
 class IndexedGenericConfigEntries(_Answer, frozen=True, gc=False):
     """Entries of all kinds."""
 
     entries: tuple[c.ConfigEntry, ...] = ()
+    unsupported: tuple[Unsupported, ...] = ()
+    """The received entries that are missing in `entries`, because only a later Consul understands them."""
 
     @override
     def to_wire(self) -> bytes:
@@ -270,10 +289,16 @@ class IndexedGenericConfigEntries(_Answer, frozen=True, gc=False):
     @override
     def wire_steps(cls, data: bytes | memoryview) -> Steps[Self]:
         values, entries = Reader(view_of(data), ANSWER_PIECE_BYTES), list[c.ConfigEntry]()
+        unsupported = []
         for _ in range((yield from values.value(int))):
             kind = yield from values.value(str)
-            entries += [(yield from _unpacked(kind, (yield from values.value(Raw))))]
-        return cls(entries=tuple(entries), **_fields_of((yield from values.value(QueryMeta))))
+            raw = yield from values.value(Raw)
+            if found := _unsupported(kind, raw):
+                unsupported.append(found)
+            else:
+                entries += [(yield from _unpacked(kind, raw))]
+        meta = _fields_of((yield from values.value(QueryMeta)))
+        return cls(entries=tuple(entries), unsupported=tuple(unsupported), **meta)
 
 
 class UpstreamConfig(GoStruct, frozen=True, gc=False):

@@ -102,3 +102,10 @@ def mesh_gateways(api: HttpApi, ask: Ask) -> Answer:
 async def status(api: HttpApi, ask: Ask) -> Response:
     """GET /v1/internal/federation-status: every datacenter as seen from here."""
     return api.json(ask, await api.agent.federation_status(api.token(ask)))
+
+
+async def follow_primary(api: HttpApi, ask: Ask) -> Response:
+    """PUT /v1/operator/federation/follow-primary: accepts the cluster that now answers as the primary."""
+    datacenter = ask.first("dc") or api.config.datacenter
+    request = DCSpecificRequest(datacenter=datacenter, token=api.token(ask))
+    return api.json(ask, {"Changed": await api.agent.rpc("Operator.FollowPrimary", request)})

@@ -148,6 +148,7 @@ def routes() -> dict[str, Route]:
         ("/v1/operator/keyring", EVERYBODY, ops.KEYRING_METHODS, ops.keyring),
         ("/v1/operator/raft/configuration", POINT, GET, operator.raft_configuration),
         ("/v1/operator/raft/peer", WRITE, ("DELETE",), operator.raft_peer),
+        ("/v1/operator/federation/follow-primary", WRITE, PUT, federation.follow_primary),
         ("/v1/operator/raft/transfer-leader", WRITE, POST, operator.transfer_leader),
         (
             "/v1/operator/autopilot/configuration",

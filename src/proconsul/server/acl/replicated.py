@@ -9,20 +9,21 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
-from msgspec import Raw
 from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
+from proconsul.domain.base import bytes_of
+from proconsul.domain.errors import PERMISSION_DENIED
 from proconsul.domain.messages import MessageType
 from proconsul.drivers.slices import in_slices
-from proconsul.rpc.methods import METHODS
 from proconsul.server.context import ServerContext
 from proconsul.state.acl import Named
 from proconsul.state.acl_queries import AclQueries
 from proconsul.state.table import POLICIES, ROLES, Table
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps, chosen, mapped
+from proconsul.util.steps import Steps, chosen
+from proconsul.wire.gotime import decode_time
 
 READ_IDS_MAX = 4096
 """How many rows are requested at once. A request is encoded in one call, and its size is limited."""
@@ -38,20 +39,31 @@ class Kind(Protocol):
     noun: str
     plural: str
 
-    async def listed(self, min_index: int) -> tuple[int, Sequence[Any]]:
+    async def listed(self, min_index: int, secret: str) -> tuple[int, Sequence[Any]]:
         """The primary's index and its list, in which rules and secrets may be missing."""
         ...
 
-    async def whole(self, ids: list[str], listed: Sequence[Any]) -> Sequence[Any]:
+    async def whole(self, ids: list[str], listed: Sequence[Any], secret: str) -> Sequence[Any]:
         """The primary's complete rows with these ids, all of which were `listed`."""
         ...
 
-    def mine(self) -> Steps[list[tuple[str, Raw]]]:
-        """Id and hash of each row that we have."""
+    def mine(self) -> Steps[list[Any]]:
+        """Returns the rows that we have."""
         ...
 
     def key(self, row: Any) -> str:
         """The id of a listed row."""
+        ...
+
+    def version(self, row: Any) -> object:
+        """Returns a value that is equal for a listed row and a stored one if their contents are.
+
+        The hash is not enough, because it joins fields without separators, and omits a token's secret.
+        """
+        ...
+
+    def superseded(self, rows: Sequence[Any]) -> list[str]:
+        """Returns the ids of our rows that must be deleted, because `rows` are new ones with these ids."""
         ...
 
     def displaced(self, rows: Sequence[Any]) -> Steps[list[Any]]:
@@ -72,22 +84,36 @@ class Policies:
     def __init__(self, context: ServerContext) -> None:
         self._context, self._rows = context, context.store.acl
 
-    async def listed(self, min_index: int) -> tuple[int, Sequence[t.ACLPolicyListStub]]:
-        answer = await _ask(self._context, "ACL.PolicyList", min_query_index=min_index)
+    async def listed(
+        self, min_index: int, secret: str
+    ) -> tuple[int, Sequence[t.ACLPolicyListStub]]:
+        answer = await self._context.primary.read(
+            "ACL.PolicyList", token=secret, min_query_index=min_index
+        )
         return answer.index, answer.policies or ()
 
-    async def whole(self, ids: list[str], _listed: Sequence[Any]) -> Sequence[t.ACLPolicy]:
+    async def whole(
+        self, ids: list[str], _listed: Sequence[Any], secret: str
+    ) -> Sequence[t.ACLPolicy]:
         policies: list[t.ACLPolicy] = []
         for some in _portions(ids):
-            answer = await _ask(self._context, "ACL.PolicyBatchRead", policy_ids=some)
+            answer = await self._context.primary.read(
+                "ACL.PolicyBatchRead", token=secret, policy_ids=some
+            )
             policies += answer.policies or ()
         return policies
 
-    def mine(self) -> Steps[list[tuple[str, Raw]]]:
-        return _hashes(self._rows, POLICIES)
+    def mine(self) -> Steps[list[Any]]:
+        return (yield from self._rows.all(POLICIES)).value
 
     def key(self, row: t.ACLPolicyListStub) -> str:
         return row.id
+
+    def version(self, row: t.ACLPolicy | t.ACLPolicyListStub) -> object:
+        return bytes_of(row.raw_hash), row.name, row.description, row.datacenters or None
+
+    def superseded(self, _rows: Sequence[Any]) -> list[str]:
+        return []
 
     def displaced(self, rows: Sequence[t.ACLPolicy]) -> Steps[list[t.ACLPolicy]]:
         return _displaced(self._rows, POLICIES, rows)
@@ -107,19 +133,30 @@ class Roles:
     def __init__(self, context: ServerContext) -> None:
         self._context, self._rows = context, context.store.acl
 
-    async def listed(self, min_index: int) -> tuple[int, Sequence[t.ACLRole]]:
-        answer = await _ask(self._context, "ACL.RoleList", min_query_index=min_index)
+    async def listed(self, min_index: int, secret: str) -> tuple[int, Sequence[t.ACLRole]]:
+        answer = await self._context.primary.read(
+            "ACL.RoleList", token=secret, min_query_index=min_index
+        )
         return answer.index, answer.roles or ()
 
-    async def whole(self, ids: list[str], listed: Sequence[t.ACLRole]) -> Sequence[t.ACLRole]:
+    async def whole(
+        self, ids: list[str], listed: Sequence[t.ACLRole], _secret: str
+    ) -> Sequence[t.ACLRole]:
         wanted = set(ids)
         return await in_slices(chosen(listed, lambda row: row.id in wanted))
 
-    def mine(self) -> Steps[list[tuple[str, Raw]]]:
-        return _hashes(self._rows, ROLES)
+    def mine(self) -> Steps[list[Any]]:
+        return (yield from self._rows.all(ROLES)).value
 
     def key(self, row: t.ACLRole) -> str:
         return row.id
+
+    def version(self, row: t.ACLRole) -> object:
+        identities = row.service_identities or None, row.node_identities or None
+        return bytes_of(row.raw_hash), row.name, identities
+
+    def superseded(self, _rows: Sequence[Any]) -> list[str]:
+        return []
 
     def displaced(self, rows: Sequence[t.ACLRole]) -> Steps[list[t.ACLRole]]:
         return _displaced(self._rows, ROLES, rows)
@@ -143,34 +180,45 @@ class Tokens:
     def __init__(self, context: ServerContext) -> None:
         self._context, self._rows = context, context.store.acl
 
-    async def listed(self, min_index: int) -> tuple[int, Sequence[t.ACLTokenListStub]]:
+    async def listed(self, min_index: int, secret: str) -> tuple[int, Sequence[t.ACLTokenListStub]]:
         options = {"include_global": True, "min_query_index": min_index}
-        answer = await _ask(self._context, "ACL.TokenList", **options)
+        answer = await self._context.primary.read("ACL.TokenList", token=secret, **options)
         return answer.index, answer.tokens or ()
 
-    async def whole(self, ids: list[str], _listed: Sequence[Any]) -> Sequence[t.ACLToken]:
+    async def whole(
+        self, ids: list[str], _listed: Sequence[Any], secret: str
+    ) -> Sequence[t.ACLToken]:
         tokens: list[t.ACLToken] = []
         for some in _portions(ids):
-            tokens += await self._unredacted(some)
+            tokens += await self._unredacted(some, secret)
         return tokens
 
-    async def _unredacted(self, ids: list[str]) -> list[t.ACLToken]:
-        answer = await _ask(self._context, "ACL.TokenBatchRead", accessor_ids=ids)
+    async def _unredacted(self, ids: list[str], secret: str) -> list[t.ACLToken]:
+        answer = await self._context.primary.read(
+            "ACL.TokenBatchRead", token=secret, accessor_ids=ids
+        )
         tokens: list[t.ACLToken] = answer.tokens or []
         hidden = await in_slices(chosen(tokens, lambda token: token.secret_id == t.REDACTED))
         if answer.redacted or hidden:
             raise ReplicationError(
                 "failed to retrieve unredacted tokens - replication token in use does not grant "
-                "acl:write"
+                f"acl:write: {PERMISSION_DENIED}"
             )
         return tokens
 
-    def mine(self) -> Steps[list[tuple[str, Raw]]]:
-        tokens = (yield from self._rows.tokens(local=False, global_=True)).value
-        return (yield from mapped(tokens, lambda row: (row.accessor_id, row.raw_hash)))
+    def mine(self) -> Steps[list[Any]]:
+        return (yield from self._rows.tokens(local=False, global_=True)).value
 
     def key(self, row: t.ACLTokenListStub) -> str:
         return row.accessor_id
+
+    def version(self, row: t.ACLToken | t.ACLTokenListStub) -> object:
+        identities = row.service_identities or None, row.node_identities or None
+        return bytes_of(row.raw_hash), decode_time(bytes_of(row.raw_create_time)), identities
+
+    def superseded(self, rows: Sequence[t.ACLToken]) -> list[str]:
+        pairs = ((self._rows.token_by_accessor(row.accessor_id).value, row) for row in rows)
+        return [old.accessor_id for old, new in pairs if old and old.secret_id != new.secret_id]
 
     def displaced(self, _rows: Sequence[t.ACLToken]) -> Steps[list[t.ACLToken]]:
         """Tokens have no names."""
@@ -187,24 +235,8 @@ class Tokens:
         return MessageType.ACL_TOKEN_SET, command
 
 
-async def _ask(context: ServerContext, method: str, **fields: Any) -> Any:
-    """The answer of any server of the primary."""
-    request = METHODS[method].request(
-        datacenter=context.config.identity.primary_datacenter,
-        allow_stale=True,
-        token=context.config.replication_token(),
-        **fields,
-    )
-    return await context.call(method, request)
-
-
 def _portions(ids: list[str]) -> Iterator[list[str]]:
     return (ids[start : start + READ_IDS_MAX] for start in range(0, len(ids), READ_IDS_MAX))
-
-
-def _hashes(local: AclQueries, table: Table[Named]) -> Steps[list[tuple[str, Raw]]]:
-    rows = (yield from local.all(table)).value
-    return (yield from mapped(rows, lambda row: (row.id, row.raw_hash)))
 
 
 def _displaced(local: AclQueries, table: Table[Named], rows: Sequence[Named]) -> Steps[list[Named]]:

@@ -1,13 +1,12 @@
 """Copies policies, roles and tokens from the primary into a secondary's Raft.
 
-Follows agent/consul/acl_replication.go. The primary's list tells by modify index and hash which rows
+Follows agent/consul/acl_replication.go. The primary's list tells by their hashes which rows
 differ. Only these are fetched whole, and committed in batches. `replicated` knows what differs between
 policies, roles and tokens.
 """
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
@@ -17,7 +16,8 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec import Raw
 
 from proconsul.domain.acl.requests import ACLReplicationStatus
-from proconsul.domain.base import bytes_of, encode
+from proconsul.domain.base import encode
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import ZERO_TIME, raw_time
 from proconsul.drivers.slices import in_slices
 from proconsul.drivers.timing import timed
@@ -32,7 +32,6 @@ S = TypeVar("S")
 BATCH_DELETES_MAX = 4096
 BATCH_BYTES = 64 * 1024
 """A batch ends once it has this many bytes, because a command is encoded and decoded in one call."""
-TOKEN_POLL_S = 0.5
 PACE = Pace(applies_per_s=100.0, applies_burst=10)
 
 
@@ -43,22 +42,27 @@ class Difference(NamedTuple):
     upserts: list[str]
 
 
-def difference(
-    local: Iterable[tuple[str, Raw]], remote: Iterable[tuple[str, int, Raw]], last_index: int
-) -> Steps[Difference]:
-    """Compare (id, hash) of ours with (id, modify index, hash) of the primary's rows.
+class Changes(NamedTuple):
+    """The ids to delete, and the complete rows to write."""
 
-    We have seen all up to `last_index`. Rows without an id (tokens that are not upgraded yet) are
-    passed over.
+    deletes: list[str]
+    updates: Sequence[Any]
+
+
+def difference(
+    local: Iterable[tuple[str, object]], remote: Iterable[tuple[str, object]]
+) -> Steps[Difference]:
+    """Compares (id, version) of our rows and the primary's. Indexes would mislead after a restore.
+
+    Rows without an id (tokens that are not upgraded yet) are passed over.
     """
-    ours, upserts = dict[str, bytes](), list[str]()
-    for row_id, digest in local:
-        ours[row_id] = bytes_of(digest)
+    ours, upserts = dict[str, object](), list[str]()
+    for row_id, version in local:
+        ours[row_id] = version
         yield
     ours.pop("", None)
-    for row_id, index, digest in remote:
-        known = ours.pop(row_id, None)
-        if row_id and (known is None or (index > last_index and known != bytes_of(digest))):
+    for row_id, version in remote:
+        if row_id and ours.pop(row_id, None) != version:
             upserts.append(row_id)
         yield
     return Difference((yield from ordered(list(ours))), (yield from ordered(upserts)))
@@ -86,32 +90,42 @@ class AclReplica:
         name = f"consul.leader.replication.acl.{self._kind.noun}.{what}"
         return timed(self._context.metrics, name)
 
-    async def fetch(self, min_index: int) -> tuple[int, Sequence[Any]]:
-        """The primary's list. Waits, as Consul does, for a replication token to be set."""
-        while not self._context.config.replication_token():  # noqa: ASYNC110 - it may come from anywhere
-            await asyncio.sleep(TOKEN_POLL_S)
-        with _naming(f"retrieve remote ACL {self._kind.plural}"), self._timed("fetch"):
-            return await self._kind.listed(min_index)
+    async def fetch(self, min_index: int, token: str) -> tuple[int, Changes]:
+        """Returns the primary's index and what differs. Its lists are denied rather than filtered."""
+        kind = self._kind
+        if not token:
+            raise PermissionDeniedError("no replication token is set")
+        with _naming(f"retrieve remote ACL {kind.plural}"), self._timed("fetch"):
+            index, listed = await kind.listed(min_index, token)
+        local = await in_slices(kind.mine())
+        versions = (
+            ((kind.key(row), kind.version(row)) for row in rows) for rows in (local, listed)
+        )
+        todo = await in_slices(difference(*versions))
+        with _naming(f"retrieve ACL {kind.noun} updates"):
+            updates = await kind.whole(todo.upserts, listed, token)
+            if len(updates) < len(todo.upserts):  # They were deleted meanwhile, or filtered.
+                missing = set(todo.upserts).difference(map(kind.key, updates))
+                if missing.intersection(map(kind.key, (await kind.listed(0, token))[1])):
+                    raise ProconsulError("the primary lists rows that it did not return")
+        return index, Changes(todo.deletes + kind.superseded(updates), updates)
 
-    async def commit(self, rows: Sequence[Any], last_index: int, progress: Progress) -> None:
+    async def commit(self, rows: Changes, _last_index: int, progress: Progress) -> None:
         """Deletions first, then what is new or differs."""
         with self._timed("apply"):
-            await self._commit(rows, last_index, progress)
+            await self._commit(rows, progress)
 
-    async def _commit(self, rows: Sequence[Any], last_index: int, progress: Progress) -> None:
+    async def _commit(self, todo: Changes, progress: Progress) -> None:
         kind = self._kind
-        remote = ((kind.key(row), row.modify_index, row.raw_hash) for row in rows)
-        todo = await in_slices(difference(await in_slices(kind.mine()), remote, last_index))
-        progress.begin(len(todo.deletes) + len(todo.upserts))
-        updates: Sequence[Any] = ()
-        if todo.upserts:
-            with _naming(f"retrieve ACL {kind.noun} updates"):
-                updates = await kind.whole(todo.upserts, rows)
+        updates = todo.updates
+        progress.begin(len(todo.deletes) + len(updates))
         with _naming(f"delete local ACL {kind.plural}"):
             for start in range(0, len(todo.deletes), BATCH_DELETES_MAX):
                 ids = todo.deletes[start : start + BATCH_DELETES_MAX]
                 await progress.apply(partial(self._context.apply, *kind.deletion(ids)), len(ids))
+                progress.log_deleted(ids)
         updates = [*await in_slices(kind.displaced(updates)), *updates]
+        progress.begin(len(updates))
         with _naming(f"update local ACL {kind.plural}"):
             for batch in batches(updates, lambda row: len(encode(row))):
                 await progress.apply(partial(self._context.apply, *kind.upsert(batch)), len(batch))
@@ -146,7 +160,7 @@ class AclReplication:
             kind.noun: Replicator(
                 f"acl.{kind.noun}",
                 AclReplica(context, kind),
-                context.primary_appeared,
+                context.primary.source(),
                 context.metrics,
                 wall,
                 pace,

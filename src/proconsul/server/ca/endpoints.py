@@ -152,8 +152,10 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
     if not context.config.connect_enabled:
         return Subject(endpoints)
     duties: dict[str, Work] = {"ca-pruning": authority.prune_forever}
+    replicators = {}
     if not authority.is_primary:
         secondary = SecondaryCa(authority)
+        replicators["ca-roots"] = secondary.replicator
         duties |= {"ca": secondary.follow, "ca-renewal": secondary.renew_forever}
     loops: dict[str, Work] = {}
     if context.config.auto_encrypt and tls is not None:
@@ -163,4 +165,5 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
         prepare=authority.initialize_primary if authority.is_primary else None,
         duties=duties,
         loops=loops,
+        replicators=replicators,
     )

@@ -9,25 +9,22 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from dataclasses import dataclass, field
 from datetime import datetime
 
 from msgspec.structs import replace
 
-from proconsul.cluster.rate import Backoff, RateLimiter
 from proconsul.domain import connect as ca
 from proconsul.domain.federation import raw_time
-from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.replicator import token_hint
+from proconsul.federation.replicator import Pace, Progress, Replicator
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.provider import CaError, Provider
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")
 
-REFRESH_S = 600.0
-START_S = 10.0
-ROUNDS_PER_S, ROUNDS_BURST = 1.0, 10
+PACE = Pace(rounds_per_s=1.0, rounds_burst=10)
 RENEWAL_LOOK_S = 3600.0
 RENEWAL_RETRY_S = 60.0
 
@@ -47,55 +44,26 @@ class SecondaryCa:
     def __init__(self, authority: CertificateAuthority) -> None:
         self._authority, self._context = authority, authority.context
         self._primary = authority.context.config.identity.primary_datacenter
-        self._complaint, self._patient_until = "", 0.0
         self._seen: ca.IndexedCARoots | None = None
+        source, metrics = self._context.primary.source(), self._context.metrics
+        self.replicator = Replicator("ca_root", self, source, metrics, time.time, PACE)
 
     async def follow(self) -> None:
         """Follows the primary's roots, until cancelled."""
-        backoff, index = Backoff(self._context.primary_appeared), 0
-        self._seen, self._complaint = None, ""
-        self._patient_until = asyncio.get_running_loop().time() + START_S
-        limiter = RateLimiter(ROUNDS_PER_S, ROUNDS_BURST)
-        while True:
-            await limiter.wait()
-            try:
-                answer = await self._roots(index)
-                if answer.trust_domain and answer.roots:
-                    self._seen = answer
-                    await self.adopt(answer)
-                    self._complaint = ""
-                    # 0 would not block. If the index went back, the primary has another state
-                    index = max(answer.index, 1) if answer.index >= index else 0
-                    backoff.reset()
-                    continue
-                index = 0
-                log.debug("primary datacenter %s has no CA roots yet", self._primary)
-            except (ProconsulError, TimeoutError) as error:
-                index = 0
-                self._complain("CA root replication failed, will retry", error)
-            await backoff.wait()
+        self._seen = None
+        await self.replicator.run()
 
-    async def _roots(self, min_index: int) -> ca.IndexedCARoots:
-        request = DCSpecificRequest(
-            datacenter=self._primary,
-            min_query_index=min_index,
-            max_query_time_ns=int(REFRESH_S * 1e9),
-        )
-        answer: ca.IndexedCARoots = await self._context.call_datacenter(
-            "ConnectCA.Roots", self._primary, request
-        )
-        return answer
+    async def fetch(self, min_index: int, _token: str) -> tuple[int, ca.IndexedCARoots]:
+        """Returns the primary's index and roots, which everybody may read."""
+        response = await self._context.primary.read("ConnectCA.Roots", min_query_index=min_index)
+        if not response.trust_domain or not response.roots:
+            raise CaError(f"primary datacenter {self._primary} has no CA roots yet")
+        return max(response.index, 1), response
 
-    def _complain(self, what: str, error: Exception) -> None:
-        """Logs an error once for each reason, since the loop retries every few seconds.
-
-        Just after the start there may be no way to the primary yet, which is no error.
-        """
-        text = f"{what}: error={error}"
-        starting = self._seen is None and asyncio.get_running_loop().time() < self._patient_until
-        known = starting or text == self._complaint
-        log.log(logging.DEBUG if known else logging.ERROR, "%s%s", text, token_hint(text))
-        self._complaint = "" if starting else text
+    async def commit(self, rows: ca.IndexedCARoots, _last_index: int, _progress: Progress) -> None:
+        """Adopts roots that come from the known primary."""
+        self._seen = rows
+        await self.adopt(rows)
 
     async def renew_forever(self) -> None:
         """Renews the intermediate after half of its life, until cancelled."""

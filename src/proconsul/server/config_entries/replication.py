@@ -6,26 +6,30 @@ equal: every write would wake every proxy.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import chain
-from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
 from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.config_entries.messages import ConfigEntryRequest, IndexedGenericConfigEntries
 from proconsul.domain.messages import MessageType
-from proconsul.domain.options import DCSpecificRequest
 from proconsul.drivers.slices import in_slices
-from proconsul.federation.replicator import Progress, Replicator
+from proconsul.federation.replicator import CANNOT_STORE, NAMES_PER_LINE, Progress, Replicator
+from proconsul.server.config_entries.transition import Operation, content, key_of, plan
 from proconsul.state.errors import StateError
 from proconsul.util.steps import Steps, mapped, ordered
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
+
+_LATER_KINDS = (
+    "api-gateway", "exported-services", "file-system-certificate", "http-route", "inline-certificate",
+    "jwt-provider", "mesh", "sameness-group", "tcp-route",
+)  # fmt: skip
+"""We ask for these too, so that we can report them as missing here."""
 
 
 def replicator(context: ServerContext) -> Replicator | None:
@@ -33,16 +37,8 @@ def replicator(context: ServerContext) -> Replicator | None:
     if context.config.identity.is_primary:
         return None
     replica = ConfigEntryReplica(context)
-    return Replicator("config_entry", replica, context.primary_appeared, context.metrics, time.time)
-
-
-def primary_query(context: ServerContext, min_index: int) -> DCSpecificRequest:
-    """Returns the request for all rows of a table of the primary, once its index is above `min_index`."""
-    return DCSpecificRequest(
-        datacenter=context.config.identity.primary_datacenter,
-        allow_stale=True,
-        min_query_index=min_index,
-        token=context.config.replication_token(),
+    return Replicator(
+        "config_entry", replica, context.primary.source("service"), context.metrics, time.time
     )
 
 
@@ -52,59 +48,77 @@ class ConfigEntryReplica:
     def __init__(self, context: ServerContext) -> None:
         self._context = context
 
-    async def fetch(self, min_index: int) -> tuple[int, Sequence[c.ConfigEntry]]:
+    async def fetch(self, min_index: int, token: str) -> tuple[int, IndexedGenericConfigEntries]:
         """`ConfigEntry.ListAll` of the primary."""
-        answer = await self._context.call(
-            "ConfigEntry.ListAll", primary_query(self._context, min_index)
+        kinds = sorted({*c.ENTRY_TYPES, *_LATER_KINDS} - {c.SERVICE_INTENTIONS})
+        response = await self._context.primary.read(
+            "ConfigEntry.ListAll", token=token, min_query_index=min_index, kinds=kinds
         )
-        return answer.index, answer.entries
+        return response.index, response
 
     async def commit(
-        self, rows: Sequence[c.ConfigEntry], _last_index: int, progress: Progress
+        self, rows: IndexedGenericConfigEntries, _last_index: int, progress: Progress
     ) -> None:
-        """Writes each entry that differs with a command of its own.
+        """Writes all entries that can be stored, then raises `StateError` if there are others."""
+        stored = self._context.store.config_entries
+        kept = (stored.find(row.kind, row.name) for row in rows.unsupported)
+        wanted = [*rows.entries, *filter(None, kept)]
+        problems = await self._write_difference(wanted, progress)
+        if problems:
+            local = (await in_slices(stored.all())).value
+            if operations := await asyncio.to_thread(plan, local, wanted):
+                names = sorted({f"{entry.kind}/{entry.name}" for _, entry in operations})
+                progress.log.info("changing dependent entries in several steps: %r", names)
+                await progress.apply(partial(self._apply, operations, progress))
+                problems = await self._write_difference(wanted, progress)
+        problems += [f"{row.kind}/{row.name}: {row.reason}" for row in rows.unsupported]
+        progress.begin(len(problems))
+        if problems:
+            shown = "; ".join(problems[:NAMES_PER_LINE])
+            raise StateError(f"{CANNOT_STORE} {len(problems)} of the config entries: {shown}")
+
+    async def _write_difference(self, wanted: list[c.ConfigEntry], progress: Progress) -> list[str]:
+        """Writes each entry that differs with a command of its own. Returns the remaining refusals.
 
         The state refuses entries that do not fit to the others yet. They are tried again after the others.
         """
         local = (await in_slices(self._context.store.config_entries.all())).value
-        gone, changed = await in_slices(difference(local, rows))
+        gone, changed = await in_slices(difference(local, wanted))
         progress.begin(len(gone) + len(changed))
         pending = await in_slices(_operations(gone, changed))
-        while pending:
+        while True:
             refused = []
             for op, entry in pending:
                 try:
-                    await progress.apply(partial(self._apply, op, entry))
+                    await progress.apply(partial(self._apply, [(op, entry)], progress))
                 except StateError as error:
                     refused.append((op, entry, error))
             if len(refused) == len(pending):
-                raise refused[0][2]
+                return [f"{entry.kind}/{entry.name}: {error}" for _, entry, error in refused]
             pending = [(op, entry) for op, entry, _ in refused]
 
-    async def _apply(self, op: str, entry: c.ConfigEntry) -> None:
-        request = ConfigEntryRequest(op, self._context.datacenter, entry)
-        await self._context.apply(MessageType.CONFIG_ENTRY, request)
+    async def _apply(self, operations: Sequence[Operation], progress: Progress) -> None:
+        for op, entry in operations:
+            request = ConfigEntryRequest(op, self._context.datacenter, entry)
+            await self._context.apply(MessageType.CONFIG_ENTRY, request)
+            if op == c.DELETE:
+                progress.log_deleted([f"{entry.kind}/{entry.name}"])
 
 
 def difference(
     local: Iterable[c.ConfigEntry], remote: Iterable[c.ConfigEntry]
 ) -> Steps[tuple[list[c.ConfigEntry], list[c.ConfigEntry]]]:
     """Returns the entries that must be deleted, and those that must be written, to equal the primary."""
-    key = attrgetter("kind", "name")
     ours, changed = dict[tuple[str, str], c.ConfigEntry](), list[c.ConfigEntry]()
     for entry in local:
-        ours[key(entry)] = entry
+        ours[key_of(entry)] = entry
         yield
     for entry in remote:
-        known = ours.pop(key(entry), None)
-        if known is None or _content(known) != _content(entry):
+        known = ours.pop(key_of(entry), None)
+        if known is None or content(known) != content(entry):
             changed.append(entry)
         yield
-    return (yield from ordered(list(ours.values()), key)), (yield from ordered(changed, key))
-
-
-def _content(entry: c.ConfigEntry) -> c.ConfigEntry:
-    return replace(entry, create_index=0, modify_index=0)
+    return (yield from ordered(list(ours.values()), key_of)), (yield from ordered(changed, key_of))
 
 
 _FIRST = (c.PROXY_DEFAULTS, c.SERVICE_DEFAULTS, c.SERVICE_RESOLVER, c.SERVICE_SPLITTER)

@@ -128,6 +128,16 @@ class FederationPort:
         answer: IndexedFederationStates = await self._context.call("FederationState.List", request)
         return answer
 
+    async def confirmed_datacenters(self) -> set[str]:
+        primary, token = self._context.primary, self.replication_token()
+        await primary.verify(token)
+        response = await primary.read("FederationState.List", token=token)
+        await primary.verify(token)
+        return {state.datacenter for state in response.states or ()}
+
+    def replication_token(self) -> str:
+        return self._context.config.replication_token()
+
     async def apply_in_primary(self, request: FederationStateRequest) -> None:
         token = self._context.config.replication_token()
         try:

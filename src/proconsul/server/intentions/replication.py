@@ -23,9 +23,8 @@ from proconsul.domain.intention_entries import as_rows
 from proconsul.domain.messages import MessageType
 from proconsul.domain.txn import TxnOp, TxnRequest
 from proconsul.drivers.slices import in_slices
-from proconsul.federation.replicator import Pace, Progress, Replicator
+from proconsul.federation.replicator import CANNOT_STORE, Pace, Progress, Replicator
 from proconsul.server.acl.replication import batches
-from proconsul.server.config_entries.replication import primary_query
 from proconsul.server.intentions.entries import commit_entry
 from proconsul.state.intentions import Stored
 from proconsul.state.txn import Outcome
@@ -55,7 +54,7 @@ def replicator(context: ServerContext) -> Replicator | None:
         return None
     replica = IntentionReplica(context)
     return Replicator(
-        "intention", replica, context.primary_appeared, context.metrics, time.time, PACE
+        "intention", replica, context.primary.source("intention"), context.metrics, time.time, PACE
     )
 
 
@@ -65,15 +64,22 @@ class IntentionReplica:
     def __init__(self, context: ServerContext) -> None:
         self._context = context
 
-    async def fetch(self, min_index: int) -> tuple[int, Stored]:
+    async def fetch(self, min_index: int, token: str) -> tuple[int, Stored]:
         """`Intention.List` of the primary."""
-        request = replace(primary_query(self._context, min_index), stored_intentions=True)
-        answer = await self._context.call("Intention.List", request)
+        answer = await self._context.primary.read(
+            "Intention.List", token=token, min_query_index=min_index, stored_intentions=True
+        )
         return answer.index, Stored(answer.intentions or [], answer.entries or [])
 
     async def commit(self, rows: Stored, _last_index: int, progress: Progress) -> None:
         """Writes entries, then rows, and deletes entries last. Beside Consul, everything becomes a row."""
         context, wanted = self._context, rows
+        if unstorable := [row for row in wanted.rows if not row.id]:
+            # Copying only the others could allow a call that one of these denies.
+            raise ProconsulError(
+                f"{CANNOT_STORE} {len(unstorable)} of the intentions, such as {_name(unstorable[0])!r}, so "
+                "none are copied: they have no ID, as in a primary that runs Consul 1.9 or later"
+            )
         if wanted.entries and context.has_consul_servers():
             wanted = Stored(await in_slices(as_rows(*wanted)), [])
         local = (await in_slices(context.store.intentions.stored())).value
@@ -90,6 +96,8 @@ class IntentionReplica:
         async def apply(batch: Sequence[c.ConfigEntry]) -> None:
             for entry in batch:
                 await commit_entry(context, ConfigEntryRequest(op, context.datacenter, entry))
+                if op == c.DELETE:
+                    progress.log_deleted([f"{entry.kind}/{entry.name}"])
 
         progress.begin(len(entries))
         for start in range(0, len(entries), _ENTRIES_PER_APPLY):
@@ -110,6 +118,7 @@ class IntentionReplica:
         ops += await in_slices(mapped(changed, lambda intention: (ixn.UPDATE, intention)))
         for batch in batches(ops, lambda op: len(encode(op[1]))):
             await progress.apply(partial(self._apply, batch), len(batch))
+            progress.log_deleted([_name(row) for op, row in batch if op == ixn.DELETE])
 
     async def _apply(self, batch: Sequence[tuple[str, Intention]]) -> None:
         ops = [
@@ -119,6 +128,10 @@ class IntentionReplica:
         answer = await self._context.apply(MessageType.TXN, TxnRequest(ops=ops))
         if isinstance(answer, Outcome) and answer.errors:
             raise ProconsulError("; ".join(error.what for error in answer.errors))
+
+
+def _name(row: Intention) -> str:
+    return f"{row.source_name} => {row.destination_name} ({row.action or 'permissions'})"
 
 
 def _changed_rows(

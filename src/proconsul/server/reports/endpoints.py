@@ -77,6 +77,8 @@ class Relay:
         return reporting[:CROSS_DC_SERVERS_MAX]
 
     async def _ask(self, to: Destination, method: str, token: str, deadline: float) -> ServerReport:
+        if to.datacenter != self._identity.datacenter and self._routes.is_local_token(token):
+            token = ""
         request = ServerReportRequest(
             datacenter=to.datacenter, node=to.node, forwarded=True, token=token
         )

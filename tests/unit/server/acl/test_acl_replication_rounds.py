@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from typing import Any
 
-import pytest
 from acl_in_memory import AclInMemory
 from hypothesis import given
 from hypothesis import strategies as st
@@ -14,9 +14,8 @@ from msgspec.structs import replace
 from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.base import raw_bytes
 from proconsul.domain.messages import MessageType
-from proconsul.federation.replicator import Pace, Progress, ReplicationStatus
+from proconsul.federation.replicator import Pace, Progress, ReplicationStatus, Source
 from proconsul.server.acl import replication as acl
 from proconsul.server.acl.replicated import Policies, Roles
 from proconsul.state.table import POLICIES, ROLES
@@ -32,24 +31,15 @@ def _id(number: int) -> str:
 
 @given(_rows, _rows)
 def test_the_difference_makes_them_equal(ours: dict[str, bytes], theirs: dict[str, bytes]) -> None:
-    found = finished(
-        acl.difference(
-            [(key, raw_bytes(digest)) for key, digest in ours.items()],
-            [(key, 5, raw_bytes(digest)) for key, digest in theirs.items()],
-            0,
-        )
-    )
+    found = finished(acl.difference(ours.items(), theirs.items()))
     result = {key: digest for key, digest in ours.items() if key not in found.deletes}
     result.update({key: theirs[key] for key in found.upserts})
     assert result == theirs
     assert all(ours.get(key) != theirs[key] for key in found.upserts)
 
 
-def test_what_was_seen_is_not_compared_again_and_rows_without_an_id_not_at_all() -> None:
-    local = [("a", raw_bytes(b"1")), ("", raw_bytes(b"2"))]
-    remote = [("a", 5, raw_bytes(b"9")), ("", 9, raw_bytes(b"2"))]
-    assert finished(acl.difference(local, remote, 5)) == ([], [])
-    assert finished(acl.difference(local, remote, 4)) == ([], ["a"])
+def test_rows_without_an_id_are_not_compared() -> None:
+    assert finished(acl.difference([("a", 1), ("", 2)], [("a", 9), ("", 3)])) == ([], ["a"])
 
 
 @given(st.lists(st.integers(1, acl.BATCH_BYTES), max_size=20))
@@ -69,10 +59,13 @@ class Secondary(AclInMemory):
         self.policies: list[t.ACLPolicy] = []
         self.tokens: list[t.ACLToken] = []
         self.primary_index = 7
-        self.server.call = self.call
+        self.server.call_datacenter = self.call
+        self.server.primary.source = lambda: Source(
+            self.server.config.replication_token, self.server.primary_appeared
+        )
         self.rows = self.system.rows
 
-    async def call(self, method: str, request: Any) -> Any:
+    async def call(self, method: str, _datacenter: str, request: Any) -> Any:
         self.calls.append((method, request))
         index: dict[str, Any] = {"index": self.primary_index}
         if request.min_query_index >= self.primary_index:
@@ -152,19 +145,16 @@ def test_hidden_secrets_are_never_committed() -> None:
     assert replication.status().raw_last_error != acl.ZERO_TIME
 
 
-def test_nothing_is_asked_before_there_is_a_token(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(acl, "TOKEN_POLL_S", 0.001)
+def test_a_missing_token_is_reported_and_nothing_is_asked() -> None:
     secondary = Secondary()
     secondary.replication_token = ""
+    replication = asyncio.run(_rounds(secondary, lambda all_: all_.loops["role"].status.failures))
+    assert "no replication token is set" in replication.loops["role"].status.problem
+    assert secondary.calls == []
 
-    def later(all_: acl.AclReplication) -> bool:
-        if not secondary.replication_token:
-            assert secondary.calls == []
-            secondary.replication_token = "now"
-        return bool(all_.loops["role"].status.committed_index)
 
-    replication = asyncio.run(_rounds(secondary, later))
-    assert replication.status().raw_last_error == acl.ZERO_TIME
+def _progress() -> Progress:
+    return Progress(ReplicationStatus(), RateLimiter(100.0, 10), logging.getLogger())
 
 
 def test_policies_that_change_names_with_each_other_are_followed() -> None:
@@ -178,11 +168,7 @@ def test_policies_that_change_names_with_each_other_are_followed() -> None:
         )
         for rows in ([one, two], [replace(one, name="P2"), replace(two, name="p1")]):
             secondary.policies = [row.hashed() for row in rows]
-            await policies.commit(
-                [t.stub_of(row, t.ACLPolicyListStub) for row in secondary.policies],
-                0,
-                Progress(ReplicationStatus(), RateLimiter(100.0, 10)),
-            )
+            await policies.commit((await policies.fetch(0, "token"))[1], 0, _progress())
             found = finished(secondary.rows.all(POLICIES)).value
             assert [(row.id, row.name, row.rules) for row in found] == [
                 (row.id, row.name, row.rules) for row in secondary.policies
@@ -199,7 +185,7 @@ def test_a_role_takes_the_name_of_another() -> None:
         before = [t.ACLRole(id=_id(n), name=f"r{n}", modify_index=5).hashed() for n in (1, 2)]
         after = [replace(before[0], name="r2").hashed(), replace(before[1], name="r3").hashed()]
         for rows in (before, after):
-            await roles.commit(rows, 0, Progress(ReplicationStatus(), RateLimiter(100.0, 10)))
+            await roles.commit(acl.Changes([], rows), 0, _progress())
             assert [row.name for row in finished(secondary.rows.all(ROLES)).value] == [
                 r.name for r in rows
             ]

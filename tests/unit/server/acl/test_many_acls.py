@@ -52,7 +52,7 @@ def test_lists_batches_and_the_duties_of_the_leader_take_steps(acl: AclInMemory)
         rows.by_ids(TOKENS, IDS),
         rows.expired_tokens(local=False, now_ns=0, limit=1),
         ReplicatedTokens(acl.server).mine(),
-        difference([], [(one, 1, NIL) for one in IDS], 0),
+        difference([], [(one, NIL) for one in IDS]),
     ):
         assert steps_of(steps) > 30
 

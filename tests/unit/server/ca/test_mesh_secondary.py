@@ -131,7 +131,7 @@ def test_a_secondary_follows_by_itself() -> None:
                 changed.clear()
             return await primary.roots(request)
 
-        secondary.primary = SimpleNamespace(roots=roots, ca=primary.ca, refusal=None)  # type: ignore[assignment]
+        secondary.remote = SimpleNamespace(roots=roots, ca=primary.ca, refusal=None)  # type: ignore[assignment]
         old = await primary.roots(DCSpecificRequest())
         tasks = [
             asyncio.create_task(loop()) for loop in (following.follow, following.renew_forever)

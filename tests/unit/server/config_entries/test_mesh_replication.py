@@ -10,12 +10,12 @@ import pytest
 from msgspec.structs import replace
 from secondary_support import Secondary, commit
 
+from proconsul.domain.base import encode, raw_bytes
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.kinds import ConfigEntry
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.config_entries.messages import ConfigEntryRequest, IndexedGenericConfigEntries
 from proconsul.domain.config_entries.normal import normalize
 from proconsul.domain.messages import MessageType
-from proconsul.domain.options import DCSpecificRequest
 from proconsul.server.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.server.config_entries.replication import (
     ConfigEntryReplica,
@@ -29,6 +29,31 @@ from proconsul.util.steps import finished
 
 def entry(kind: str, name: str, **fields: Any) -> ConfigEntry:
     return normalize(from_map({"Kind": kind, "Name": name, **fields}))
+
+
+def copy(server: Any, entries: list[ConfigEntry]) -> Any:
+    return commit(ConfigEntryReplica(server), IndexedGenericConfigEntries(entries=tuple(entries)))
+
+
+def test_entries_of_a_later_consul_are_an_error_and_the_others_are_copied() -> None:
+    server: Any = Secondary()
+    copy(server, [entry("service-resolver", "web")])
+    rows = [
+        {"Kind": "mesh", "Name": "mesh"},
+        {
+            "Kind": "service-resolver",
+            "Name": "web",
+            "Failover": {"*": {"Targets": [{"Peer": "p"}]}},
+        },
+        {"Kind": "service-defaults", "Name": "db", "Later": {"Port": 0}, "Hash": 7},
+    ]
+    body = encode(3) + b"".join(encode(row["Kind"]) + encode(row) for row in rows) + encode({})
+    listed = IndexedGenericConfigEntries.from_wire(bytes(raw_bytes(body)))
+    with pytest.raises(
+        StateError, match=r"mesh/mesh: unknown kind.*web: unknown field Failover.\*.Targets"
+    ):
+        commit(ConfigEntryReplica(server), listed)
+    assert [request.entry.name for _, request in server.applied] == ["web", "db"]
 
 
 def test_only_what_differs_is_written() -> None:
@@ -54,15 +79,15 @@ def test_entries_come_in_an_order_in_which_each_is_valid() -> None:
         entry("service-defaults", "web", Protocol="http"),
     ]  # fmt: skip
     server: Any = Secondary()
-    status = commit(ConfigEntryReplica(server), rows)
+    status = copy(server, rows)
     kinds = [request.entry.kind for _, request in server.applied]
     assert kinds == [one.kind for one in finished(in_order(rows))]
     assert kinds[:3] == ["service-defaults", "service-resolver", "service-splitter"]
     assert status.lag == 0
     server.applied.clear()
-    commit(ConfigEntryReplica(server), rows)
+    copy(server, rows)
     assert server.applied == [], "a new leader rewrites nothing"
-    commit(ConfigEntryReplica(server), rows[4:])
+    copy(server, rows[4:])
     assert [(r.op, r.entry.kind) for _, r in server.applied] == [
         ("delete", "service-router"), ("delete", "ingress-gateway"),
         ("delete", "service-splitter"), ("delete", "service-resolver"),
@@ -82,8 +107,8 @@ def test_what_does_not_fit_yet_comes_again_after_the_rest() -> None:
         entry("service-splitter", "web", Splits=[{"Weight": 100, "Service": "web"}]),
     ]
     server: Any = Secondary()
-    commit(ConfigEntryReplica(server), before)
-    assert commit(ConfigEntryReplica(server), after).lag == 0
+    copy(server, before)
+    assert copy(server, after).lag == 0
     kinds = [request.entry.kind for _, request in server.applied[3:]]
     assert kinds == ["service-resolver", "service-splitter", "service-resolver"]
 
@@ -92,29 +117,31 @@ def test_what_never_fits_is_an_error() -> None:
     server: Any = Secondary()
     wrong = entry("service-splitter", "web", Splits=[{"Weight": 100}])
     with pytest.raises(StateError, match="does not permit advanced routing"):
-        commit(ConfigEntryReplica(server), [wrong, entry("service-defaults", "other")])
+        copy(server, [wrong, entry("service-defaults", "other")])
     assert [one.name for one in finished(server.store.config_entries.all()).value] == ["other"]
 
 
 def test_the_primary_is_asked_with_the_replication_token() -> None:
     answers = {"ConfigEntry.ListAll": SimpleNamespace(index=7, entries=())}
     server: Any = Secondary(answers=answers)
-    assert asyncio.run(ConfigEntryReplica(server).fetch(5)) == (7, ())
+    assert asyncio.run(ConfigEntryReplica(server).fetch(5, "secret"))[0] == 7
     ((_, request),) = server.asked
-    assert request == DCSpecificRequest(
-        datacenter="dc1", token="secret", min_query_index=5, allow_stale=True
+    assert (request.token, request.min_query_index, request.require_consistent) == (
+        "secret",
+        5,
+        True,
     )
 
 
 def test_only_secondaries_copy() -> None:
-    assert replicator(Secondary(primary=True)) is None  # type: ignore[arg-type]
+    assert replicator(Secondary(is_primary=True)) is None  # type: ignore[arg-type]
     assert replicator(Secondary()) is not None  # type: ignore[arg-type]
 
 
 def test_a_new_primary_begins_with_its_entries() -> None:
     """Once, and nobody's change is undone."""
     entries = (entry("service-defaults", "a", Protocol="http"), entry("service-defaults", "b"))
-    server: Any = Secondary(primary=True, entries=entries)
+    server: Any = Secondary(is_primary=True, entries=entries)
     changed = entry("service-defaults", "a", Protocol="grpc")
     asyncio.run(
         server.apply(MessageType.CONFIG_ENTRY, ConfigEntryRequest("upsert", "dc1", changed))

@@ -35,13 +35,14 @@ def copy(server: Any, rows: list[ixn.Intention], *entries: Any) -> Any:
 
 def test_the_primary_is_asked_with_the_replication_token() -> None:
     server: Any = Secondary(answers={"Intention.List": ixn.IndexedIntentions(index=8)})
-    assert asyncio.run(IntentionReplica(server).fetch(6)) == (8, Stored([], []))
+    assert asyncio.run(IntentionReplica(server).fetch(6, "secret")) == (8, Stored([], []))
     ((_, request),) = server.asked
     assert request == DCSpecificRequest(
         datacenter="dc1",
         token="secret",
         min_query_index=6,
-        allow_stale=True,
+        require_consistent=True,
+        max_query_time_ns=60 * 10**9,
         stored_intentions=True,
     )
 
@@ -105,7 +106,7 @@ def test_transactions_are_bounded() -> None:
 def test_intentions_are_written_where_they_are_copied_from(
     primary: bool, connect: bool, writes_to: str
 ) -> None:
-    server: Any = Secondary(primary=primary, connect=connect)
+    server: Any = Secondary(is_primary=primary, connect=connect)
     assert write_datacenter(server) == writes_to
     assert (replicator(server) is not None) == bool(writes_to)
 
@@ -130,3 +131,11 @@ def test_an_entry_whose_name_changes_its_case_stays() -> None:
     for name in ("db", "DB"):
         copy(server, [], from_map({"Kind": "service-intentions", "Name": name}))
     assert server.store.intentions.entry("db").name == "DB"
+
+
+def test_intentions_of_a_later_consul_are_an_error_and_delete_nothing() -> None:
+    server: Any = Secondary()
+    copy(server, [intention(1)])
+    with pytest.raises(ProconsulError, match=r"cannot store 1 of the intentions.*s1 => d"):
+        copy(server, [replace(intention(1), id="")])
+    assert len(server.applied) == 1

@@ -1,0 +1,38 @@
+"""`federation follow-primary`: lets a secondary copy a primary datacenter that was built anew."""
+
+from __future__ import annotations
+
+from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, connect, out
+from proconsul.config.goflags import Parsed
+
+
+def _follow(parsed: Parsed) -> int:
+    try:
+        result = connect(parsed).put("/v1/operator/federation/follow-primary")
+    except CommandError as error:
+        raise CommandError(f"Error following the primary datacenter: {error}") from None
+    if result["Changed"]:
+        out(
+            "This datacenter now follows the new primary. Check it with `proconsul federation status`."
+        )
+    else:
+        out("This datacenter already follows the cluster that answers as its primary.")
+    return 0
+
+
+COMMAND = Command(
+    usage="""
+Usage: proconsul federation follow-primary [options]
+
+  A secondary datacenter stops replicating when another cluster answers as its primary,
+  for example one that lost its data. This command accepts that cluster. The intentions,
+  config entries, policies, roles, global tokens and CA of the agent's datacenter are then
+  REPLACED by those of the new primary. It needs operator = "write".
+
+  Do not run it if you will restore the primary: replication then continues by itself.
+
+      $ proconsul snapshot save before.snap
+      $ proconsul federation follow-primary""",
+    run=_follow,
+    flags=CLIENT_FLAGS,
+)

@@ -1,0 +1,270 @@
+"""A primary and a secondary in memory, with the real endpoints, forwarding and leader routines.
+
+Raft and the network are replaced by short random delays, so run this in virtual time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, nullcontext
+from types import SimpleNamespace
+from typing import Any
+from uuid import UUID
+
+from endpoint_support import ServerInMemory
+from msgspec.structs import replace
+
+from proconsul.cluster.identity import Identity
+from proconsul.cluster.rate import Signal
+from proconsul.domain import intention as ixn
+from proconsul.domain.acl import types as t
+from proconsul.domain.config_entries.forms import from_map
+from proconsul.domain.messages import MessageType
+from proconsul.rpc.dialer import Destination
+from proconsul.rpc.forward import ForwardConfig, Forwarder
+from proconsul.rpc.limits import Rates, RequestLimits
+from proconsul.rpc.methods import METHODS
+from proconsul.rpc.table import EndpointTable
+from proconsul.server.acl.endpoints import access_control
+from proconsul.server.acl.settings import AclSettings
+from proconsul.server.acl.source import resolver
+from proconsul.server.ca.endpoints import certificate_authority
+from proconsul.server.config_entries.endpoints import config_entries
+from proconsul.server.config_entries.transition import content
+from proconsul.server.federation_states.endpoints import federation_states
+from proconsul.server.federation_states.port import FederationPort
+from proconsul.server.intentions.endpoints import intentions
+from proconsul.server.replication.endpoints import replication
+from proconsul.server.replication.primary import Primary
+from proconsul.server.routes import ServerRoutes
+from proconsul.state.table import POLICIES, ROLES
+from proconsul.util.errors import ProconsulError, RemoteError
+from proconsul.util.steps import finished
+
+MASTER = "11111111-2222-3333-4444-555555555555"
+RULES = 'acl = "write"\noperator = "write"\nservice_prefix "" { policy = "read" }\n'
+
+
+class Datacenter(ServerInMemory):
+    """The only server of a datacenter. It is its own `ServerContext` and `Forwarding`."""
+
+    is_leader, is_leaving = True, False
+    is_local_token = ServerRoutes.is_local_token
+
+    def __init__(self, pair: Pair, name: str) -> None:
+        super().__init__()
+        context: Any = self
+        self._context, self._pair, self.datacenter = context, pair, name
+        self.raft.leader = (pair.new_id(), "127.0.0.1:8300")
+        self.config = replace(
+            self.config, identity=Identity("s", "i", name, "dc1"), **pair.settings
+        )
+        self.primary_appeared, self.primary = Signal(), Primary(context)
+        self.request_limits = RequestLimits(self.metrics, lambda: True, Rates())
+        self.outages = SimpleNamespace(
+            error=lambda _name: None, impatient=lambda _to, **_options: nullcontext()
+        )
+        tokens = resolver(context)
+        self.resolve_token, self.resolve_token_later = tokens.known, tokens.resolve
+        network: Any = SimpleNamespace(gossip=None, dialer=None, federation=None)
+        self._subjects = [
+            access_control(context, tokens),
+            certificate_authority(context, None),
+            config_entries(context),
+            intentions(context),
+            federation_states(context, FederationPort(context, network, context, None)),
+        ]
+        self.loops = {kind: loop for s in self._subjects for kind, loop in s.replicators.items()}
+        serving = [*self._subjects, self.subjects["operator"], replication(context, self.loops)]
+        table = EndpointTable(endpoint for subject in serving for endpoint in subject.endpoints)
+        settings = ForwardConfig(name, "dc1", 0.0, self.config.acl.enabled)
+        self.forwarder = Forwarder(settings, context, table, self.metrics, self.rng)
+        self.call_datacenter = self.forwarder.call_datacenter
+        self._tasks: list[asyncio.Future[None]] = []
+
+    async def start(self) -> None:
+        for subject in self._subjects:
+            if subject.prepare:
+                await subject.prepare()
+        self._tasks = [asyncio.ensure_future(loop.run()) for loop in self.loops.values()]
+
+    async def stop(self) -> None:
+        tasks, self._tasks = self._tasks, []
+        for task in tasks:
+            task.cancel()
+        for task in (await asyncio.wait(tasks))[0] if tasks else ():
+            assert task.cancelled(), task.result()
+
+    def backup(self) -> tuple[int, list[bytes]]:
+        return self.index, list(self.fsm.snapshot())
+
+    def restore(self, backup: tuple[int, list[bytes]]) -> None:
+        self.index = max(self.index, backup[0]) + 1
+        self.fsm.restore(backup[1])
+
+    def rows(self) -> dict[tuple[str, ...], Any]:
+        """Returns the contents of all replicated rows, by kind and key."""
+        store, tables = self.store, self.store.tables
+        rows: dict[Any, Any] = {key: content(row) for key, row in tables.config_entries.items()}
+        for row in finished(store.intentions.stored()).value.rows:
+            rows["intention", row.id] = row.source_name, row.destination_name, row.action
+        for policy in finished(store.acl.all(POLICIES)).value:
+            rows["policy", policy.id] = policy.name, policy.description, policy.rules
+        for role in finished(store.acl.all(ROLES)).value:
+            rows["role", role.id] = role.name, role.policies or None
+        for token in finished(store.acl.tokens(local=False, global_=True)).value:
+            links = token.policies or None, token.roles or None
+            if self.config.acl.token_replication:
+                rows["token", token.accessor_id, token.secret_id] = token.description, links
+        for name, state in tables.federation_states.items():
+            rows["federation-state", name] = state.updated_at_ns
+        if root := store.connect.active_root().value:
+            rows["ca", "active"] = root.id, store.connect.config().value.cluster_id
+        return rows
+
+    def problems(self) -> dict[str, str]:
+        return {
+            kind: loop.status.problem for kind, loop in self.loops.items() if loop.status.problem
+        }
+
+    async def rpc(self, method: str, **fields: Any) -> Any:
+        fields = {"datacenter": self.datacenter, "token": MASTER, **fields}
+        return await self.call(method, METHODS[method].request(**fields))
+
+    async def write(self, kind: str, name: str, **fields: Any) -> None:
+        entry = from_map({"Kind": kind, "Name": name, **fields})
+        await self.rpc("ConfigEntry.Apply", op="upsert", entry=entry)
+
+    async def delete(self, kind: str, name: str) -> None:
+        await self.rpc(
+            "ConfigEntry.Delete", op="delete", entry=from_map({"Kind": kind, "Name": name})
+        )
+
+    async def deny(self, source: str, destination: str) -> None:
+        row = ixn.Intention(source_name=source, destination_name=destination, action="deny")
+        await self.rpc("Intention.Apply", op=ixn.CREATE, intention=row)
+
+    async def new_token(self, rules: str, **fields: Any) -> tuple[str, t.ACLPolicy]:
+        """Returns the secret of a token that has a new policy through a role, and that policy."""
+        name = self._pair.new_id()
+        policy = await self.rpc(
+            "ACL.PolicySet", policy=t.ACLPolicy(name=name, rules=rules, **fields)
+        )
+        role = await self.rpc(
+            "ACL.RoleSet", role=t.ACLRole(name=name, policies=[t.ACLLink(policy.id)])
+        )
+        token = await self.rpc("ACL.TokenSet", acl_token=t.ACLToken(roles=[t.ACLLink(role.id)]))
+        return token.secret_id, policy
+
+    # -- in place of the rest of a server
+
+    def call(self, method: str, request: Any) -> Any:
+        return self.forwarder.call(method, request)
+
+    async def apply(self, type_: MessageType, request: Any, **options: Any) -> Any:
+        await self._pair.delay()
+        result = await super().apply(type_, request, **options)
+        self._pair.on_commit(self)
+        return result
+
+    def unix_ns(self) -> int:
+        return time.time_ns()
+
+    def is_whole(self) -> bool:
+        return True
+
+    heard_from_leader = is_whole
+
+    def servers(self, datacenter: str) -> list[Destination]:
+        return [Destination(datacenter, "s", ("127.0.0.1", 8300))]
+
+    async def send(self, _to: Destination, method: str, body: bytes, _deadline: float) -> bytes:
+        return await self._pair.to_primary(method, body)
+
+
+class Pair:
+    """Both datacenters and the network between them. `token` is the secondary's replication token."""
+
+    def __init__(self, seed: int, acl: dict[str, Any], **settings: Any) -> None:
+        self.rng, self.token, self.is_cut = random.Random(seed), MASTER, False
+        acl = {"enabled": True, "default_policy": "deny", "token_replication": True, **acl}
+        self.settings = {
+            "acl": AclSettings(master_token=MASTER, **acl),
+            "connect_enabled": True,
+            "replication_token": lambda: self.token,
+            **settings,
+        }
+        self.on_commit: Callable[[Datacenter], None] = lambda _datacenter: None
+        self._in_flight: list[asyncio.Timeout] = []
+        self.primary, self.secondary = Datacenter(self, "dc1"), Datacenter(self, "dc2")
+
+    def new_id(self) -> str:
+        return str(UUID(int=self.rng.getrandbits(128)))
+
+    async def delay(self) -> None:
+        await asyncio.sleep(self.rng.choice((0.001, 0.01, 0.1)))
+
+    async def to_primary(self, method: str, body: bytes) -> bytes:
+        await self.delay()
+        if self.is_cut:
+            raise RemoteError("connection refused")
+        peer: Any = SimpleNamespace(address=("127.0.0.1", 1))
+        self._in_flight.append(connection := asyncio.timeout(None))
+        try:
+            async with connection:
+                response = await self.primary.forwarder.dispatch(method, body, peer)
+        except (ProconsulError, TimeoutError) as error:
+            raise RemoteError(str(error) or "connection reset") from error
+        finally:
+            self._in_flight.remove(connection)
+        await self.delay()
+        return b"".join(response)
+
+    def cut(self) -> None:
+        self.is_cut = True
+        for connection in self._in_flight:
+            if not connection.expired():
+                connection.reschedule(0)
+
+    async def wipe_primary(self) -> None:
+        """Starts the primary again with an empty data directory."""
+        self.cut()
+        await asyncio.sleep(1)
+        self.primary = Datacenter(self, "dc1")
+        await self.primary.start()
+        self.is_cut = False
+
+    async def restart_secondary(self) -> None:
+        """Replaces the secondary's leader by one that has only its snapshot."""
+        await self.secondary.stop()
+        backup, self.secondary = self.secondary.backup(), Datacenter(self, "dc2")
+        self.secondary.restore(backup)
+        await self.secondary.start()
+
+    async def converged(self, within_s: int = 10) -> None:
+        for _ in range(within_s):
+            await asyncio.sleep(1)
+            if not self.secondary.problems() and self.secondary.rows() == self.primary.rows():
+                return
+        ours, theirs = self.secondary.rows(), self.primary.rows()
+        both = {key: (ours.get(key), theirs.get(key)) for key in ours | theirs}
+        differing = {key: rows for key, rows in both.items() if rows[0] != rows[1]}
+        raise AssertionError((self.secondary.problems(), differing))
+
+
+@asynccontextmanager
+async def federated(
+    seed: int = 0, acl: dict[str, Any] | None = None, **settings: Any
+) -> AsyncIterator[Pair]:
+    """Yields a running pair. `acl` has fields of `AclSettings`, and `settings` of `ServerConfig`."""
+    pair = Pair(seed, acl or {}, **settings)
+    await pair.primary.start()
+    await pair.secondary.start()
+    try:
+        await pair.converged()
+        yield pair
+    finally:
+        await pair.secondary.stop()

@@ -1,0 +1,188 @@
+"""A secondary keeps its data when the primary or the token is wrong, and catches up afterwards."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from functools import wraps
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+from replication_support import MASTER, RULES, Pair, federated
+
+from proconsul.domain.acl import types as t
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.federation import FederationState
+from proconsul.federation.replicator import FOREIGN_PRIMARY, TOKEN_RULES, remedy_for
+from proconsul.server.replication.fingerprint import ROW_ID
+from proconsul.testing import virtual_time
+from proconsul.util.errors import ProconsulError
+
+NO_ACLS = {"acl": {"enabled": False}}
+SETUPS = {
+    "mesh and ACLs": {},
+    "mesh": NO_ACLS,
+    "fixed cluster ID": {**NO_ACLS, "ca_config": {"ClusterID": MASTER}},
+    "ACLs": {"connect_enabled": False},
+    "policies only": {"connect_enabled": False, "acl": {"token_replication": False}},
+    "neither": {**NO_ACLS, "connect_enabled": False},
+}
+
+
+def in_virtual_time(test: Callable[..., Any]) -> Callable[..., None]:
+    return wraps(test)(lambda **arguments: virtual_time.run(test(**arguments)))
+
+
+async def fill(pair: Pair) -> dict[Any, Any]:
+    primary = pair.primary
+    await primary.write("service-defaults", "db", Protocol="http")
+    for name in ("dc2", "dc3"):
+        await primary.rpc("FederationState.Apply", op="upsert", state=FederationState(name))
+    if primary.config.connect_enabled:
+        await primary.deny("web", "db")
+    if primary.config.acl.enabled:
+        await primary.new_token("")
+    await pair.converged()
+    return pair.secondary.rows()
+
+
+@pytest.mark.parametrize("recovery", ["restore", "command"])
+@pytest.mark.parametrize("setup", SETUPS)
+@in_virtual_time
+async def test_a_wiped_primary_erases_nothing(setup: str, recovery: str) -> None:
+    async with federated(**SETUPS[setup]) as pair:
+        rows, backup = await fill(pair), pair.primary.backup()
+        await pair.wipe_primary()
+        await pair.primary.write("service-defaults", "new")
+        for _ in range(2):
+            await asyncio.sleep(10)
+            assert pair.secondary.rows() == rows
+            problems = pair.secondary.problems()
+            assert all(FOREIGN_PRIMARY in problems[kind] for kind in pair.secondary.loops)
+            await pair.restart_secondary()
+        assert ("federation-state", "dc2") in pair.primary.rows(), "it has a route back to us"
+        if recovery == "restore":
+            pair.primary.restore(backup)
+        assert await pair.secondary.rpc("Operator.FollowPrimary") is (recovery == "command")
+        await pair.converged()
+
+
+@pytest.mark.parametrize("setup", ["mesh", "ACLs"])
+@in_virtual_time
+async def test_data_that_consul_replicated_are_protected_too(setup: str) -> None:
+    async with federated(**SETUPS[setup]) as pair:
+        rows = await fill(pair)
+        await pair.secondary.stop()
+        pair.secondary.store.tables.ca_provider_states.pop(ROW_ID)
+        await pair.wipe_primary()
+        await pair.restart_secondary()
+        await asyncio.sleep(10)
+        assert pair.secondary.rows() == rows
+
+
+@in_virtual_time
+async def test_only_an_operator_of_a_secondary_may_accept_a_primary() -> None:
+    async with federated() as pair:
+        for method in ("Operator.FollowPrimary", "Internal.ReplicationProblems"):
+            with pytest.raises(PermissionDeniedError):
+                await pair.secondary.rpc(method, token="")
+        with pytest.raises(ProconsulError, match="dc1 is the primary"):
+            await pair.primary.rpc("Operator.FollowPrimary")
+
+
+@pytest.mark.parametrize("repair", ["token", "policy"])
+@pytest.mark.parametrize(
+    ("rules", "datacenters"),
+    [
+        ('operator = "write"', None),
+        (RULES + 'service "db" { policy = "deny" }', None),
+        ('service_prefix "" { policy = "read", intentions = "deny" }', None),
+        (RULES, ["dc2"]),
+    ],
+)
+@in_virtual_time
+async def test_a_weak_token_deletes_nothing(rules: str, datacenters: Any, repair: str) -> None:
+    async with federated() as pair:
+        weak, policy = await pair.primary.new_token(rules, datacenters=datacenters)
+        rows, pair.token = await fill(pair), weak
+        await asyncio.sleep(3)
+        assert TOKEN_RULES in remedy_for(pair.secondary.problems()["intentions"])
+        await pair.primary.deny("api", "db")
+        await asyncio.sleep(10)
+        assert pair.secondary.rows() == rows
+        if repair == "token":
+            pair.token = MASTER
+        else:
+            advised = "\n".join(TOKEN_RULES.split("`")[1::2])
+            await pair.primary.rpc(
+                "ACL.PolicySet", policy=replace(policy, rules=advised, datacenters=None)
+            )
+        await pair.converged()
+
+
+@in_virtual_time
+async def test_with_default_allow_the_token_needs_no_rule_for_services() -> None:
+    async with federated(acl={"default_policy": "allow"}) as pair:
+        pair.token, _ = await pair.primary.new_token('acl = "write"')
+        await pair.restart_secondary()
+        await fill(pair)
+
+
+@in_virtual_time
+async def test_deletions_are_logged(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "proconsul")
+    async with federated() as pair:
+        empty = pair.primary.backup()
+        secret, policy = await pair.primary.new_token("")
+        await fill(pair)
+        pair.primary.restore(empty)
+        await pair.converged()
+    lines = str([line for line in caplog.messages if line.startswith("deleted rows")])
+    assert all(
+        name in lines for name in ("web => db (deny)", "service-defaults/db", "dc3", policy.id)
+    )
+    assert secret not in caplog.text
+
+
+@in_virtual_time
+async def test_services_that_a_failover_links_change_their_protocol() -> None:
+    async with federated() as pair:
+        primary, failover = pair.primary, {"*": {"Service": "spare"}}
+        await primary.write("service-resolver", "shop", Failover=failover)
+        await primary.write("service-resolver", "other", Failover={"*": {"Service": "db"}})
+        await pair.converged()
+        other = pair.secondary.store.config_entries.find("service-resolver", "other")
+        await pair.secondary.stop()
+        await primary.delete("service-resolver", "shop")
+        for name in ("shop", "spare"):
+            await primary.write("service-defaults", name, Protocol="http")
+        await primary.write("service-resolver", "shop", Failover=failover)
+        await pair.restart_secondary()
+        await pair.converged()
+        assert pair.secondary.store.config_entries.find("service-resolver", "other") == other
+
+
+@in_virtual_time
+async def test_a_tcp_listener_arrives_after_its_service_became_http() -> None:
+    async with federated() as pair:
+        await pair.secondary.stop()
+        listener = {"Port": 1, "Protocol": "tcp", "Services": [{"Name": "db"}]}
+        await pair.primary.write("ingress-gateway", "in", Listeners=[listener])
+        await pair.primary.write("service-defaults", "db", Protocol="http")
+        await pair.restart_secondary()
+        await pair.converged()
+
+
+@in_virtual_time
+async def test_a_local_token_is_anonymous_in_other_datacenters() -> None:
+    async with federated() as pair:
+        await fill(pair)
+        row = t.ACLToken(local=True, policies=[t.ACLLink(t.POLICY_MANAGEMENT_ID)])
+        rpc = pair.secondary.rpc
+        local = (await rpc("ACL.TokenSet", acl_token=row)).secret_id
+        assert (await rpc("Intention.List", token=local)).intentions
+        assert not (await rpc("Intention.List", datacenter="dc1", token=local)).intentions
+        with pytest.raises(ProconsulError, match="ACL not found"):
+            await rpc("Intention.List", datacenter="dc1", token="unknown")
