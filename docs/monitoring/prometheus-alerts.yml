@@ -17,7 +17,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot copy {{ $labels.replication }} from the primary datacenter"
-          action: "Run `proconsul federation status` on that server. It names the hop that fails."
+          action: "Run `proconsul federation status` on that server. It names the cause and the remedy."
 
       - alert: ConsulServerUnhealthy
         expr: >-

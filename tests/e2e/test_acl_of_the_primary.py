@@ -13,6 +13,7 @@ from e2e_support import failing_row, measured, proven, status_shows
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.api import Api
+from proconsul.testing.datacenters.pki import REPLICATION_RULES
 from proconsul.testing.datacenters.spec import DatacenterSpec, Software, WorldSpec
 from proconsul.testing.datacenters.waiting import Missing
 from proconsul.testing.datacenters.world import World
@@ -83,6 +84,10 @@ def test_the_missing_right_is_named_until_there_is_none(world: World) -> None:
     measured("with one that may only read", lambda: _denied(world, 'lacks `operator = "write"`'))
 
     _restart_with(world, _token(primary, "write"))
-    proven("with the right one", proof.federation_states, world)
+    proven("with one that may write", proof.federation_states, world)
     proven("servers alive", proof.wan_alive, world)
+    status_shows(world, world.host("dc2-s1"), 1, "may not read every intention")
+
+    policy = primary.get("/v1/acl/policy/name/operator-write")
+    primary.put(f"/v1/acl/policy/{policy['ID']}", {"Name": "all", "Rules": REPLICATION_RULES})
     status_shows(world, world.host("dc2-s1"), 0)

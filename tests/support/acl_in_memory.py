@@ -14,7 +14,6 @@ from proconsul.cluster.rate import Signal
 from proconsul.server.acl.settings import AclSettings
 from proconsul.server.acl.source import resolver
 from proconsul.server.acl.system import AclSystem
-from proconsul.server.replication.primary import Primary
 
 NOW_NS = 1_700_000_000_000_000_000
 
@@ -40,7 +39,6 @@ class AclInMemory:
             replication_token=lambda: self.replication_token,
         )
         self.server.primary_appeared = Signal()
-        self.server.primary = Primary(self.server)
         self.server.unix_ns = lambda: self.now_ns
         self.server.spawn = lambda _name, work: asyncio.ensure_future(work)
         self.server.call_datacenter = self._call_datacenter

@@ -25,6 +25,7 @@ from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.large_values import LargeValues
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.operator.status import RaftViews
+from proconsul.server.replication.primary import Primary
 from proconsul.server.sessions.endpoints import sessions
 from proconsul.server.under_way import WritesUnderWay
 from proconsul.server.writers import Writers
@@ -98,6 +99,7 @@ class ServerInMemory:
         self.refuses = 0
         self.raft: Any = RaftInMemory()
         context: Any = self
+        self.primary = Primary(context)
         network: Any = SimpleNamespace(
             gossip=SimpleNamespace(lan=None, wan=None),
             connections=None,

@@ -38,7 +38,6 @@ from proconsul.server.federation_states.endpoints import federation_states
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.intentions.endpoints import intentions
 from proconsul.server.replication.endpoints import replication
-from proconsul.server.replication.primary import Primary
 from proconsul.server.routes import ServerRoutes
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -62,7 +61,7 @@ class Datacenter(ServerInMemory):
         self.config = replace(
             self.config, identity=Identity("s", "i", name, "dc1"), **pair.settings
         )
-        self.primary_appeared, self.primary = Signal(), Primary(context)
+        self.primary_appeared = Signal()
         self.request_limits = RequestLimits(self.metrics, lambda: True, Rates())
         self.outages = SimpleNamespace(
             error=lambda _name: None, impatient=lambda _to, **_options: nullcontext()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, connect, out
 from proconsul.config.goflags import Parsed
 
@@ -11,7 +13,7 @@ def _follow(parsed: Parsed) -> int:
         result = connect(parsed).put("/v1/operator/federation/follow-primary")
     except CommandError as error:
         raise CommandError(f"Error following the primary datacenter: {error}") from None
-    if result["Changed"]:
+    if json.loads(result)["Changed"]:
         out(
             "This datacenter now follows the new primary. Check it with `proconsul federation status`."
         )

@@ -249,7 +249,7 @@ def denied(primary: str, right: str, reason: str, *, has_token: bool) -> Failure
         remedy = f"correct acl.tokens.replication on this datacenter's servers: {wanted}"
     else:
         problem = f'the replication token lacks `operator = "{right}"`'
-        remedy = f"correct its policy in {primary}, or set acl.tokens.replication to {wanted}"
+        remedy = f"add that permission in {primary}: acl.tokens.replication must be {wanted}"
     reason = (
         f"datacenter {primary} does not allow us to {right} federation states: {reason}; {problem}"
     )

@@ -158,7 +158,7 @@ def test_a_secondary_requests_many_changed_rows_in_parts(kind: Any) -> None:
     }
     server: Any = Secondary(answers=answers)
     ids = list(map(str, range(10_000)))
-    assert len(asyncio.run(kind(server).whole(ids, ()))) == 3
+    assert len(asyncio.run(kind(server).whole(ids, (), "token"))) == 3
     parts = [getattr(asked, "policy_ids", None) or asked.accessor_ids for _, asked in server.asked]
     assert [each for part in parts for each in part] == ids
 

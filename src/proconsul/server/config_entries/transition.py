@@ -44,6 +44,7 @@ def plan(local: Iterable[c.ConfigEntry], remote: Iterable[c.ConfigEntry]) -> lis
     start, goal = ({key_of(row): content(row) for row in rows} for rows in (local, remote))
     replaced = {key for key in start | goal if key[0] in _LINKING}
     replaced |= _tcp_defaults(goal.values(), goal).keys()
+    replaced |= _http_defaults(start).keys() | _http_defaults(goal).keys()
     best = _Trial(start, goal, replaced)
     while best.leftovers:
         replaced -= best.leftovers
@@ -77,9 +78,8 @@ class _Trial:
         self.leftovers = self.missed & self._differing(start)
 
     def _with_stand_ins(self, entries: Entries) -> Entries:
-        return entries | {
-            key: self._stand_in(entries[key]) for key in self._replaced & set(entries)
-        }
+        rows = entries | _http_defaults(entries)
+        return entries | {key: self._stand_in(rows[key]) for key in self._replaced & set(rows)}
 
     def _stand_in(self, entry: c.ConfigEntry) -> c.ConfigEntry:
         match entry:
@@ -156,8 +156,18 @@ def _tcp_defaults(entries: Iterable[c.ConfigEntry], goal: Entries) -> Entries:
         for service in listener.services or ()
         if listener.protocol == "tcp" != _protocol(service.name, goal)
     ]
+    return _defaults(names, "tcp", goal)
+
+
+def _http_defaults(entries: Entries) -> Entries:
+    """A TCP service may be split among HTTP services. The splitter's stand-in needs it to be HTTP itself."""
+    split = [entry.name for entry in entries.values() if entry.kind == c.SERVICE_SPLITTER]
+    return _defaults([name for name in split if _protocol(name, entries) == "tcp"], "http", entries)
+
+
+def _defaults(names: list[str], protocol: str, entries: Entries) -> Entries:
     blank = [c.ServiceConfigEntry(kind=c.SERVICE_DEFAULTS, name=name) for name in names]
-    return {key_of(row): replace(goal.get(key_of(row), row), protocol="tcp") for row in blank}
+    return {key_of(row): replace(entries.get(key_of(row), row), protocol=protocol) for row in blank}
 
 
 def _protocol(service: str, entries: Entries) -> str:

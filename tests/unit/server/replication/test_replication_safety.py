@@ -176,6 +176,20 @@ async def test_a_tcp_listener_arrives_after_its_service_became_http() -> None:
 
 
 @in_virtual_time
+async def test_the_services_behind_a_split_tcp_service_change_their_protocol() -> None:
+    async with federated() as pair:
+        for protocol in ("http", "grpc"):
+            await pair.secondary.stop()
+            await pair.primary.delete("service-splitter", "shop")
+            for name in "ab":
+                await pair.primary.write("service-defaults", name, Protocol=protocol)
+            splits = [{"Weight": 50, "Service": name} for name in "ab"]
+            await pair.primary.write("service-splitter", "shop", Splits=splits)
+            await pair.restart_secondary()
+            await pair.converged()
+
+
+@in_virtual_time
 async def test_a_local_token_is_anonymous_in_other_datacenters() -> None:
     async with federated() as pair:
         await fill(pair)
