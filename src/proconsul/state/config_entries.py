@@ -20,9 +20,11 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import Unknown, decode_whole, decode_whole_record, encode_whole
 from proconsul.state import config_graph, gateways
 from proconsul.state.errors import StateError
+from proconsul.state.keys import require_key
 from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, entry_key
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, chosen, ordered
 from proconsul.wire import msgpack
@@ -59,8 +61,7 @@ def _write(
     tx: Transaction, existing: c.ConfigEntry | None, entry: c.ConfigEntry, unknown: Unknown
 ) -> Steps[None]:
     yield from config_graph.check(tx.t, c.kind_of(entry), entry.name, entry)
-    if not entry.name:
-        raise StateError("failed inserting config entry: object missing primary index")
+    require_key(entry.name, "config entry")
     yield from gateways.entry_written(tx, existing, entry, tx.index)
     created = tx.index if existing is None else existing.create_index
     _insert(tx, replace(entry, create_index=created, modify_index=tx.index), unknown)
@@ -158,9 +159,9 @@ class ConfigEntryQueries:
         callers: dict[str, list[str]] = {}
         for name in list(self._tables().config_references):
             keys = self._tables().config_references.get(name, ())
-            callers.setdefault(name.lower(), []).extend(caller for _, caller in keys)
+            callers.setdefault(go_lower(name), []).extend(caller for _, caller in keys)
             yield
-        found = [service.lower()]
+        found = [go_lower(service)]
         seen = set(found)
         for name in found:  # it grows meanwhile
             new = sorted(set(callers.get(name, ())) - seen)
