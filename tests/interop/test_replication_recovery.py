@@ -34,11 +34,10 @@ def servers(
             **MESH,
             **acls(secondary=True),
         }
-        leader = agents.server(OURS, "s1", **common)
+        leader = agents.server(OURS, "s1", telemetry={"prometheus_retention_time": "1m"}, **common)
         agents.server(OURS, "s2", bootstrap=False, retry_join=[leader.address], **common)
-        deny(acl_ready(primary), "web")
-        answer(primary, "PUT", "/v1/config", {"Kind": "service-defaults", "Name": "db"})
-        until(lambda: contents(leader) == contents(primary))
+        for agent in agents.all:
+            acl_ready(agent)
         yield agents.all
     finally:
         agents.close()
@@ -48,6 +47,12 @@ def deny(agent: AgentProcess, source: str) -> None:
     answer(
         agent, "POST", INTENTIONS, {"SourceName": source, "DestinationName": "db", "Action": "deny"}
     )
+
+
+def fill(primary: AgentProcess, secondary: AgentProcess, source: str) -> None:
+    deny(primary, source)
+    answer(primary, "PUT", "/v1/config", {"Kind": "service-defaults", "Name": "db"})
+    until(lambda: contents(secondary) == contents(primary))
 
 
 def contents(agent: AgentProcess) -> list[Any]:
@@ -79,6 +84,7 @@ def use_token(primary: AgentProcess, secondary: Servers, name: str, rules: str) 
 
 def test_a_weak_token_is_reported_and_the_right_one_heals(servers: Servers) -> None:
     primary, *secondary = servers
+    fill(primary, secondary[0], "cron")
     wait_for_status(secondary, 0)
     before = contents(secondary[0])
     use_token(primary, secondary, "weak", 'operator = "write"')
@@ -92,6 +98,7 @@ def test_a_weak_token_is_reported_and_the_right_one_heals(servers: Servers) -> N
 
 
 def test_a_local_token_is_dropped_on_the_way_to_another_datacenter(servers: Servers) -> None:
+    fill(servers[0], servers[1], "hidden")
     body = {"Local": True, "Policies": [{"Name": "global-management"}]}
     local = answer(servers[1], "PUT", "/v1/acl/token", body)["SecretID"]
     assert call(servers[1], "GET", f"{INTENTIONS}?dc=dc1", token=local)[::2] == (200, "[]")
@@ -102,6 +109,7 @@ def test_a_wiped_primary_is_followed_only_after_a_restore_or_the_command(
 ) -> None:
     primary, *secondary = servers
     leader, backup = secondary[0], str(tmp_path / "backup.snap")
+    fill(primary, leader, "web")
     before = contents(leader)
     assert cli(primary, OURS, "snapshot", "save", backup)[0] == 0
     primary.stop()
@@ -110,6 +118,8 @@ def test_a_wiped_primary_is_followed_only_after_a_restore_or_the_command(
     wait_for_status(secondary, 1, "another cluster answers as the primary")
     assert contents(leader) == before
     assert any("[ERROR]" in line and "follow-primary" in line for line in leader.complaints())
+    metrics = call(leader, "GET", "/v1/agent/metrics?format=prometheus")[2]
+    assert "leader_replication_foreign_primary 1" in metrics
     rebuilt = str(tmp_path / "rebuilt.snap")
     assert cli(primary, OURS, "snapshot", "save", rebuilt)[0] == 0
 

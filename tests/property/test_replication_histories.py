@@ -45,6 +45,8 @@ SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
 SERVICES = ("shop", "spare", "db", "web")
 PROTOCOLS = ("tcp", "http", "http", "grpc")
 LINKING = ("ingress-gateway", "service-router", "service-splitter", "service-resolver")
+STAND_INS = {("service-defaults", name) for name in SERVICES}
+"""A secondary may create these for a moment. If the primary lacks them, their deletion is no loss."""
 WEAK_RULES = (
     'operator = "write"',
     'acl = "read"\noperator = "write"\nservice_prefix "s" { policy = "read" }',
@@ -88,7 +90,7 @@ class History:
         self.ids = [pair.new_id() for _ in range(6)]
         self.is_foreign = False
         self.theirs, self.ours = pair.primary.rows(), pair.secondary.rows()
-        self.removed: set[Any] = set()
+        self.removed: set[Any] = set(STAND_INS)
         """The rows that the real primary has lacked at some time since the last convergence."""
         self.lost: set[Any] = set()
         self.backup = pair.primary.backup()
@@ -259,7 +261,7 @@ class History:
             await pair.restart_secondary()
         for _ in range(2):  # The second wait outlasts responses that are still in flight.
             await pair.converged(within_s=80)
-        self.removed.clear()
+        self.removed = STAND_INS - self.theirs.keys()
 
 
 async def run_history(seed: int) -> None:

@@ -137,7 +137,10 @@ def remedy_for(reason: str) -> str:
             "datacenter to replace its data with the new primary's"
         )
     if CANNOT_STORE in reason:
-        return "change or delete these rows in the primary"
+        return (
+            "correct these rows in the primary, or run the primary's version of Consul in this datacenter "
+            "if they need it"
+        )
     if token_hint(reason):
         return (
             f"set acl.tokens.replication on this datacenter's servers to a token with {TOKEN_RULES}, "
@@ -226,7 +229,7 @@ class Replicator:
             status.remote_index = 0
         async with self._until_token_changes(token):
             fetched = await self._fetch(replica, token, status.remote_index)
-        if fetched is None:
+        if fetched is None or token != self._source.token():
             status.remote_index = 0
             return
         index, rows = fetched
@@ -259,6 +262,7 @@ class Replicator:
     async def _until_token_changes(self, token: str) -> AsyncIterator[None]:
         """Leaves the block early, without an error, once the replication token is another one."""
         loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)
+        timer: asyncio.TimerHandle
 
         def poll() -> None:
             nonlocal timer

@@ -254,7 +254,8 @@ def _unsupported(kind: str, raw: Raw) -> Unsupported | None:
     if kind not in c.ENTRY_TYPES:
         return Unsupported(kind, decode(_struct(raw), c.AnyConfigEntry).name, "unknown kind")
     entry, unknown = decode_whole(*_packed(kind, raw))
-    fields = ", ".join(sorted(set(used_paths(unknown)) - {"Hash"}))
+    derived = {"Hash", "Protocol"}  # Later versions compute these from the other fields.
+    fields = ", ".join(sorted(set(used_paths(unknown)) - derived))
     return Unsupported(kind, entry.name, f"unknown field {fields}") if fields else None
 
 

@@ -45,7 +45,13 @@ def test_entries_of_a_later_consul_are_an_error_and_the_others_are_copied() -> N
             "Name": "web",
             "Failover": {"*": {"Targets": [{"Peer": "p"}]}},
         },
-        {"Kind": "service-defaults", "Name": "db", "Later": {"Port": 0}, "Hash": 7},
+        {
+            "Kind": "proxy-defaults",
+            "Name": "global",
+            "Protocol": "http",
+            "Later": {"Port": 0},
+            "Hash": 7,
+        },
     ]
     body = encode(3) + b"".join(encode(row["Kind"]) + encode(row) for row in rows) + encode({})
     listed = IndexedGenericConfigEntries.from_wire(bytes(raw_bytes(body)))
@@ -53,7 +59,7 @@ def test_entries_of_a_later_consul_are_an_error_and_the_others_are_copied() -> N
         StateError, match=r"mesh/mesh: unknown kind.*web: unknown field Failover.\*.Targets"
     ):
         commit(ConfigEntryReplica(server), listed)
-    assert [request.entry.name for _, request in server.applied] == ["web", "db"]
+    assert [request.entry.name for _, request in server.applied] == ["web", "global"]
 
 
 def test_only_what_differs_is_written() -> None:
