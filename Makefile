@@ -8,7 +8,7 @@ BY_FILE := -n $(AGENT_JOBS) --dist loadfile --no-loadscope-reorder
 CONSOLE := src/proconsul/interfaces/console
 NODE_BIN := .peers/console-tools/node_modules/.bin
 
-.PHONY: help setup demo test unit interop e2e soak fuzz sim lint lint-console format screenshots bench hold lock peers clean
+.PHONY: help setup demo test unit interop e2e soak fuzz explore sim lint lint-console format screenshots bench hold lock peers clean
 
 help:
 	@echo "make demo [ONCE=1]  federate two datacenters through Envoy gateways, and prove it"
@@ -16,6 +16,7 @@ help:
 	@echo "make soak           longer proofs than CI has time for, 40 minutes"
 	@echo "make setup          .venv with the locked dependencies (the others run it first)"
 	@echo "make fuzz SECONDS=n every decoder of bytes from outside, with random seeds"
+	@echo "make explore        commands, wake-ups, replication and mesh settings, each for SECONDS=n with random seeds"
 	@echo "make sim RUNS=n     Raft in n simulated worlds of faults; SEED=n is the first one's"
 	@echo "make hold           hostile requests, and how long other clients wait meanwhile"
 	@echo "make bench          speed and memory beside real Consul, 12 minutes"
@@ -63,6 +64,12 @@ soak: setup peers
 SECONDS ?= 300
 fuzz: setup
 	FUZZ_SECONDS=$(SECONDS) $(BIN)/python -m pytest -p no:xdist -q tests/property/test_fuzz_decoders.py $(ARGS)
+
+# The generated tests of whole subsystems, which `make test` runs with fixed seeds. Each runs for SECONDS
+explore: setup peers
+	FUZZ_SECONDS=$(SECONDS) $(PEERS_PYTEST) -p no:xdist tests/interop/test_command_fuzzer.py \
+	  tests/property/test_fuzz_wake_ups.py tests/property/test_replication_histories.py \
+	  tests/e2e/test_mesh_pairwise.py $(ARGS)
 
 # Raft under faults, in virtual time. Seeds are random unless SEED is given, and shown on failure
 RUNS ?= 5000

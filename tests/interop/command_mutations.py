@@ -111,7 +111,7 @@ def values_for(field: Field, indexes: Sequence[int]) -> list[Any]:
 def _spellings(name: str) -> tuple[str, ...]:
     """Returns names that one program may take for the same name, and the other for a different one."""
     moved_hyphen = name.replace("-", "", 1) + "-"
-    return name.upper(), name.replace("i", "İ"), moved_hyphen, name[:-1], name + " "
+    return name.upper(), name.replace("i", "İ"), moved_hyphen, name[:-1], name + " ", name + "\0x"
 
 
 def mutated(rng: random.Random, fields: Sequence[Field], indexes: Sequence[int]) -> Any:

@@ -16,6 +16,7 @@ import os
 import random
 import re
 import time
+import uuid
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -104,6 +105,9 @@ def _proposed(sample: Sample, body: Any) -> list[bytes]:
     for path in _CHECKED_IDS.get(sample.command, ()):
         if value_at(body, path[:-1]) and len(str(value_at(body, path))) != len(ID):
             return []
+    if sample.command is MessageType.SESSION and body["Op"] == "create" and body is not sample.body:
+        new_id = uuid.uuid5(uuid.UUID(ID), ascii(body))  # leaders never use an ID twice
+        body = with_value(body, ("Session", "ID"), str(new_id))
     try:
         data = encode(decode(encoded(sample, body), COMMAND_TYPES[sample.command]))
         check_command(sample.command, data)
@@ -213,11 +217,11 @@ _POINTERS = re.compile(
 )
 
 
-def _stops_consul_itself(body: Any) -> bool:
-    """Returns True for a request on which a Consul leader panics, whoever its followers are."""
+def _harms_consul_itself(body: Any) -> bool:
+    """Returns True for a request on which a Consul leader panics, or with which it damages its own state."""
     intention = value_at(body, ("Ops", 0, "Intention"))
     is_empty = intention is not None and not value_at(intention, ("Intention",))
-    return is_empty or bool(_POINTERS.search(repr(body)))
+    return is_empty or r"\x00x" in repr(body) or bool(_POINTERS.search(repr(body)))
 
 
 @pytest.mark.parametrize("ours_leads", [True, False], ids=["ours leads", "Consul leads"])
@@ -233,7 +237,7 @@ def test_no_request_harms_a_mixed_quorum(
                 until(lambda: leader.ask("PUT", "/v1/snapshot", start)[0] == 200)
             for fields in rng.choices(rng.sample(_REQUESTS, 10) + _REQUESTS[:2], k=ROUND):
                 sample, body = fields[0].sample, mutated(rng, fields, _SETUP_INDEXES)
-                if ours_leads or not _stops_consul_itself(body):
+                if ours_leads or not _harms_consul_itself(body):
                     print(sample.rpc, ascii(body), end=" -> ")
                     print(_send(leader, rng, sample, body)[:150])
             _assert_mutual_restore(follower, *assert_equal_replicas(ours, theirs))

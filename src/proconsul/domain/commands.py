@@ -29,7 +29,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import AutopilotSetConfigRequest
 from proconsul.domain.prepared_query import PreparedQueryRequest
 from proconsul.domain.session import SessionRequest
-from proconsul.domain.txn import TxnRequest
+from proconsul.domain.txn import TxnOp, TxnRequest
 from proconsul.domain.validate import free_form_problem
 from proconsul.util.errors import WireError
 from proconsul.util.steps import finished
@@ -83,12 +83,15 @@ def check_command(type_: MessageType, body: bytes) -> None:
 
 
 def _check_for_consul(request: object) -> None:
-    """Refuses values that our types allow, but on which Consul's state machine panics."""
+    """Refuses values that our types allow, but which stop Consul's state machine or damage its state."""
     match request:
+        case RegisterRequest(node=node, service=service, check=check, checks=checks):
+            _refuse_nul(node, *(row.check_id for row in (check, *(checks or ())) if row))
+            if service is not None:
+                _refuse_nul(service.id, service.service)
         case TxnRequest(ops=ops):
             for op in ops or ():
-                if not is_nil(op.intention):
-                    check_command(MessageType.INTENTION, bytes(op.intention))
+                _check_operation(op)
         case ProxyConfigEntry(config=config) if config:
             if problem := free_form_problem(config, "Config", nulls=False):
                 raise WireError(problem)
@@ -108,3 +111,21 @@ def _check_for_consul(request: object) -> None:
             raise WireError(f"{type(request).__name__} lacks the row that it should write")
         case _:
             pass
+
+
+def _check_operation(op: TxnOp) -> None:
+    if not is_nil(op.intention):
+        check_command(MessageType.INTENTION, bytes(op.intention))
+    if op.node is not None:
+        _refuse_nul(op.node.node.node)
+    if op.service is not None:
+        _refuse_nul(op.service.service.id, op.service.service.service)
+    if op.check is not None:
+        _refuse_nul(op.check.check.check_id)
+
+
+def _refuse_nul(*names: str) -> None:
+    """Consul ends each part of a key with NUL, so it would confuse the row with that of a shorter name."""
+    for name in names:
+        if "\0" in name:
+            raise WireError(f"{name[:64]!r} contains a NUL character: choose another name or ID")

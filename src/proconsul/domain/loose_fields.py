@@ -18,7 +18,7 @@ from proconsul.domain.definitions import SidecarDefinition
 from proconsul.domain.validate import free_form_steps
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps
-from proconsul.wire.gotime import decode_time
+from proconsul.wire.gotime import is_time
 
 _BYTES = frozenset({"raw_value", "raw_hash"})
 """All other fields whose names begin with `raw_` are times."""
@@ -47,13 +47,8 @@ def check_loose_fields(struct: msgspec.Struct, path: str = "") -> Steps[None]:
 def _check_raw(name: str, value: Raw, path: str) -> None:
     if not is_byte_field(value):
         raise WireError(f"{path} must be bytes")
-    if name not in _BYTES and not is_nil(value):
-        if not bytes_of(value):
-            raise WireError(f"{path} is empty, but must be a time")
-        try:
-            decode_time(bytes_of(value))
-        except WireError as error:
-            raise WireError(f"{path}: {error}") from error
+    if name not in _BYTES and not is_nil(value) and not is_time(bytes_of(value)):
+        raise WireError(f"{path}: not a Go time")
 
 
 @cache

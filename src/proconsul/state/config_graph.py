@@ -7,6 +7,8 @@ protocol than its listener's (`validateProposedConfigEntryInGraph` in `agent/con
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.services import related_services
 from proconsul.domain.discovery_chain.graph import ChainError, Graph
@@ -43,13 +45,25 @@ def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) 
     chains = {}
     for service in (yield from ordered(list(services), key=lambda other: (other != name, other))):
         try:
-            chains[service] = yield from compiled(service, entries)
+            chains[service] = yield from compiled(service, _as_consul_loads(service, entries))
         except ChainError as error:
             raise StateError(str(error)) from error
         yield
     for gateway in gateways:
         _check_listeners(gateway, chains, is_proposed=kind == c.INGRESS_GATEWAY)
         yield
+
+
+def _as_consul_loads(service: str, entries: ChainEntries) -> ChainEntries:
+    """Hides a service's splitter and resolver if its router spells the name differently, as Consul does."""
+    router = entries.router(service)
+    if router is None or router.name == service or service in related_services(router):
+        return entries
+    return replace(
+        entries,
+        splitter=lambda name: None if name == service else entries.splitter(name),
+        resolver=lambda name: None if name == service else entries.resolver(name),
+    )
 
 
 def _check_other_gateway(tables: Tables, kind: str, name: str) -> None:

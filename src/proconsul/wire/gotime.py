@@ -30,6 +30,11 @@ def encode_time(unix_ns: int) -> bytes:
     return _TIME.pack(_VERSION, seconds + _UNIX_TO_YEAR_1_S, ns, _UTC_OFFSET)
 
 
+def is_time(data: bytes) -> bool:
+    """Returns True if Go decodes these bytes as a time, and encodes that time to the same bytes."""
+    return len(data) == _TIME.size and data[0] == _VERSION and 0 <= _TIME.unpack(data)[2] < _NS
+
+
 def decode_time(data: bytes) -> int:
     """Returns nanoseconds since the Unix epoch. The zone is ignored, since it does not change the instant.
 

@@ -119,7 +119,7 @@ class State:
 
         Any leader then sends its whole history. Until that has arrived, this server lacks committed entries
         that it once acknowledged, so it keeps voting by the snapshot's position (`vote_position`). The
-        snapshot stays on disk for the same reason, and counts again after a crash (ADR 17).
+        snapshot stays on disk for the same reason, and counts again after a crash (ADR 18).
         """
         index, term = self.log.snapshot_index, self.log.snapshot_term
         self._abandoned = max(self._abandoned, (term, index))
