@@ -154,6 +154,12 @@ class ConsulFollower:
     def __init__(self, agents: Agents) -> None:
         self.agent = agents.make(THEIRS, f"follower{len(agents.all)}", log_level="error")
         del self.agent.config["data_dir"]
+        self.restart()
+
+    def restart(self) -> None:
+        """Starts the server with an empty state and an empty log file."""
+        self.agent.stop()
+        (self.agent.path / "log").unlink(missing_ok=True)
         ready(self.agent.start("-dev"))
         self.index = 1000
 

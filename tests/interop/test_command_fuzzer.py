@@ -52,6 +52,8 @@ ROUND = 25
 _FIELDS = [fields_of(sample) for sample in SAMPLES]
 _COMMANDS = [fields for fields in _FIELDS if fields[0].sample.command is not None]
 _REQUESTS = [fields for fields in _FIELDS if fields[0].sample.rpc]
+_CONSULS_OWN_PANIC = re.compile(r"radixIterator\)\.Next.*\n.*\n.*deleteServiceTxn")
+"""Under any leader, Consul 1.8.7 may panic on deleting a service of two gateways, if one has a wildcard."""
 _SETUP_INDEXES = range(1, len(SETUP) + 1)
 
 
@@ -133,7 +135,7 @@ def _assert_same_effect(follower: ConsulFollower, base: bytes, commands: list[by
         fsm.apply(index, command)
     follower.apply(commands)
     ours, theirs = b"".join(fsm.snapshot()), follower.state()
-    assert differences(ours, theirs) == []
+    assert not (found := differences(ours, theirs)), "\n".join(found)
     _assert_mutual_restore(follower, ours, theirs)
 
 
@@ -165,7 +167,12 @@ def test_random_histories_have_the_same_effect(follower: ConsulFollower, base: b
         commands = []
         for fields in rng.choices(rng.sample(_COMMANDS, 10), k=ROUND):
             commands += _proposed(fields[0].sample, mutated(rng, fields, _SETUP_INDEXES))
-        _assert_same_effect(follower, base, commands)
+        try:
+            _assert_same_effect(follower, base, commands)
+        except (AssertionError, OSError, http.client.HTTPException):
+            if not _CONSULS_OWN_PANIC.search(follower.agent.log()):
+                raise
+            follower.restart()
 
 
 def test_both_programs_take_the_same_letters_for_equal(

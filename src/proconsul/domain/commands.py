@@ -12,6 +12,7 @@ from typing import Any
 from proconsul.domain import connect as ca
 from proconsul.domain.acl import requests as acl
 from proconsul.domain.base import decode, is_nil
+from proconsul.domain.bounds import linked_names
 from proconsul.domain.catalog import DeregisterRequest, RegisterRequest
 from proconsul.domain.config_entries.kinds import (
     DELETE,
@@ -73,8 +74,10 @@ def check_command(type_: MessageType, body: bytes) -> None:
     if request_type is ConfigEntryRequest:
         op, kind, body = open_request(body)
         request = decode(body, ENTRY_TYPES[kind])
-        if op != DELETE and request.kind != kind:
-            raise WireError(f"Kind must be {kind}")
+        if op != DELETE:
+            _refuse_nul(request.name, *(name for _, name in linked_names(request)))
+            if request.kind != kind:
+                raise WireError(f"Kind must be {kind}")
     else:
         request = decode(body, request_type)
     for struct in request if isinstance(request, list) else (request,):

@@ -7,10 +7,12 @@ errors are Consul's, because clients see them.
 from __future__ import annotations
 
 import ipaddress
+from typing import Any
 
-from msgspec import field
+from msgspec import Struct, field
+from msgspec.structs import astuple, fields, replace
 
-from proconsul.domain.base import GoStruct, Int64
+from proconsul.domain.base import GoStruct, Int64, decode, encode
 from proconsul.domain.catalog import (
     CRITICAL,
     HEALTH_STATES,
@@ -21,7 +23,7 @@ from proconsul.domain.catalog import (
     ServiceConnect,
     Weights,
 )
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import ProconsulError, WireError
 
 
 class DefinitionError(ProconsulError):
@@ -167,6 +169,30 @@ class SidecarDefinition(GoStruct, frozen=True, gc=False):
     enable_tag_override: bool = False
     proxy: ConnectProxyConfig | None = None
     connect: ServiceConnect | None = None
+
+    def as_stored(self) -> dict[str, Any]:
+        """Returns the fields that are set, so that equal definitions give equal maps."""
+        return dict(_without_defaults(self))
+
+
+def _without_defaults(value: Any) -> Any:
+    if isinstance(value, Struct):
+        pairs = zip(fields(value), astuple(value), strict=True)
+        return {f.encode_name: _without_defaults(item) for f, item in pairs if item != f.default}
+    if isinstance(value, dict):
+        return {key: _without_defaults(item) for key, item in value.items()}
+    return list(map(_without_defaults, value)) if isinstance(value, list) else value
+
+
+def with_stored_sidecar(service: NodeService) -> NodeService:
+    """Returns the service with its sidecar definition in the same form, whichever program encoded it."""
+    if not (given := service.connect.sidecar_service):
+        return service
+    try:
+        stored = decode(encode(given), SidecarDefinition).as_stored()
+    except WireError:  # earlier versions did not check it, and Consul could not restore it
+        stored = None
+    return replace(service, connect=replace(service.connect, sidecar_service=stored))
 
 
 def is_any_address(text: str) -> bool:

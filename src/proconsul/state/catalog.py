@@ -26,6 +26,7 @@ from proconsul.domain.catalog import (
     RegisterRequest,
     connect_target,
 )
+from proconsul.domain.definitions import with_stored_sidecar
 from proconsul.domain.validate import check_service_meta, wrong_uuid
 from proconsul.state import gateways, sessions
 from proconsul.state.errors import MISSING_NODE, MISSING_SERVICE, StateError
@@ -79,7 +80,7 @@ def ensure_registration(tx: Transaction, request: RegisterRequest) -> Steps[None
             raise StateError(f"failed inserting node: {error}") from error
     if request.service is not None:
         current = get_service(tx.t, request.node, request.service.id)
-        if current is None or not current.is_same(request.service):
+        if current is None or not current.is_same(with_stored_sidecar(request.service)):
             try:
                 yield from ensure_service(tx, request.node, request.service)
             except StateError as error:
@@ -211,7 +212,7 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> Steps[No
     yield from gateways.service_written(tx, service)
     weights = service.weights
     row = replace(
-        service,
+        with_stored_sidecar(service),
         weights=weights if weights is not None and weights.is_valid() else DEFAULT_WEIGHTS,
         locally_registered_as_sidecar=False,
     )

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from msgspec import Struct
-from msgspec.structs import astuple, fields, replace
+from msgspec.structs import replace
 
 from proconsul.domain import catalog as c
 from proconsul.domain.answer_steps import encode_joined
@@ -47,16 +46,7 @@ def _normal_sidecar(given: dict[str, Any]) -> dict[str, Any]:
         raise RequestError(f"Connect.SidecarService: {error}") from error
     if sidecar.connect is not None and sidecar.connect.sidecar_service is not None:
         raise RequestError("A SidecarService cannot have a nested SidecarService")
-    return dict(_without_defaults(sidecar))
-
-
-def _without_defaults(value: Any) -> Any:
-    if isinstance(value, Struct):
-        pairs = zip(fields(value), astuple(value), strict=True)
-        return {f.encode_name: _without_defaults(item) for f, item in pairs if item != f.default}
-    if isinstance(value, dict):
-        return {key: _without_defaults(item) for key, item in value.items()}
-    return list(map(_without_defaults, value)) if isinstance(value, list) else value
+    return sidecar.as_stored()
 
 
 def prepared_registration(request: c.RegisterRequest) -> Steps[c.RegisterRequest]:
