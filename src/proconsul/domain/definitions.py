@@ -163,7 +163,7 @@ class SidecarDefinition(GoStruct, frozen=True, gc=False):
     meta: dict[str, str] | None = None
     port: Int64 = 0
     check: CheckType = CheckType()
-    checks: list[CheckType] | None = None
+    checks: list[CheckType | None] | None = None
     weights: Weights | None = None
     token: str = ""
     enable_tag_override: bool = False
