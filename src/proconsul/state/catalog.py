@@ -371,9 +371,11 @@ def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
     addresses: dict[str, list[InstanceKey]] = defaultdict(list)
     kinds: dict[str, list[InstanceKey]] = defaultdict(list)
     targets: dict[str, list[InstanceKey]] = defaultdict(list)
+    spellings: dict[str, str] = {}
     for service_id, row in rows.items():
         member, name = (key, service_id), go_lower(row.service)
         names[name].append(member)
+        spellings[row.service] = name
         kinds[row.kind].append(member)
         for tagged in _tagged(row) if row.tags else ():
             tags[tagged].append(member)
@@ -400,8 +402,7 @@ def _delete_services_of(tx: Transaction, key: str) -> Steps[None]:
     tx.bump(CHECKS)
     tx.bump(SERVICES)
     tx.touch(SERVICES, ("node-services", key))
-    for spelling in dict.fromkeys(row.service for row in rows.values()):
-        name = go_lower(spelling)
+    for spelling, name in spellings.items():
         tx.touch(("service", name))
         if name in t.service_names:
             tx.raise_to(service_index(name), tx.index)

@@ -100,7 +100,7 @@ def test_certificate_authority() -> None:
     assert str(ca(6, op="set-roots", index=5, roots=[])) == "there must be exactly one active CA"
     assert ca(7, op="set-config", config=CAConfiguration(provider="x", modify_index=3)) is True
     index, (roots, config_now), _ = fsm.store.connect.roots_and_config()
-    assert (index, len(roots)) == (7, 1)
+    assert (index, len(roots)) == (5, 1), "the trust domain has not changed"
     assert config_now is not None
     assert config_now.cluster_id == "c"
     assert ca(8, op="increment-provider-serial") == 1

@@ -144,15 +144,14 @@ class Intentions:
 
         def query() -> Steps[Answer[dict[str, Any]]]:
             index, intention, watch = yield from intentions.find(request.intention_id)
-            return Answer(index, {"intentions": [intention] if intention else None}, watch)
+            if intention is None:
+                raise RequestError(NOT_FOUND)
+            if not ixn.can_read(intention, call.authorizer):
+                raise PermissionDeniedError
+            return Answer(index, {"intentions": [intention]}, watch)
 
         sharing = Sharing(self._reads, "Get", call.authorizer)
-        answer = await scan(self._context, request, sharing, query, ixn.IndexedIntentions)
-        if not answer.intentions:
-            raise RequestError(NOT_FOUND)
-        if not ixn.can_read(answer.intentions[0], call.authorizer):
-            raise PermissionDeniedError
-        return answer
+        return await scan(self._context, request, sharing, query, ixn.IndexedIntentions)
 
     async def list(self, request: o.DCSpecificRequest, call: Call) -> ixn.IndexedIntentions:
         authorizer = call.authorizer
