@@ -143,3 +143,20 @@ def test_case_terminating_gateway_subsets(case: Case) -> None:
 def test_case_terminating_gateway_without_services(case: Case) -> None:
     case.gateway("terminating", Port=4431)
     case.connect(4431).close()
+
+
+def test_a_service_whose_token_was_deleted_leaves_the_catalog_with_its_sidecar(case: Case) -> None:
+    def registered() -> int:
+        return sum(
+            name.startswith(case.s1) for name in case.mesh.primary.get("/v1/catalog/services")
+        )
+
+    host, token = case.host(), case.mesh.token(case.s1)
+    case.mesh.register(
+        host, {"Name": case.s1, "Port": 80, "Connect": {"SidecarService": {}}}, token
+    )
+    becomes(registered, 2)
+    accessor = case.world.api(host, token=token).get("/v1/acl/token/self")["AccessorID"]
+    case.mesh.primary.delete(f"/v1/acl/token/{accessor}")
+    case.world.api(host).put(f"/v1/agent/service/deregister/{case.s1}")
+    becomes(registered, 0)

@@ -8,10 +8,11 @@ from collections.abc import Sequence
 from typing import Any
 
 import msgpack
-from agent_support import THEIRS, AgentProcess, Agents, ready
+from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, ready, synced, until
+from quorum_support import leader_of
 
 from proconsul.domain.messages import MessageType
-from proconsul.drivers.snapshot_archive import read_archive
+from proconsul.drivers.snapshot_archive import ArchiveMeta, read_archive, write_archive
 from proconsul.util.gocase import go_lower
 from proconsul.wire import raft
 from proconsul.wire.gotime import ZERO_TIME_NS, encode_time
@@ -28,6 +29,53 @@ def saved_state(server: AgentProcess) -> tuple[int, bytes]:
     return read_archive(io.BytesIO(archive), state).index, state.getvalue()
 
 
+def archive_of(index: int, state: bytes) -> bytes:
+    """Returns the file that `snapshot restore` takes."""
+    archive = io.BytesIO()
+    meta = ArchiveMeta("test", index, 1, raft.Configuration(), 1, len(state))
+    write_archive(archive, meta, io.BytesIO(state), 0)
+    return archive.getvalue()
+
+
+def mixed_pair(agents: Agents, *, ours_leads: bool) -> tuple[AgentProcess, AgentProcess]:
+    """Starts a quorum of two voters, ours and Consul's, with default deny. `root` is the default token."""
+    acl = {
+        "enabled": True,
+        "default_policy": "deny",
+        "tokens": {"master": "root", "default": "root"},
+    }
+    ours, theirs = pair = [
+        agents.make(
+            program, name, server=True, bootstrap_expect=2, primary_datacenter="dc1", acl=acl,
+            connect={"enabled": True}, log_level="info",
+            performance=STEADY | {"raft_multiplier": 3 if leads else 10},
+        )
+        for program, name, leads in ((OURS, "ours", ours_leads), (THEIRS, "theirs", not ours_leads))
+    ]  # fmt: skip
+    theirs.start()
+    ours.start("-retry-join", theirs.address)
+    while (leader := leader_of(pair)).ours is not ours_leads:
+        if leader.ours:
+            leader.ask("POST", "/v1/operator/raft/transfer-leader")
+        else:
+            leader.stop()
+            leader.start()
+    for server in pair:
+        until(lambda server=server: synced(server).get("/v1/acl/token/self")["AccessorID"])
+    return ours, theirs
+
+
+def assert_equal_replicas(ours: AgentProcess, theirs: AgentProcess) -> tuple[bytes, bytes]:
+    """Waits until both servers have the same rows. Returns their snapshots."""
+
+    def equal() -> tuple[bytes, bytes]:
+        states = saved_state(ours)[1], saved_state(theirs)[1]
+        assert not (found := differences(*states)), "\n".join(found)
+        return states
+
+    return until(equal, seconds=30)
+
+
 def _values(data: bytes) -> list[Any]:
     return list(msgpack.Unpacker(io.BytesIO(data), raw=True, strict_map_key=False))
 
@@ -35,18 +83,29 @@ def _values(data: bytes) -> list[Any]:
 def rows_of(state: bytes) -> set[str]:
     """Returns the rows of a snapshot, with their indexes, in a form that is the same for both programs."""
     values = _values(state)[1:]
-    return {
-        f"{MessageType(type_).name} {_without_zeros(_row(type_, record))}"
-        for type_, record in zip(values[::2], values[1::2], strict=True)
-    }
+    records = list(zip(values[::2], values[1::2], strict=True))
+    services = (record[b"Service"] for type_, record in records if type_ == MessageType.REGISTER)
+    living = {_index_key(b"service." + service[b"Service"]) for service in services if service}
+    rows = set()
+    for type_, record in records:
+        row = _row(type_, record)
+        # No query reads the index that a renamed service leaves behind.
+        if type_ != MessageType.INDEX or not row[0].startswith("service.") or row[0] in living:
+            rows.add(f"{MessageType(type_).name} {_without_zeros(row)}")
+    return rows
+
+
+def _index_key(key: bytes) -> str:
+    """Consul's table of indexes ignores case."""
+    return go_lower(key.decode(errors="surrogateescape"))
 
 
 def _row(type_: int, record: Any) -> Any:
     if type_ == MessageType.CONFIG_ENTRY:
         entry = _values(record)[1][b"Entry"]
         return _values(entry)[0] if isinstance(entry, bytes) else entry
-    if type_ == MessageType.INDEX:  # Consul's table of indexes ignores case
-        return [go_lower(record[b"Key"].decode(errors="surrogateescape")), record[b"Value"]]
+    if type_ == MessageType.INDEX:
+        return [_index_key(record[b"Key"]), record[b"Value"]]
     if type_ == MessageType.REGISTER and record[b"Service"]:
         return [record[b"Node"], record[b"Service"]]
     if type_ == MessageType.REGISTER and record[b"Check"]:
@@ -78,10 +137,12 @@ def differences(ours: bytes, theirs: bytes) -> list[str]:
     ]
 
 
-def exchange(address: str, data: bytes) -> tuple[Any, Any]:
+def exchange(server: AgentProcess, data: bytes) -> tuple[Any, Any]:
     """Sends a request of Raft or RPC to a server. Returns the two values that it answers with."""
-    with socket.create_connection((address, 8300), timeout=60) as connection:
+    with socket.create_connection((server.address, 8300), timeout=60) as connection:
         connection.sendall(data)
+        if not server.ours:
+            connection.shutdown(socket.SHUT_WR)  # a wrong type can make Go wait for more bytes
         with connection.makefile("rb", buffering=0) as stream:
             values = msgpack.Unpacker(stream, raw=True, strict_map_key=False)
             return next(values, None), next(values, None)
@@ -130,5 +191,5 @@ class ConsulFollower:
         return saved[1]
 
     def _send(self, request: bytes) -> None:
-        error, response = exchange(self.agent.address, _RAFT + request)
+        error, response = exchange(self.agent, _RAFT + request)
         assert (response or {}).get(b"Success"), f"Consul refused: {error}"

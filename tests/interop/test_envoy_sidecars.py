@@ -217,12 +217,20 @@ def test_new_certificates_close_no_connection(mesh: Mesh) -> None:
     assert status_on(connection) == status(port) == 200
 
 
-def test_a_caller_refuses_another_service_at_the_address_of_its_upstream(mesh: Mesh) -> None:
+@pytest.mark.parametrize("has_own_cluster", [False, True])
+def test_a_caller_refuses_another_service_at_the_address_of_its_upstream(
+    mesh: Mesh, has_own_cluster: bool
+) -> None:
     port = free_port()
     mesh.start("impostor", port)
     stale = {"Name": "db", "Port": port, "Connect": {"Native": True}}
     mesh.api("PUT", "/v1/agent/service/register", stale)
-    web = mesh.caller("web", "db")
+    cluster = {
+        "name": f"db.default.dc1.internal.{mesh.api('GET', '/v1/connect/ca/roots')['TrustDomain']}",
+        "hosts": [{"socket_address": {"address": "127.0.0.1", "port_value": port}}],
+    }
+    config = {"envoy_cluster_json": json.dumps(cluster)} if has_own_cluster else {}
+    web = mesh.caller("web", "db", Config=config)
 
     def has_refused() -> bool:
         assert status(web) == 0

@@ -191,3 +191,15 @@ def test_calls_name_the_intention_of_the_highest_precedence(federation: Federati
     assert {(t.decision, t.intention and t.intention.source) for t in call.targets} == {
         ("deny", "*")
     }
+
+
+def test_calls_fail_over_if_the_service_behind_a_terminating_gateway_is_lost(
+    federation: Federation,
+) -> None:
+    federation.register("dc1", "exit", "n2", kind=catalog.TERMINATING_GATEWAY)
+    federation.register("dc1", "db", "s3")
+    federation.service("dc2", "db")
+    federation.service("dc1", "job", catalog.Upstream(destination_name="db"))
+    federation.configure("terminating-gateway", "exit", Services=[{"Name": "db"}])
+    federation.configure("service-resolver", "db", Failover={"*": {"Datacenters": ["dc2"]}})
+    assert federation.routes_without(servers="dc1/s3") == [("job", "fails-over", "dc2")]
