@@ -31,7 +31,6 @@ from proconsul.rpc.blocking import next_change
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
-from proconsul.server.replication.primary import WAIT_S
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.defaults import STATUS_S
 from proconsul.util.errors import ProconsulError
@@ -110,7 +109,6 @@ class FederationPort:
             datacenter=self.primary_datacenter,
             allow_stale=True,
             min_query_index=min_index,
-            max_query_time_ns=WAIT_S * 1_000_000_000,
             token=self._context.config.replication_token(),
         )
         answer: IndexedFederationStates = await self._context.call("FederationState.List", request)

@@ -23,9 +23,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.replication")
 
-WAIT_S = 60
-"""How long a query blocks. The contents and the token are checked at least this often."""
-
 
 class Primary:
     """Reads in the primary, and checks that it is still the same cluster. Only the leader uses it."""
@@ -45,7 +42,6 @@ class Primary:
         request = METHODS[method].request(
             datacenter=self.datacenter,
             require_consistent=True,
-            max_query_time_ns=WAIT_S * 1_000_000_000,
             **fields,
         )
         return await self._context.call_datacenter(method, self.datacenter, request)

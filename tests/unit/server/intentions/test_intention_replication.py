@@ -42,7 +42,6 @@ def test_the_primary_is_asked_with_the_replication_token() -> None:
         token="secret",
         min_query_index=6,
         require_consistent=True,
-        max_query_time_ns=60 * 10**9,
         stored_intentions=True,
     )
 
