@@ -41,7 +41,9 @@ def check_loose_fields(struct: msgspec.Struct, path: str = "") -> Steps[None]:
         elif value and (problem := (yield from free_form_steps(value, path + key))):
             raise WireError(problem)
         elif name == "sidecar_service":
-            yield from check_loose_fields(decode(encode(value), SidecarDefinition), f"{path}{key}.")
+            connect = decode(encode(value), SidecarDefinition).connect
+            if connect is not None and connect.sidecar_service is not None:
+                raise WireError("A SidecarService cannot have a nested SidecarService")
 
 
 def _check_raw(name: str, value: Raw, path: str) -> None:

@@ -107,10 +107,9 @@ def struct_steps(value: Any, type_: type[T], where: str = "") -> Steps[T]:
             )
         elif item is not None:
             kwargs[name] = _convert(item, annotation, _field_path(type_, where, shown), name)
-    if (
-        type_ is NodeService and "connect" in kwargs
-    ):  # a wrong sidecar makes the whole body malformed
-        yield from struct_steps(kwargs["connect"].sidecar_service, SidecarDefinition)
+    if type_ is NodeService and (connect := kwargs.get("connect")) and connect.sidecar_service:
+        sidecar = yield from struct_steps(connect.sidecar_service, SidecarDefinition)
+        kwargs["connect"] = ServiceConnect(connect.native, sidecar.as_stored())
     yield
     return type_(**kwargs)
 

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from msgspec.structs import replace
 
 from proconsul.domain import catalog as c
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.bounds import excess_in_checks, excess_in_service
-from proconsul.domain.definitions import SidecarDefinition, multierror
-from proconsul.domain.golang.decode import decode_struct
-from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.domain.definitions import multierror
 from proconsul.domain.validate import check_service
 from proconsul.server.reads import RequestError, refuse
 from proconsul.util.steps import ROWS_PER_STEP, Steps
@@ -32,21 +28,7 @@ def prepared_service(service: c.NodeService) -> Steps[c.NodeService]:
         raise RequestError("Must provide service name with ID")
     if service.address in _ANY_ADDRESSES:
         raise RequestError("Invalid service address")
-    if (sidecar := service.connect.sidecar_service) is not None:
-        connect = replace(service.connect, sidecar_service=_normal_sidecar(sidecar))
-        service = replace(service, connect=connect)
     return service
-
-
-def _normal_sidecar(given: dict[str, Any]) -> dict[str, Any]:
-    """Returns a definition with the names and types that Consul stores. JSON allows other spellings."""
-    try:
-        sidecar = decode_struct(given, SidecarDefinition)
-    except GoDecodeError as error:
-        raise RequestError(f"Connect.SidecarService: {error}") from error
-    if sidecar.connect is not None and sidecar.connect.sidecar_service is not None:
-        raise RequestError("A SidecarService cannot have a nested SidecarService")
-    return sidecar.as_stored()
 
 
 def prepared_registration(request: c.RegisterRequest) -> Steps[c.RegisterRequest]:
