@@ -15,7 +15,8 @@ def _follow(parsed: Parsed) -> int:
         raise CommandError(f"Error following the primary datacenter: {error}") from None
     if json.loads(result)["Changed"]:
         out(
-            "This datacenter now follows the new primary. Check it with `proconsul federation status`."
+            "This datacenter now follows the new primary. Check it with `proconsul federation status`"
+            " and, if ACLs are enabled, a token of the new primary."
         )
     else:
         out("This datacenter already follows the cluster that answers as its primary.")

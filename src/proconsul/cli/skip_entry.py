@@ -16,6 +16,7 @@ from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
 from proconsul.drivers.raft.snapshots import FileSnapshotStore, sync_directory
 from proconsul.drivers.raft.store import LmdbStore
 from proconsul.util.errors import WireError
+from proconsul.util.redact import HIDDEN
 from proconsul.wire.msgpack import unpack_large
 from proconsul.wire.raft import Entry, LogType, encode_entry
 
@@ -98,7 +99,7 @@ def _readable(value: Any) -> Any:
     """Returns decoded msgpack with strings for its bytes, and without tokens and private keys."""
     if isinstance(value, dict):
         return {
-            _readable(key): "<hidden>" if key in _SECRETS and item else _readable(item)
+            _readable(key): HIDDEN if key in _SECRETS and item else _readable(item)
             for key, item in value.items()
         }
     if isinstance(value, list):

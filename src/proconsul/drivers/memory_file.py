@@ -22,8 +22,6 @@ def memory_file(content: bytes) -> Iterator[int]:
 def _create() -> IO[bytes]:
     try:
         return open(os.memfd_create("proconsul"), "w+b")
-    except (
-        AttributeError,
-        OSError,
-    ):  # Python was built for an old glibc, or a sandbox forbids the call
+    except (AttributeError, OSError):
+        # Python was built for an old glibc, or a sandbox forbids the call.
         return tempfile.TemporaryFile(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None)

@@ -76,7 +76,7 @@ async def read(
     """Answers a query over a few rows. `build` returns the fields of the response."""
     await _make_consistent(context, options)
     if options.min_query_index:
-        build(query().value)  # if it refuses the caller, that must not wait for a change
+        build(query().value)  # raises ACL errors before the query blocks
         index, value = await _blocked(context, options, lambda: _AtOnce(query))
     else:
         index, value, watch = query()

@@ -554,9 +554,8 @@ def delete_check(tx: Transaction, node: str, check_id: str) -> Steps[None]:
         service = get_service(tx.t, node, existing.service_id)
         if service is not None:
             _raise(tx, existing.service_name, service.kind, tx.index)
-            if (
-                existing.service_name != service.service
-            ):  # Consul raises only the name before a rename
+            if existing.service_name != service.service:
+                # Consul raises only the name before a rename.
                 tx.raise_local(("service", go_lower(service.service)))
     else:
         yield from _raise_services_of_node(tx, key)

@@ -1,6 +1,6 @@
 """The rules of Consul's database (`hashicorp/go-memdb`) for the keys of rows.
 
-A server beside Consul must take the same keys for equal, and refuse the same ones, or the replicas diverge.
+A server beside Consul must treat the same keys as equal, and refuse the same ones, or the replicas diverge.
 Names are keyed by `util.gocase.go_lower`.
 """
 

@@ -288,7 +288,7 @@ class KvQueries:
             if number and not number % SCOPES_PER_STEP:
                 yield
             index = max(index, _index_in(kvs, tombstones, scope))
-            cut_at = max(cut_at, _cut_at(kvs, tombstones, scope))
+            cut_at = max(cut_at, _tree_delete_index(kvs, tombstones, scope))
             if scope.is_prefix:
                 # Empty parts are left out, because readers pause only after rows.
                 if part := kvs.part(scope.name):
@@ -310,14 +310,14 @@ class KvQueries:
             index = max((_index_in(t.kvs, t.tombstones, scope) for scope in scopes), default=0)
             if not index:
                 return t.max_index(KVS, TOMBSTONES) or 1
-            cuts = (_cut_at(t.kvs, t.tombstones, scope) for scope in scopes)
+            cuts = (_tree_delete_index(t.kvs, t.tombstones, scope) for scope in scopes)
             return max(index, self._watches.local_index(TOMBSTONES), *cuts)
 
         is_cheap = len(scopes) <= SCOPES_PER_STEP
         return Watch(self._watches, tuple(watched), index_now if is_cheap else None)
 
 
-def _cut_at(kvs: SortedRows[DirEntry], tombstones: SortedRows[int], scope: Scope) -> int:
+def _tree_delete_index(kvs: SortedRows[DirEntry], tombstones: SortedRows[int], scope: Scope) -> int:
     """Returns the index at which a tree around an empty scope was last deleted, or 0.
 
     The only tombstone of such a tree is outside of the scope. Rows in the scope are newer than it.

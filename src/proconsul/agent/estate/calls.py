@@ -7,6 +7,7 @@ from proconsul.agent.estate.inquiry import Gap
 from proconsul.agent.estate.routes import Route, Routes, source_of
 from proconsul.agent.estate.situation import Loss, Place, Situation
 from proconsul.domain.base import GoStruct
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, mapped, ordered
 
 
@@ -45,9 +46,9 @@ def calls(estate: Estate, service: str = "") -> Steps[CallsReport]:
     for origin in estate.answered:
         for route in (yield from routes.of_proxies(origin)):
             roles = yield from _roles(now, route)
-            called = {route.wanted.name.lower(), *(place.service.lower() for place in roles)}
+            called = {go_lower(route.wanted.name), *(go_lower(place.service) for place in roles)}
             for source in set((yield from mapped(route.callers, source_of))):
-                if not service or service.lower() in {source.lower(), *called}:
+                if not service or go_lower(service) in {go_lower(source), *called}:
                     targets = yield from _judged(estate, source, roles)
                     found[Call(source, origin.name, route.wanted.name, route.via, targets)] = None
                 yield

@@ -16,6 +16,7 @@ from proconsul.domain.gateways import services_behind
 from proconsul.domain.mesh_rules import grant_of
 from proconsul.domain.operator import RaftServer
 from proconsul.domain.prepared_query import PreparedQuery
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
 Instances = list[catalog.CheckServiceNode]
@@ -59,26 +60,26 @@ class Datacenter:
             self._add(row)
             yield
         for entry in entries:
-            self.entries[kind_of(entry), entry.name.lower()] = entry
+            self.entries[kind_of(entry), go_lower(entry.name)] = entry
             for link in services_behind(entry):
                 if link.gateway_kind == catalog.TERMINATING_GATEWAY:
-                    gateways = self.services.get(entry.name.lower(), ())
-                    self.terminating.setdefault(link.service.name.lower(), []).extend(gateways)
+                    gateways = self.services.get(go_lower(entry.name), ())
+                    self.terminating.setdefault(go_lower(link.service.name), []).extend(gateways)
             yield
         for query in queries:
             if query.is_template:
-                self.templates[query.name.lower()] = query
+                self.templates[go_lower(query.name)] = query
             else:
-                self.queries[query.id] = self.queries[query.name.lower() or query.id] = query
+                self.queries[query.id] = self.queries[go_lower(query.name) or query.id] = query
             yield
         for intention in intentions:
-            key = intention.source_name, intention.destination_name.lower()
+            key = intention.source_name, go_lower(intention.destination_name)
             self.intentions.setdefault(key, []).append(intention)
             yield
 
     def _add(self, row: catalog.CheckServiceNode) -> None:
         """Gateways and servers are judged again for each route, so their checks are condensed here."""
-        name, checks = row.service.service.lower(), row.checks or ()
+        name, checks = go_lower(row.service.service), row.checks or ()
         self.services.setdefault(name, []).append(row)
         self.kinds.setdefault(row.service.kind, []).append(row)
         if target := catalog.connect_target(row.service):
@@ -94,11 +95,11 @@ class Datacenter:
 
     def entry(self, kind: str, name: str) -> ConfigEntry | None:
         """Returns a config entry, if it exists."""
-        return self.entries.get((kind, name.lower()))
+        return self.entries.get((kind, go_lower(name)))
 
     def instances(self, service: str, *, connect: bool) -> Instances:
         """Returns the instances of a service, or with `connect` those that accept its calls in the mesh."""
-        name = service.lower()
+        name = go_lower(service)
         if not connect:
             return self.services.get(name, [])
         gateways = self.terminating.get(name) or self.terminating.get(WILDCARD, [])
@@ -128,7 +129,7 @@ class Estate:
         matching = [
             intention
             for caller in (source, WILDCARD)
-            for destination in (service.lower(), WILDCARD)
+            for destination in (go_lower(service), WILDCARD)
             for intention in datacenter.intentions.get((caller, destination), ())
             if ixn.decides(intention, ixn.DEFAULT_NAMESPACE, source) is not None
         ]

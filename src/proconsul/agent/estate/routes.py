@@ -19,6 +19,7 @@ from proconsul.domain.mesh_rules import failover_order, gateway_mode_entries, ga
 from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
 from proconsul.domain.query_template import CompiledTemplate, compile_template
 from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, mapped
 
 GAPS_MAX = 64
@@ -113,7 +114,7 @@ class Routes:
             for service in services:
                 wanted = Wanted(prefix + service, origin.name, is_query=True)
                 route = yield from self.follow(origin, wanted, [])
-                if route.query is not None and route.query.service.lower() == service:
+                if route.query is not None and go_lower(route.query.service) == service:
                     routes.append(route)
         return routes
 
@@ -150,9 +151,9 @@ class Routes:
         return route._replace(branches=[targets], query=query.service)
 
     def _resolved(self, home: Datacenter, name: str) -> Steps[PreparedQuery | None]:
-        if query := home.queries.get(name.lower()):
+        if query := home.queries.get(go_lower(name)):
             return query
-        prefix = max(filter(name.lower().startswith, home.templates), key=len, default=None)
+        prefix = max(filter(go_lower(name).startswith, home.templates), key=len, default=None)
         if prefix is None:
             return None
         if (home.name, prefix) not in self._templates:

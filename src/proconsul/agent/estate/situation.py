@@ -136,7 +136,7 @@ class Situation:
         if query is not None:
             selector = yield from selector_for(query)
             rows = yield from chosen_by_cost(rows, selector.selects, _selecting_cost)
-            return len(selector.without_dead_ends(rows, behind) if is_terminated else rows)
+            return len(selector.without_failing_gateways(rows, behind) if is_terminated else rows)
         try:
             subset = yield from filter_in_steps(target.subset.filter, catalog.CheckServiceNode)
             rows = yield from subset.rows_in_steps(rows)

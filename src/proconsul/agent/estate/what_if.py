@@ -20,6 +20,7 @@ from proconsul.domain.config_entries.kinds import SERVICE_RESOLVER
 from proconsul.domain.errors import DomainError
 from proconsul.domain.intention import DENY
 from proconsul.domain.row_bytes import checks_cost
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, chosen_by_cost, mapped, ordered
 
 OUTCOMES = NOWHERE, UNKNOWN, FAILS_OVER, REDUCED = "nowhere", "unknown", "fails-over", "reduced"
@@ -129,7 +130,7 @@ class _Comparison:
         names = set[str]()
         for datacenter in self._estate.answered:
             typical = datacenter.kinds.get(catalog.TYPICAL, ())
-            names.update((yield from mapped(typical, lambda row: row.service.service.lower())))
+            names.update((yield from mapped(typical, lambda row: go_lower(row.service.service))))
         names.discard(catalog.CONSUL_SERVICE)
         changed: dict[ChangedRoute, None] = {}
         for origin in self._remaining:
@@ -181,7 +182,7 @@ class _Comparison:
         failovers: dict[tuple[str, str], list[Place]] = {}
         for route in routes:
             if route.after is not None:
-                key = route.before.datacenter, route.before.service.lower()
+                key = route.before.datacenter, go_lower(route.before.service)
                 failovers.setdefault(key, []).append(route.after)
             yield
         changed = []
@@ -227,7 +228,7 @@ class _Comparison:
         places = []
         for branch in route.branches:
             place = yield from self.then.arrival(route, branch)
-            if place is not None and branch[0].service.lower() == name.lower():
+            if place is not None and go_lower(branch[0].service) == go_lower(name):
                 places.append(place)
         return places
 

@@ -67,7 +67,7 @@ def _leaf(
 
 
 def _certifiable(hosts: list[str], gateway: str, domain: str, answers: Answers) -> tuple[str, ...]:
-    """Returns the names that the CA signs. For a single other one, it would refuse the certificate."""
+    """Returns the names that the CA signs. One invalid name would make it refuse all of them."""
     names = []
     for host in hosts:
         try:

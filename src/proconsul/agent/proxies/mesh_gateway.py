@@ -24,6 +24,7 @@ from proconsul.envoy.mesh_gateway import (
 )
 from proconsul.envoy.registrations import binds_of, endpoints_of, exposes_servers, is_dns_logical
 from proconsul.envoy.settings import Settings
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, ordered
 
 _ALL = ServiceResolverSubset()
@@ -67,7 +68,7 @@ def _local_services(answers: Answers, datacenter: str) -> Steps[list[LocalServic
                 gateways = yield from _subset(
                     [group for group in groups if not group.target], subset
                 )
-                # As in sidecars, terminating gateways before a failing service are the last resort.
+                # As in sidecars, terminating gateways of a failing service are the last resort.
                 if gateways and any(endpoint.healthy for endpoint in endpoints):
                     section = f"the subset {label!r} of {name}"
                     behind = answers.get_section(
@@ -92,7 +93,7 @@ def _groups_by_service(answers: Answers) -> Steps[dict[str, list[Group]]]:
                     f"the gateway {name}", questions.linked_services, name, TERMINATING_GATEWAY
                 )
                 for link in links or ():
-                    found.setdefault(link.service.name.lower(), []).append(group)
+                    found.setdefault(go_lower(link.service.name), []).append(group)
         yield
     return found
 

@@ -32,6 +32,7 @@ from proconsul.envoy.registrations import endpoint_of, endpoints_of, exposes_ser
 from proconsul.envoy.settings import Settings
 from proconsul.envoy.tls import Leaf, Trust
 from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import go_lower
 
 POLL_S = 2.0
 """Prepared queries cannot block."""
@@ -104,7 +105,7 @@ async def resolvers(query: Query) -> dict[str, kinds.ServiceResolverConfigEntry]
     """Returns all resolvers, by the name of their service in lower case."""
     request = mesh_requests.ConfigEntryQuery(kind=kinds.SERVICE_RESOLVER)
     answer = await query.next("ConfigEntry.List", request)
-    return {entry.name.lower(): entry for entry in answer.entries}
+    return {go_lower(entry.name): entry for entry in answer.entries}
 
 
 async def ingress_has_tls(query: Query, gateway: str) -> bool:

@@ -13,6 +13,7 @@ from proconsul.envoy.clusters import CONNECT_TIMEOUT_S
 from proconsul.envoy.registrations import binds_of, is_dns_logical
 from proconsul.envoy.settings import Settings
 from proconsul.envoy.terminating_gateway import ExternalService, TerminatingGatewaySnapshot
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
 
@@ -27,7 +28,7 @@ def terminating_gateway_snapshot(
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms") or CONNECT_TIMEOUT_S
     services = []
     for link in links:
-        resolver = resolvers.get(link.service.name.lower(), NO_RESOLVER)
+        resolver = resolvers.get(go_lower(link.service.name), NO_RESOLVER)
         if service := (yield from _service(link, resolver, timeout_s, agent, answers)):
             services.append(service)
     return TerminatingGatewaySnapshot(

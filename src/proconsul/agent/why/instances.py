@@ -175,7 +175,7 @@ def _tried_anyway(hop: Hop) -> Hop:
     """Unlike sidecars, gateways use unhealthy endpoints if they have no others (Envoy's panic mode)."""
     return hop.unknown(
         "unhealthy",
-        f"{hop.reason} The gateway before them still tries them if calls reach it.",
+        f"{hop.reason} Their terminating gateway still tries them if calls reach it.",
         _REPAIR,
     )
 

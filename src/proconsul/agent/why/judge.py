@@ -1,7 +1,7 @@
 """Follows a call through its discovery chain, and combines the hops into one verdict. It does no I/O.
 
 Failover is that of `envoy/upstreams.py`: Envoy moves on if it cannot connect to a target, but not if the
-target accepts the connection and then refuses the call. A terminating gateway before a failing service is
+target accepts the connection and then refuses the call. A terminating gateway of a failing service is
 used only if there is nothing else.
 """
 

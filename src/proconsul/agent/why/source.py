@@ -14,6 +14,7 @@ from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.row_bytes import checks_cost
 from proconsul.envoy.settings import Settings
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, chosen, chosen_by_cost
 
 
@@ -60,7 +61,7 @@ def _of_sidecars(facts: Facts, hop: Hop, sidecars: Rows) -> Steps[list[Entrance]
         upstreams = yield from chosen(
             row.service.proxy.upstreams or (),
             lambda upstream: (
-                upstream.destination_name.lower() == call.destination.lower()
+                go_lower(upstream.destination_name) == go_lower(call.destination)
                 and call.upstream_datacenter in {"", upstream.datacenter or call.datacenter}
             ),
         )
@@ -102,7 +103,8 @@ def _of_ingress(facts: Facts, hop: Hop, gateways: Rows) -> Steps[Entrance]:
     if found.error:
         return Entrance(found.unanswered(hop, f'service:read on "{name}"'))
     links = yield from chosen(
-        found.answer.services or (), lambda link: link.service.name.lower() == destination.lower()
+        found.answer.services or (),
+        lambda link: go_lower(link.service.name) == go_lower(destination),
     )
     if not links:
         reason = f"No listener of the ingress gateway leads to {destination}."

@@ -62,9 +62,8 @@ class TlsListener:
         try:
             async with asyncio.timeout_at(deadline):
                 first = await tcp.peek()
-            if (
-                first is not None and bytes([first]).isupper()
-            ):  # a method, since TLS begins with 0x16
+            if first is not None and bytes([first]).isupper():
+                # This is a method, since TLS begins with 0x16.
                 await _refuse_plain_http(tcp)
                 return None
             return await server_handshake(tcp, self._context(), deadline=deadline)

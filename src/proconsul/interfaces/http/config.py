@@ -53,9 +53,8 @@ def _entry(body: bytes) -> Steps[c.ConfigEntry]:
 
 
 def _request(api: HttpApi, ask: Ask, op: str, entry: c.ConfigEntry) -> ConfigEntryRequest:
-    if (
-        c.kind_of(entry) == c.PROXY_DEFAULTS
-    ):  # a server of Consul 1.8 would take any name for `global`
+    if c.kind_of(entry) == c.PROXY_DEFAULTS:
+        # A server of Consul 1.8 would take any name for `global`.
         entry = replace(entry, name=proxy_defaults_name(entry.name))
     datacenter = ask.first("dc") or api.config.datacenter
     return ConfigEntryRequest(op, datacenter, entry, api.token(ask))

@@ -63,7 +63,7 @@ class Kind(Protocol):
         ...
 
     def superseded(self, rows: Sequence[Any]) -> list[str]:
-        """Returns the ids of our rows that must be deleted, because `rows` are new ones with these ids."""
+        """Returns the ids of our rows that must be deleted, because the primary has reused their IDs."""
         ...
 
     def displaced(self, rows: Sequence[Any]) -> Steps[list[Any]]:

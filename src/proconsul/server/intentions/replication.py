@@ -29,6 +29,7 @@ from proconsul.server.intentions.entries import commit_entry
 from proconsul.state.intentions import Stored
 from proconsul.state.txn import Outcome
 from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, chosen, mapped
 
 if TYPE_CHECKING:
@@ -162,10 +163,10 @@ def _difference(
     """Returns the entries to delete and to write. An entry whose name changed its case is only written."""
     left, changed = {}, []
     for entry in local:
-        left[entry.name.lower()] = replace(entry, create_index=0, modify_index=0)
+        left[go_lower(entry.name)] = replace(entry, create_index=0, modify_index=0)
         yield
     for entry in remote:
-        if left.pop(entry.name.lower(), None) != replace(entry, create_index=0, modify_index=0):
+        if left.pop(go_lower(entry.name), None) != replace(entry, create_index=0, modify_index=0):
             changed.append(entry)
         yield
     return list(left.values()), changed

@@ -46,7 +46,7 @@ def selected(
     rows = yield from chosen_by_cost(found.value, selector.selects, cost)
     if (wanted.connect or connect) and any(map(is_terminating, rows)):
         behind = yield from store.catalog.check_service_nodes(wanted.service)
-        return selector.without_dead_ends(rows, behind.value or [])
+        return selector.without_failing_gateways(rows, behind.value or [])
     return rows
 
 
@@ -99,7 +99,7 @@ class Selector:
             and own.isdisjoint(self._excluded)
         )
 
-    def without_dead_ends(
+    def without_failing_gateways(
         self, rows: list[CheckServiceNode], behind: list[CheckServiceNode]
     ) -> list[CheckServiceNode]:
         """Drops the terminating gateways of `rows` if no instance `behind` them is healthy.

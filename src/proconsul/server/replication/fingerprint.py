@@ -39,7 +39,7 @@ class Fingerprint(Struct, frozen=True):
     """The CA's roots. They are needed as well, because the configuration can fix `cluster_id`."""
     acls_created_ns: int = 0
     """When the anonymous token was created."""
-    witnesses: tuple[str, ...] = ()
+    fallback_ids: tuple[str, ...] = ()
     """Without a CA and ACLs: the server IDs and the newest config entry, once there was an entry."""
 
     @property
@@ -59,7 +59,7 @@ class Fingerprint(Struct, frozen=True):
             return "" if is_same else "it has none of the known CA roots"
         if self.acls_created_ns:
             return "it does not have the known ACL system"
-        if self.witnesses and not set(self.witnesses) & set(seen.witnesses):
+        if self.fallback_ids and not set(self.fallback_ids) & set(seen.fallback_ids):
             return "it lacks the known config entries"
         return ""
 
@@ -69,7 +69,7 @@ class Fingerprint(Struct, frozen=True):
             seen.cluster_id or self.cluster_id,
             tuple(dict.fromkeys(self.root_ids + seen.root_ids))[-_ROOTS_MAX:],
             seen.acls_created_ns or self.acls_created_ns,
-            () if seen.is_strong else seen.witnesses,
+            () if seen.is_strong else seen.fallback_ids,
         )
 
     def command(self) -> ca.CARequest:
@@ -103,12 +103,12 @@ async def fetch_fingerprint(read: Read, known: Fingerprint, token: str) -> Finge
         tuple(root.id for root in roots.roots or ()),
         _created_ns(anonymous and anonymous.token),
     )
-    if seen.is_strong and not known.witnesses:
+    if seen.is_strong and not known.fallback_ids:
         return seen
-    return msgspec.structs.replace(seen, witnesses=await _witnesses(read, token))
+    return msgspec.structs.replace(seen, fallback_ids=await _fallback_ids(read, token))
 
 
-async def _witnesses(read: Read, token: str) -> tuple[str, ...]:
+async def _fallback_ids(read: Read, token: str) -> tuple[str, ...]:
     listed = await read("ConfigEntry.ListAll", token=token)
     if listed.index <= 1:  # No entry was ever written.
         return ()

@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.replicator import remedy_for
+from proconsul.federation.replicator import FOREIGN_PRIMARY, remedy_for
 from proconsul.server.replication.endpoints import RETRY_S, problems
 from proconsul.server.replication.fingerprint import gather_in_order
 from proconsul.util.errors import ProconsulError
@@ -47,8 +47,10 @@ async def _problems(server: Server, token: str) -> list[dict[str, Any]] | None:
             reason = f"the leader did not report: {str(error) or 'deadline exceeded'}"
             return [{"Kinds": sorted(loops), "Reason": reason, "Remedy": "run this on the leader"}]
     kinds: dict[str, list[str]] = {}
+    # Other errors, such as an unknown token, are only consequences of a foreign primary.
+    foreign = next((reason for reason in reasons.values() if FOREIGN_PRIMARY in reason), "")
     for kind in sorted(reasons):
-        kinds.setdefault(reasons[kind], []).append(kind)
+        kinds.setdefault(foreign or reasons[kind], []).append(kind)
     return [
         {"Kinds": names, "Reason": reason, "Remedy": remedy_for(reason)}
         for reason, names in kinds.items()
