@@ -260,7 +260,7 @@ class History:
         if not pair.secondary.loops["intentions"].status.running:
             await pair.restart_secondary()
         for _ in range(2):  # The second wait outlasts responses that are still in flight.
-            await pair.converged(within_s=80)
+            await pair.converged(within_s=340)  # A restore may show only when a query times out.
         self.removed = STAND_INS - self.theirs.keys()
 
 
@@ -281,7 +281,7 @@ def seeds() -> Iterator[int]:
         while time.monotonic() < deadline:
             yield random.SystemRandom().randrange(1 << 32)
     else:
-        yield from range(30)
+        yield from (*range(30), 2581214309, 3423703966)  # The last ones have found faults.
 
 
 @pytest.mark.timeout(SECONDS + 240)

@@ -59,6 +59,7 @@ class Kind(Protocol):
         """Returns a value that is equal for a listed row and a stored one if their contents are.
 
         The hash is not enough, because it joins fields without separators, and omits a token's secret.
+        It also stays the same when a linked row is deleted, and when a restore brings that row back.
         """
         ...
 
@@ -153,7 +154,7 @@ class Roles:
 
     def version(self, row: t.ACLRole) -> object:
         identities = row.service_identities or None, row.node_identities or None
-        return bytes_of(row.raw_hash), row.name, identities
+        return bytes_of(row.raw_hash), row.name, identities, _ids(row.policies)
 
     def superseded(self, _rows: Sequence[Any]) -> list[str]:
         return []
@@ -214,7 +215,8 @@ class Tokens:
 
     def version(self, row: t.ACLToken | t.ACLTokenListStub) -> object:
         identities = row.service_identities or None, row.node_identities or None
-        return bytes_of(row.raw_hash), decode_time(bytes_of(row.raw_create_time)), identities
+        created_ns = decode_time(bytes_of(row.raw_create_time))
+        return bytes_of(row.raw_hash), created_ns, identities, _ids(row.policies), _ids(row.roles)
 
     def superseded(self, rows: Sequence[t.ACLToken]) -> list[str]:
         pairs = ((self._rows.token_by_accessor(row.accessor_id).value, row) for row in rows)
@@ -233,6 +235,10 @@ class Tokens:
             list(rows), allow_missing_links=True, from_replication=True
         )
         return MessageType.ACL_TOKEN_SET, command
+
+
+def _ids(links: list[t.ACLLink] | None) -> list[str]:
+    return [link.id for link in links or ()]
 
 
 def _portions(ids: list[str]) -> Iterator[list[str]]:

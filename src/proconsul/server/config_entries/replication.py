@@ -62,7 +62,7 @@ class ConfigEntryReplica:
         """Writes all entries that can be stored, then raises `StateError` if there are others."""
         stored = self._context.store.config_entries
         kept = (stored.find(row.kind, row.name) for row in rows.unsupported)
-        wanted: list[c.ConfigEntry] = [*rows.entries, *filter(None, kept)]
+        wanted: list[c.ConfigEntry] = [*rows.entries, *(entry for entry in kept if entry)]
         problems = await self._write_difference(wanted, progress)
         if problems:
             local = (await in_slices(stored.all())).value
