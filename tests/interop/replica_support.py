@@ -89,8 +89,12 @@ def rows_of(state: bytes) -> set[str]:
     rows = set()
     for type_, record in records:
         row = _row(type_, record)
-        # No query reads the index that a renamed service leaves behind.
-        if type_ != MessageType.INDEX or not row[0].startswith("service.") or row[0] in living:
+        # No query reads the index that a renamed service leaves behind, and Consul lacks local indexes.
+        if (
+            type_ != MessageType.INDEX
+            or not row[0].startswith(("service.", "proconsul."))
+            or row[0] in living
+        ):
             rows.add(f"{MessageType(type_).name} {_without_zeros(row)}")
     return rows
 

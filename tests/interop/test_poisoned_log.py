@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from agent_support import OURS, STEADY, AgentProcess, Agents, needs_consul, ready, until
+from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, needs_consul, ready, until
 from quorum_support import Cluster, insist
 from replica_support import assert_equal_replicas, mixed_pair
 
@@ -153,3 +154,33 @@ def test_a_restore_that_reaches_only_the_leader_is_undone(tmp_path: Path, mixtur
             assert first.ask("GET", "/v1/kv/k?stale&raw")[2] == b"present"
             first.stop()
             first.start()
+
+
+def test_our_secondary_and_client_follow_a_restore_in_consul_and_skip_a_bad_entry(
+    tmp_path: Path,
+) -> None:
+    def names(agent: AgentProcess) -> list[str]:
+        return [entry["Name"] for entry in agent.get("/v1/config/service-defaults")]
+
+    with closing(Agents(tmp_path)) as agents:
+        primary = ready(agents.server(THEIRS, "p", primary_datacenter="dc1"))
+        secondary = agents.server(
+            OURS, "s", datacenter="dc2", primary_datacenter="dc1", retry_join_wan=[primary.address]
+        )
+        client = ready(agents.client(OURS, "c", primary))
+        primary.put("/v1/config", {"Kind": "service-defaults", "Name": "kept"})
+        backup = primary.ask("GET", "/v1/snapshot")[2]
+        primary.put("/v1/catalog/register", NODE | {"Service": WEB})
+        until(lambda: client.get("/v1/health/service/web?cached"))
+        primary.put("/v1/config", {"Kind": "service-defaults", "Name": "lost"})
+        until(lambda: names(secondary) == ["kept", "lost"])
+        time.sleep(3)  # Consul ends only queries that have arrived, and does not show which have
+        primary.put("/v1/snapshot", backup)
+        until(
+            lambda: names(secondary) == ["kept"] and not client.get("/v1/health/service/web?cached")
+        )
+
+        for name in ("a\0", "later"):
+            primary.put("/v1/config", {"Kind": "service-defaults", "Name": name})
+        until(lambda: names(secondary) == ["kept", "later"])
+        until(lambda: "NUL character" in secondary.cli(OURS, "federation", "status")[1])

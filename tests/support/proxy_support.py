@@ -16,6 +16,7 @@ from proconsul.agent.proxies.surroundings import Surroundings
 from proconsul.agent.services.local import LocalState
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizers import EVERYTHING
+from proconsul.domain.acl.requests import ACLTokenResponse
 from proconsul.domain.config_entries.messages import IndexedConfigEntries, ServiceConfigResponse
 from proconsul.domain.connect import IndexedCARoots, IssuedCert
 from proconsul.domain.discovery_chain import types as chains
@@ -62,6 +63,7 @@ class Servers:
         self.set("ConfigEntry.List", IndexedConfigEntries())
         self.set("ConfigEntry.ResolveServiceConfig", ServiceConfigResponse())
         self.set("Intention.Match", IndexedIntentionMatches(matches=[[]]))
+        self.set("ACL.TokenRead", ACLTokenResponse())
         self.set("consul.dc1", c.IndexedCheckServiceNodes())
 
     def set(self, name: str, answer: Any) -> None:

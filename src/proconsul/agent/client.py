@@ -197,8 +197,19 @@ class Client:
         """Returns the answer of a server. Tries others for as long as `rpc_hold_timeout`.
 
         A query does not block again after a failure: the next server may have been restored from a backup,
-        where the same index stands for other data.
+        where the same index stands for other data. At a restore, Consul's servers end a query early with the
+        old result. Such a query is repeated without blocking.
         """
+        if not (known := getattr(request, "min_query_index", 0)):
+            return await self._call(method, request)
+        clock = asyncio.get_running_loop().time
+        wait_ends = clock() + (request.max_query_time_ns / 1e9 or 300.0)
+        response = await self._call(method, request)
+        if getattr(response, "index", 0) == known and clock() < wait_ends:
+            return await self._call(method, replace(request, min_query_index=0))
+        return response
+
+    async def _call(self, method: str, request: Any) -> Any:
         self.metrics.incr("consul.client.rpc", 1)
         self.limit.admit()
         signature = METHODS[method]

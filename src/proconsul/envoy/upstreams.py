@@ -50,7 +50,8 @@ class Target(Struct, frozen=True):
     """None while the datacenter has not answered. Envoy then keeps the endpoints that it has."""
     is_routed_by_sni: bool = False
     last_resort: Target | None = None
-    """It replaces this target if no target is healthy. Often no agent runs the checks of external services, so their terminating gateways are then still tried, as in Consul."""
+    """It replaces this target if no target is healthy. Often no agent runs the checks of external services,
+    so their terminating gateways are then still tried, as in Consul."""
 
     @property
     def is_healthy(self) -> bool:

@@ -247,6 +247,10 @@ class Replicator:
         if not last:
             self._verified = token, await verify(token) if verify else None
         index, rows = await replica.fetch(last, token)
+        if (
+            last and index == last
+        ):  # Consul answers like this at a restore, with the rows from before it
+            index, rows = await replica.fetch(0, token)
         if index < last:
             self._log.warning(
                 "replication remote index moved backwards, forcing a full sync: from=%d to=%d",

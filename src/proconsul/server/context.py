@@ -149,7 +149,7 @@ class ServerContext:
         try:
             check_command(type_, data[1:])
         except WireError as error:
-            raise DomainError(f"invalid request, nothing was written: {error}") from error
+            raise StateError(f"invalid request, nothing was written: {error}") from error
         marks_rows = self.config.acl.enabled or type_ not in AWAITED_ONLY_WITH_ACLS
         rows = rows_of(type_, request, self.store) if marks_rows else None
         write = self._raft.apply(data, self._clock() + APPLY_S)

@@ -45,6 +45,7 @@ from proconsul.state.store import Store, set_autopilot
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps, finished
+from proconsul.wire.msgpack_depth import cut_deep_values
 
 
 class _TxnFailedError(Exception):
@@ -91,6 +92,8 @@ class Fsm:
             raise FsmError(f"log entry {index} has unknown type {number}: upgrade this server")
         try:
             request: Any
+            if number != MessageType.KVS:
+                data = data[:1] + cut_deep_values(data[1:])
             if (type_ := _REQUESTS.get(number)) is None:
                 request = data[1:]
             elif len(data) <= AT_ONCE_BYTES_MAX:
@@ -111,17 +114,18 @@ class Fsm:
         except _TxnFailedError as failed:
             return failed.outcome
         except WireError as error:
-            raise FsmError(f"log entry {index} of type {number}: {error}") from error
+            raise FsmError(f"command of type {number}: {error}") from error
 
     def snapshot(self) -> Iterator[bytes]:
         """The state of this moment in pieces, encoded while iterated; later writes do not show."""
-        return snapshot.dump(self._written.tables, self._written.last_index(), self._chunker)
+        return snapshot.dump(self._written.tables, self._written.index_rows(), self._chunker)
 
     def rebuild(self) -> Callable[[], None]:
         """Continues with an empty state. Readers see the old one until the returned function is called."""
         self._written, self._chunker = Store(), Chunker()
 
         def publish() -> None:
+            self._written.tables.index = self._written.index_rows()
             self.store.replace_all(self._written.tables)
             self._written = self.store
 

@@ -9,13 +9,14 @@ second or two, so keys have a faster path than other rows.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
-from itertools import chain
+from itertools import chain, islice
 from typing import Any
 
 import msgpack
 import msgspec
 
 from proconsul.domain.acl.legacy import ACL, ACLBootstrap, token_of
+from proconsul.domain.base import encode
 from proconsul.domain.catalog import RegisterRequest
 from proconsul.domain.config_entries.messages import open_request
 from proconsul.domain.connect import CAConfiguration, CAConsulProviderState, CARoot
@@ -45,6 +46,7 @@ from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
+from proconsul.wire.msgpack_depth import cut_deep_values
 
 STEP_RECORDS = 1024
 """Keys that a step takes up: 1 to 3 ms. Other rows cost more each."""
@@ -73,7 +75,7 @@ def _load(tx: Transaction, chunker: Chunker, groups: Iterator[list[bytes]]) -> S
     for records in groups:
         yield from _keys(tx, [record for record in records if record[0] == MessageType.KVS])
         for record in [record for record in records if record[0] != MessageType.KVS]:
-            yield from _restore(tx, chunker, record[0], memoryview(record)[1:])
+            yield from _restore(tx, chunker, record[0], memoryview(cut_deep_values(record))[1:])
             yield
         yield from tx.forget()
         tx.touched.clear()
@@ -99,6 +101,7 @@ def split_records(pieces: Iterable[bytes]) -> Iterator[list[bytes]]:
     skip, tell = unpacker.skip, unpacker.tell
     begun: list[bytes] = []  # the parts of the next record that were in earlier pieces
     offset = record_offset = 0  # where the piece and the next record begin in the snapshot
+    pieces = iter(pieces)
     for piece in pieces:
         unpacker.feed(piece)
         start, records = 0, list[bytes]()
@@ -120,6 +123,13 @@ def split_records(pieces: Iterable[bytes]) -> Iterator[list[bytes]]:
                     records = []
         except msgpack.OutOfData:
             begun.append(piece[start:])
+        except msgpack.StackError:
+            if not record_offset:
+                raise WireError("the header is nested too deeply") from None
+            yield records
+            rest = cut_deep_values(b"".join((*begun, piece[start:], *pieces)))
+            yield from islice(split_records((encode(Header()), rest)), 1, None)
+            return
         except (ValueError, TypeError, OverflowError, RecursionError) as error:
             raise WireError(f"malformed msgpack: {str(error)[:160]}") from error
         yield records

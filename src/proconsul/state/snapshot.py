@@ -45,10 +45,10 @@ class Header(GoStruct, frozen=True, gc=False):
     last_index: int = 0
 
 
-def dump(tables: Tables, last_index: int, chunker: Chunker) -> Iterator[bytes]:
+def dump(tables: Tables, indexes: dict[str, int], chunker: Chunker) -> Iterator[bytes]:
     """The snapshot in pieces of about 64 KiB; later writes do not show in it."""
-    records = _records(tables, chunker)
-    return _pieces(encode(Header(last_index)), records)
+    records = _records(tables, indexes, chunker)
+    return _pieces(encode(Header(max(tables.index.values(), default=0))), records)
 
 
 def _pieces(header: bytes, records: list[Iterator[tuple[MessageType, bytes]]]) -> Iterator[bytes]:
@@ -63,13 +63,15 @@ def _pieces(header: bytes, records: list[Iterator[tuple[MessageType, bytes]]]) -
     yield bytes(piece)
 
 
-def _records(t: Tables, chunker: Chunker) -> list[Iterator[tuple[MessageType, bytes]]]:
+def _records(
+    t: Tables, indexes: dict[str, int], chunker: Chunker
+) -> list[Iterator[tuple[MessageType, bytes]]]:
     """One group after the other, in Consul's order. Copies happen here, encoding later."""
     states = [
         FederationStateRequest(op=FEDERATION_UPSERT, state=row)
         for _, row in sorted(t.federation_states.items())
     ]
-    index = (IndexEntry(*item) for item in sorted(t.index.items()))
+    index = (IndexEntry(*item) for item in sorted(indexes.items()))
     chunks = chunker.dump()
     return [
         _registrations(t.node_keys.part(), t.node_views.moment()),

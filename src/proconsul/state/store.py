@@ -73,6 +73,10 @@ class Store:
         """The rows themselves, for snapshots. Never to be written."""
         return self._tables
 
+    def index_rows(self) -> dict[str, int]:
+        """Returns a copy of the index table with the local indexes, as `replace_all` expects it."""
+        return self._tables.index | self._watches.local_index_rows()
+
     def last_index(self) -> int:
         """The highest index of any table; 0 if nothing was ever written."""
         return max(self._tables.index.values(), default=0)
@@ -174,6 +178,7 @@ class Store:
     def replace_all(self, tables: Tables) -> None:
         """Swap in restored tables. Every watch fires; indexes may go backwards, here only."""
         self._tables = tables
+        self._watches.take_local_indexes(tables.index)
         self._watches.fire_all()
 
 

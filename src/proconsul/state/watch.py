@@ -25,6 +25,7 @@ _CHANGES_KEPT = 4096
 while one answer is computed."""
 LOCAL_INDEXES_MAX = 16_384
 """With more local indexes, one common index replaces them all."""
+_LOCAL = "proconsul."
 _KV = "kv"
 _KV_PREFIX = "kv-prefix"
 
@@ -88,7 +89,7 @@ class WatchRegistry:
         """Returns the Raft index of the last change of `keys` that the replicated indexes miss, or 0.
 
         The replicated indexes must equal Consul's, and some of them stand still or fall when rows leave a
-        result. Queries therefore also count these indexes, which are not part of snapshots.
+        result. Queries therefore also count these indexes, which a Consul server does not maintain.
         """
         indexes, floor = self._local_indexes, self._local_floor
         return max(indexes.get(key, floor) for key in keys) if indexes else floor
@@ -98,6 +99,20 @@ class WatchRegistry:
         self._local_indexes.update(dict.fromkeys(keys, index))
         if len(self._local_indexes) > LOCAL_INDEXES_MAX:
             self._local_indexes, self._local_floor = {}, index
+
+    def local_index_rows(self) -> dict[str, int]:
+        """Returns the local indexes as rows of a snapshot's index table. Consul keeps them without use."""
+        rows = {_LOCAL: self._local_floor} if self._local_floor else {}
+        for key, index in self._local_indexes.items():
+            rows[_LOCAL + (".".join(key) if isinstance(key, tuple) else str(key))] = index
+        return rows
+
+    def take_local_indexes(self, table: dict[str, int]) -> None:
+        """Moves the rows of `local_index_rows` out of a restored index table."""
+        self._local_indexes, self._local_floor = {}, table.pop(_LOCAL, 0)
+        for name in [name for name in table if name.startswith(_LOCAL)]:
+            topic, dot, rest = name.removeprefix(_LOCAL).partition(".")
+            self._local_indexes[(topic, rest) if dot else topic] = table.pop(name)
 
     def register(self, keys: tuple[Hashable, ...], callback: Callback) -> _Registration:
         registration = _Registration(callback, keys)
@@ -211,7 +226,6 @@ class WatchRegistry:
         """Call everyone, for when the whole state was replaced."""
         self.version += 1
         self.generation += 1
-        self._local_indexes, self._local_floor = {}, 0
         self._changed.clear()
         self._kv_changed.clear()
         self._known_since = self.version

@@ -15,6 +15,8 @@ from msgspec.structs import replace
 from proxy_support import Agent, chain_of, running_agent, sidecar_row
 
 from proconsul.domain import catalog as c
+from proconsul.domain.acl.requests import ACLTokenResponse
+from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryResponse
 from proconsul.domain.discovery_chain.types import DiscoveryChainResponse
@@ -223,15 +225,24 @@ def test_an_escape_hatch_takes_over_neither_another_cluster_nor_tls(
     asyncio.run(test())  # in real time, because a thread parses the JSON
 
 
-def test_calls_go_through_gateways_to_a_service_that_its_datacenter_hides_from_the_token() -> None:
+@pytest.mark.parametrize("index", [0, 7], ids=["its name", "its nodes"])
+def test_calls_go_through_gateways_to_a_service_that_its_datacenter_hides_from_the_token(
+    index: int,
+) -> None:
     async def test(agent: Agent) -> None:
         call = agent.servers.call
 
         async def hiding(method: str, request: Any) -> Any:
             is_hidden = request.datacenter == "dc2"
-            return c.IndexedCheckServiceNodes() if is_hidden else await call(method, request)
+            is_hidden &= not request.min_query_index
+            return (
+                c.IndexedCheckServiceNodes(index=index)
+                if is_hidden
+                else await call(method, request)
+            )
 
         agent.servers.call = hiding
+        agent.servers.set("ACL.TokenRead", ACLTokenResponse(token=ACLToken(local=True)))
         redirect = from_map(
             {"Kind": "service-resolver", "Name": "db", "Redirect": {"Datacenter": "dc2"}}
         )

@@ -115,3 +115,31 @@ def test_settings_with_an_extension_can_be_saved_again(extension: object, paddin
     settings = {"a": extension, "b": "x" * padding, "c": b"\xff"}
     fsm.restore([HEADER + entry("proxy-defaults", Config=settings)])
     assert packed(extension) in b"".join(fsm.snapshot())
+
+
+@pytest.mark.parametrize("levels", [150, 970, 991, 995, 1100, 9000])
+@pytest.mark.parametrize("in_snapshot", [False, True])
+def test_settings_of_any_depth_from_consul_are_applied_saved_and_restored(
+    levels: int, in_snapshot: bool
+) -> None:
+    def deep(data: bytes) -> bytes:
+        return data.replace(packed("DEEP"), b"\x81\xa1a" * levels + b"\x01")
+
+    config = {"deep": "DEEP", "kept": 1}
+    defaults = deep(packed({"Kind": "proxy-defaults", "Name": "global", "Config": config}))
+    rows = [
+        deep(service(Tags=[b"\xff"], Proxy={"Config": config})),
+        record(
+            MessageType.CONFIG_ENTRY,
+            packed("proxy-defaults") + packed({"Op": "upsert", "Entry": defaults}),
+        ),
+    ]
+    fsm = Fsm()
+    if in_snapshot:
+        fsm.restore([HEADER, rows[0][:99], rows[0][99:], rows[1]])
+    else:
+        assert [fsm.apply(index, row) for index, row in enumerate(rows, 1)] == [None, True]
+    fsm.restore(list(fsm.snapshot()))
+    saved = b"".join(fsm.snapshot())
+    assert saved.count(b"kept") == 2
+    assert (b"nested too deeply" in saved) is (levels > 200)

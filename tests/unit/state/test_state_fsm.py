@@ -276,3 +276,17 @@ def test_readers_never_see_a_state_that_is_being_rebuilt() -> None:
     publish()
     write(2, "written")
     assert list(fsm.store.tables.kvs) == ["rebuilt", "written"]
+
+
+def test_the_index_of_a_service_that_lost_an_instance_by_a_rename_survives_a_snapshot() -> None:
+    fsm = Fsm()
+    for index, (instance, name) in enumerate([("a", "web"), ("b", "web"), ("b", "other")], 1):
+        fsm.apply(
+            index,
+            encode_command(
+                MessageType.REGISTER, {"Node": "n", "Service": {"ID": instance, "Service": name}}
+            ),
+        )
+    restored = Fsm()
+    restored.restore(fsm.snapshot())
+    assert finished(restored.store.catalog.service_nodes("web")).index == 3

@@ -16,6 +16,8 @@ from proconsul.agent.mesh.leaf_request import LeafRequest
 from proconsul.agent.proxies.patterns import usable_chain
 from proconsul.agent.proxies.queries import Query
 from proconsul.domain import catalog, mesh_requests
+from proconsul.domain.acl.requests import ACLTokenGetRequest
+from proconsul.domain.acl.types import ID_SECRET
 from proconsul.domain.config_entries import kinds
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.errors import QUERY_NOT_FOUND
@@ -148,10 +150,28 @@ async def instances(
         datacenter=datacenter, service_name=service, connect=connect, filter=subset.filter
     )
     answer = await query.next("Health.ServiceNodes", request)
-    if not answer.index and datacenter != query.datacenter:
-        return None
     nodes = answer.nodes or ()
+    if (
+        not nodes
+        and datacenter != query.datacenter
+        and (not answer.index or await _has_local_token(query))
+    ):
+        return None
     return await _instances(query, service, datacenter, nodes, only_passing=subset.only_passing)
+
+
+async def _has_local_token(query: Query) -> bool:
+    """Other datacenters filter their responses to such a token by the anonymous policy."""
+    if not query.token:
+        return False
+    request = ACLTokenGetRequest(token_id=query.token, token_id_type=ID_SECRET, allow_stale=True)
+    try:
+        token = (await query.call("ACL.TokenRead", request)).token
+    except (
+        ProconsulError
+    ):  # ACLs are off, or only the primary has the token. Failover must not wait for it
+        return False
+    return token is not None and token.local
 
 
 async def prepared_query(query: Query, name: str, datacenter: str) -> Instances:

@@ -42,6 +42,7 @@ from proconsul.domain.unknown_fields import decode_whole, used_paths
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps, Tally, finished
 from proconsul.wire import msgpack
+from proconsul.wire.msgpack_depth import cut_deep_values
 
 _MAPS = frozenset(bytes((first,)) for first in (*range(0x80, 0x90), 0xDE, 0xDF))
 
@@ -72,7 +73,7 @@ def _packed(kind: str, raw: Raw | bytes) -> tuple[bytes, type[c.ConfigEntry]]:
 
 def _struct(interface: Raw | bytes) -> bytes:
     """Returns the encoded struct in the result of `_interface`."""
-    return bytes(interface) if _is_map(interface) else bytes_of(Raw(interface))
+    return bytes(interface) if _is_map(interface) else cut_deep_values(bytes_of(Raw(interface)))
 
 
 def _is_map(value: Raw | bytes) -> bool:

@@ -13,6 +13,7 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING
 
+from proconsul.domain.commands import check_command
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import ConfigEntryRequest, IndexedGenericConfigEntries
 from proconsul.domain.messages import MessageType
@@ -20,6 +21,7 @@ from proconsul.drivers.slices import in_slices
 from proconsul.federation.replicator import CANNOT_STORE, NAMES_PER_LINE, Progress, Replicator
 from proconsul.server.config_entries.transition import Operation, content, key_of, plan
 from proconsul.state.errors import StateError
+from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps, mapped, ordered
 
 if TYPE_CHECKING:
@@ -66,7 +68,8 @@ class ConfigEntryReplica:
         problems = await self._write_difference(wanted, progress)
         if problems:
             local = (await in_slices(stored.all())).value
-            if operations := await asyncio.to_thread(plan, local, wanted):
+            reachable = (e if _can_propose(e) else stored.find(e.kind, e.name) for e in wanted)
+            if operations := await asyncio.to_thread(plan, local, list(filter(None, reachable))):
                 names = sorted({f"{entry.kind}/{entry.name}" for _, entry in operations})
                 progress.log.info("changing dependent entries in several steps: %r", names)
                 await progress.apply(partial(self._apply, operations, progress))
@@ -103,6 +106,14 @@ class ConfigEntryReplica:
             await self._context.apply(MessageType.CONFIG_ENTRY, request)
             if op == c.DELETE:
                 progress.log_deleted([f"{entry.kind}/{entry.name}"])
+
+
+def _can_propose(entry: c.ConfigEntry) -> bool:
+    try:
+        check_command(MessageType.CONFIG_ENTRY, ConfigEntryRequest(c.UPSERT, "", entry).to_wire())
+    except WireError:
+        return False
+    return True
 
 
 def difference(

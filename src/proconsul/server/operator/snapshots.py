@@ -84,7 +84,7 @@ class Snapshots:
         routes = self._routes
         if request.datacenter not in ("", self._context.datacenter):
             return await self._to_datacenter(request, body)
-        if not request.allow_stale and not routes.is_leader:
+        if not routes.is_leader and (not request.allow_stale or self._raft.is_rebuilding):
             leader = routes.leader()
             if leader is None:
                 raise errors.NoLeaderError
