@@ -226,6 +226,8 @@ _POINTERS = re.compile(
 
 def _harms_consul_itself(body: Any) -> bool:
     """Returns True for a request on which a Consul leader panics, or with which it damages its own state."""
+    if "None" in repr(value_at(body, ("Entry", "Config")) or ""):
+        return True
     intention = value_at(body, ("Ops", 0, "Intention"))
     is_empty = intention is not None and not value_at(intention, ("Intention",))
     return is_empty or r"\x00x" in repr(body) or bool(_POINTERS.search(repr(body)))

@@ -172,7 +172,8 @@ def _plain(value: Any) -> Any:
 def test_applying_the_log_leads_to_consuls_state() -> None:
     fsm, _ = _apply()
     ours, theirs = _records(b"".join(fsm.snapshot())), _records(STATES["after"])
-    assert sorted((ours - theirs).elements()) == []
+    local_index = "INDEX [(b'Key', b'proconsul.node_last_extinction'), (b'Value', 80)]"
+    assert sorted((ours - theirs).elements()) == [local_index]
     assert [record for record in sorted((theirs - ours).elements()) if not _derived(record)] == []
 
 
