@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 TOKENS_MAX = 10_240
 ROWS_MAX = 1024
-TTL_FRACTION = 10
+TTL_FRACTION = 20
 """While ACLs change all the time, cached rows still live for this part of `token_ttl`."""
 INDEX_WITHOUT_TOKENS = 1
 """The index of an answer from servers that never had a token. They may be about to copy the primary's, so a
