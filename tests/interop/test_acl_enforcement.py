@@ -349,6 +349,8 @@ def test_a_secondary_without_tokens_of_its_own_asks_the_primary(
     until(lambda: secondary.ask("GET", "acl/replication", "master")[1]["ReplicatedIndex"])
     until(lambda: secondary.ask("GET", "acl/replication", "master")[1]["ReplicatedRoleIndex"])
     until(lambda: primary.ask("GET", "catalog/nodes?dc=dc2", "master")[0] == 200)
+    # A sync before the WAN join is denied, and repeated only after minutes or when the token is set.
+    secondary.agent.put(f"/v1/agent/token/agent?token={MASTER}", {"Token": MASTER})
     until(lambda: "lan_ipv4" in str(secondary.ask("GET", "catalog/nodes", "master")))
     for token in ("reads", "elsewhere", "role", "empty", "", "unknown", "root"):
         for path in ("catalog/nodes", "kv/web/x", "kv/x", "acl/policies", "agent/self"):
