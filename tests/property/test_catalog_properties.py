@@ -24,7 +24,7 @@ from proconsul.domain.session import Session
 from proconsul.state import catalog, kv, sessions
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.store import Store
-from proconsul.state.tables import Tables
+from proconsul.state.tables import EXTINCTION, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.util.steps import finished
 
@@ -108,7 +108,7 @@ def test_a_node_goes_with_all_that_it_has(world: list[tuple[str, NodeService, st
         )
     ]
     assert _contents(at_once.tables) == _contents(one_by_one.tables)
-    assert touched[0] >= {key for key in touched[1] if key[0] != "raised-services"}
+    assert touched[0] >= {key for key in touched[1] if key[0] != "raised-services"} - {EXTINCTION}
 
 
 def _swapped(write: Callable[[Transaction, DirEntry], Any], row: DirEntry, tx: Transaction) -> None:

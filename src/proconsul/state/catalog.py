@@ -553,10 +553,7 @@ def delete_check(tx: Transaction, node: str, check_id: str) -> Steps[None]:
     if existing.service_id:
         service = get_service(tx.t, node, existing.service_id)
         if service is not None:
-            _raise(tx, existing.service_name, service.kind, tx.index)
-            if existing.service_name != service.service:
-                # Consul raises only the name before a rename.
-                tx.raise_local(("service", go_lower(service.service)))
+            _raise_service_of_check(tx, existing, service)
     else:
         yield from _raise_services_of_node(tx, key)
         tx.bump(SERVICES)
@@ -568,6 +565,15 @@ def delete_check(tx: Transaction, node: str, check_id: str) -> Steps[None]:
     yield from sessions.delete_of_check(tx, key, check_id)
     if (effort := _extra_effort(existing)) and tx.is_due(effort):
         yield
+
+
+def _raise_service_of_check(tx: Transaction, check: HealthCheck, service: NodeService) -> None:
+    """Consul raises the index of the name in the check, even if the instance has been renamed since."""
+    if check.service_name != service.service:
+        tx.raise_to(kind_index(service.kind), tx.index)
+        tx.raise_local(("service", go_lower(service.service)), ("kind", service.kind))
+    if go_lower(check.service_name) in tx.t.service_names:
+        _raise(tx, check.service_name, service.kind, tx.index)
 
 
 def _delete_checks_of(tx: Transaction, key: str) -> Steps[None]:
@@ -586,7 +592,7 @@ def _delete_checks_of(tx: Transaction, key: str) -> Steps[None]:
         elif (
             service := get_service(t, key, check.service_id)
         ) and service.service != check.service_name:
-            _raise(tx, check.service_name, service.kind, tx.index)
+            _raise_service_of_check(tx, check, service)
         if tx.is_due(1 + len(check.service_name) // 32):
             yield
     tx.touched.update(("check-service", name) for name in of_services)

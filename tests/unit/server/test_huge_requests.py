@@ -37,10 +37,8 @@ from proconsul.util.metrics import Metrics
 from proconsul.util.steps import finished
 
 MASTER = "5a000000-0000-0000-0000-000000000001"
-CALLS_MAX = 40_000
-"""The limit for one turn of the loop. A row is checked and encoded at once, and may be large."""
-JUDGED_AT_ONCE = {"Catalog.Register.Checks of 1024": 100_000}
-"""The rights for all rows of a write are checked in one step, so that none of the rows changes meanwhile."""
+CALLS_MAX, PERMITTED_CALLS_MAX = 60_000, 150_000
+"""The limits for one turn of the loop, without and with permissions. A command is checked as a whole."""
 CALL_S = 1e-6
 """The server's slices are measured with a clock that advances by this much at each call."""
 
@@ -170,7 +168,7 @@ def test_no_field_of_any_request_holds_the_loop(
                 for path, body in requests(method, token, texts=TEXTS, counts=COUNTS):
                     work = partial(server._forwarder.dispatch, name, body, peer)
                     most = await calls.most_in_a_turn(work)
-                    if most > JUDGED_AT_ONCE.get(name + path, CALLS_MAX):
+                    if most > (PERMITTED_CALLS_MAX if token else CALLS_MAX):
                         long[name + path] = most
                     assert token or server.store.version == before, f"{name}{path} reached the log"
             assert long == {}

@@ -232,7 +232,7 @@ def test_a_state_machine_that_fails_halts_the_server(tmp_path: Path) -> None:
         await leader_of([member])
         with pytest.raises(Halted):
             await member.node.apply(b"boom", soon())
-        assert [str(error) for error in member.failures] == ["cannot apply"]
+        assert [str(error.__cause__) for error in member.failures] == ["cannot apply"]
         assert not member.node.is_leader
         with pytest.raises(Halted):
             await member.node.apply(b"x", soon())

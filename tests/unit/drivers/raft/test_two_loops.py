@@ -99,7 +99,9 @@ def test_a_state_machine_that_fails_halts_raft_over_there(tmp_path: Path) -> Non
             await leader_of([member])
             with pytest.raises(Halted):
                 await member.node.apply(b"boom", soon())
-            await until(lambda: [str(error) for error in member.failures] == ["cannot apply"])
+            await until(
+                lambda: [str(error.__cause__) for error in member.failures] == ["cannot apply"]
+            )
             with pytest.raises(Halted):
                 await member.node.apply(b"x", soon())
 
