@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import base64
 import http.client
+import itertools
 import json
 import os
 import random
@@ -18,7 +19,7 @@ import re
 import time
 import uuid
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -75,6 +76,17 @@ def follower(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsulFollowe
         assert "panic:" not in (log := found.agent.log()), log
 
 
+@contextmanager
+def _unless_own_panic(consul: AgentProcess) -> Iterator[None]:
+    """Suppresses a failure only if Consul has died of `_CONSULS_OWN_PANIC`."""
+    try:
+        yield
+    except (AssertionError, OSError, http.client.HTTPException):
+        if not _CONSULS_OWN_PANIC.search(consul.log()):
+            raise
+        print("Consul has panicked by itself")
+
+
 def _assert_mutual_restore(follower: ConsulFollower, ours: bytes, theirs: bytes) -> None:
     fsm = Fsm()
     fsm.restore([theirs])
@@ -104,6 +116,9 @@ _CHECKED_IDS = {
 def _proposed(sample: Sample, body: Any) -> list[bytes]:
     """Returns the log entry that our leader would make of a request, or nothing if it refuses it."""
     assert sample.command is not None
+    for service in (value_at(body, ("Service",)), value_at(body, ("Ops", 0, "Service", "Service"))):
+        if value_at(service, ("ID",)) and not value_at(service, ("Service",)):
+            return []  # both programs' endpoints require a name
     for path in _CHECKED_IDS.get(sample.command, ()):
         if value_at(body, path[:-1]) and len(str(value_at(body, path))) != len(ID):
             return []
@@ -167,12 +182,10 @@ def test_random_histories_have_the_same_effect(follower: ConsulFollower, base: b
         commands = []
         for fields in rng.choices(rng.sample(_COMMANDS, 10), k=ROUND):
             commands += _proposed(fields[0].sample, mutated(rng, fields, _SETUP_INDEXES))
-        try:
+        with _unless_own_panic(follower.agent):
             _assert_same_effect(follower, base, commands)
-        except (AssertionError, OSError, http.client.HTTPException):
-            if not _CONSULS_OWN_PANIC.search(follower.agent.log()):
-                raise
-            follower.restart()
+            continue
+        follower.restart()
 
 
 def test_both_programs_take_the_same_letters_for_equal(
@@ -237,24 +250,38 @@ def _harms_consul_itself(body: Any) -> bool:
 def test_no_request_harms_a_mixed_quorum(
     tmp_path: Path, follower: ConsulFollower, base: bytes, ours_leads: bool
 ) -> None:
-    with closing(Agents(tmp_path)) as agents:
-        ours, theirs = mixed_pair(agents, ours_leads=ours_leads)
-        leader = ours if ours_leads else theirs
-        start = _with_rows(leader, base)
-        for number, rng in enumerate(_seeds(20)):
-            if number % 5 == 0:
-                until(lambda: leader.ask("PUT", "/v1/snapshot", start)[0] == 200)
-            for fields in rng.choices(rng.sample(_REQUESTS, 10) + _REQUESTS[:2], k=ROUND):
-                sample, body = fields[0].sample, mutated(rng, fields, _SETUP_INDEXES)
-                if ours_leads or not _harms_consul_itself(body):
-                    print(sample.rpc, ascii(body), end=" -> ")
-                    print(_send(leader, rng, sample, body)[:150])
-            _assert_mutual_restore(follower, *assert_equal_replicas(ours, theirs))
-            for target in (f"/v1/{path}?stale" for path in _READS):
-                status, _, response = ours.ask("GET", target)
-                assert status == 200 or theirs.ask("GET", target)[0] != 200, (target, response)
-        assert "Traceback" not in (log := ours.log()), log[log.find("Traceback") :][:4000]
-        assert ours.leader() == f"{leader.address}:8300"
+    seeds = _seeds(20)
+    for attempt in itertools.count():
+        with closing(Agents(tmp_path / str(attempt))) as agents:
+            ours, theirs = mixed_pair(agents, ours_leads=ours_leads)
+            leader = ours if ours_leads else theirs
+            with _unless_own_panic(theirs):
+                for _ in _rounds(leader, base, seeds):
+                    _assert_mutual_restore(follower, *assert_equal_replicas(ours, theirs))
+                    _assert_readable(ours, theirs)
+                assert "Traceback" not in (log := ours.log()), log[log.find("Traceback") :][:4000]
+                assert ours.leader() == f"{leader.address}:8300"
+                return
+
+
+def _rounds(leader: AgentProcess, base: bytes, seeds: Iterator[random.Random]) -> Iterator[None]:
+    """Sends the requests of each seed, and yields. Every fifth round begins with a restore."""
+    start = _with_rows(leader, base)
+    for number, rng in enumerate(seeds):
+        if number % 5 == 0:
+            until(lambda: leader.ask("PUT", "/v1/snapshot", start)[0] == 200)
+        for fields in rng.choices(rng.sample(_REQUESTS, 10) + _REQUESTS[:2], k=ROUND):
+            sample, body = fields[0].sample, mutated(rng, fields, _SETUP_INDEXES)
+            if leader.ours or not _harms_consul_itself(body):
+                print(sample.rpc, ascii(body), end=" -> ")
+                print(_send(leader, rng, sample, body)[:150])
+        yield
+
+
+def _assert_readable(ours: AgentProcess, theirs: AgentProcess) -> None:
+    for target in (f"/v1/{path}?stale" for path in _READS):
+        status, _, response = ours.ask("GET", target)
+        assert status == 200 or theirs.ask("GET", target)[0] != 200, (target, response)
 
 
 def _with_rows(server: AgentProcess, base: bytes) -> bytes:

@@ -43,7 +43,7 @@ from proconsul.state.tables import (
     Tables,
 )
 from proconsul.state.transaction import Transaction
-from proconsul.util.gocase import go_lower
+from proconsul.util.gocase import equal_fold, go_lower
 from proconsul.util.steps import ROWS_PER_STEP, Steps
 
 _INDEXED_TAGS_MAX = 32
@@ -112,14 +112,14 @@ def ensure_node(tx: Transaction, node: Node) -> Steps[None]:
     if node.id:
         if (existing := node_by_id(t, node.id)) is not None:
             if existing.node != node.node:
-                reason = _name_conflict(t, node, clash_without_id=False)
+                reason = _name_conflict(tx, node, clash_without_id=False)
                 if reason:
                     raise StateError(
                         f'Error while renaming Node ID: "{node.id}" ({node.address}): {reason}'
                     )
                 yield from delete_node(tx, existing.node)
         else:
-            reason = _name_conflict(t, node, clash_without_id=True)
+            reason = _name_conflict(tx, node, clash_without_id=True)
             if reason:
                 raise StateError(f'Error while renaming Node ID: "{node.id}": {reason}')
     key = go_lower(node.node)
@@ -155,18 +155,22 @@ def node_by_id(t: Tables, node_id: str) -> Node | None:
     return t.nodes.get(t.node_ids.get(go_lower(node_id), ""))
 
 
-def _name_conflict(t: Tables, node: Node, *, clash_without_id: bool) -> str | None:
+def _name_conflict(tx: Transaction, node: Node, *, clash_without_id: bool) -> str | None:
     """Returns why `node` may not take its name. A failed or external node that has the name gives way."""
-    other = t.nodes.get(go_lower(node.node))
-    if other is None or other.id == node.id or (not other.id and clash_without_id):
-        return None
-    serf = t.checks.get(go_lower(other.node), {}).get(SERF_CHECK_ID.lower())
-    if serf is None or serf.status == CRITICAL:
-        return None
-    return (
-        f"Node name {node.node} is reserved by node {other.id} with name {other.node}"
-        f" ({other.address})"
-    )
+    t = tx.t
+    # Only a name that is not ASCII can equal the name under another key.
+    keys = [go_lower(node.node)] if node.node.isascii() or tx.preserve else t.nodes
+    for key in keys:
+        other = t.nodes.get(key)
+        if other is None or other.id == node.id or not equal_fold(other.node, node.node):
+            continue
+        serf = t.checks.get(key, {}).get(SERF_CHECK_ID.lower())
+        if serf is not None and serf.status != CRITICAL and (other.id or not clash_without_id):
+            return (
+                f"Node name {node.node} is reserved by node {other.id} with name {other.node}"
+                f" ({other.address})"
+            )
+    return None
 
 
 def delete_node(tx: Transaction, name: str) -> Steps[None]:

@@ -21,3 +21,8 @@ def go_lower(name: str) -> str:
     if name.isascii():
         return name.lower()
     return _BEFORE_UNICODE_13.sub(lambda run: run[0].lower(), name.translate(_EXCEPTIONS))
+
+
+def equal_fold(first: str, second: str) -> bool:
+    """Compares like Go's `strings.EqualFold`. Here `İ` is not `i`, and all sigmas are equal."""
+    return len(first) == len(second) and go_lower(first.casefold()) == go_lower(second.casefold())
