@@ -107,6 +107,8 @@ def _comparable(target: str, answer: tuple[int, bytes, str | None]) -> Any:
     if target.startswith("/v1/catalog/services"):
         # Consul collects tags in a map: their order changes from one answer to the next.
         return answer[0], sorted(answer[1]), answer[2]
+    if target.startswith("/v1/catalog/node/") and answer[1] == b"null":
+        return answer[:2]  # Consul's index for a missing node falls to 1, and ours rises on purpose
     return answer
 
 
