@@ -26,7 +26,7 @@ from typing import Any
 import pytest
 from agent_support import AgentProcess, Agents, needs_consul, until
 from command_mutations import encoded, fields_of, mutated, value_at, values_for, with_value
-from command_samples import ID, SAMPLES, SETUP, Sample
+from command_samples import ID, OTHER_ID, SAMPLES, SETUP, Sample
 from replica_support import (
     ConsulFollower,
     archive_of,
@@ -196,6 +196,17 @@ def test_both_programs_take_the_same_letters_for_equal(
     ]
     checks = [{"Node": "izmir", "CheckID": f"a{letter}"} for letter in letters]
     _assert_same_effect(follower, base, _proposed(SETUP[0], SETUP[0].body | {"Checks": checks}))
+
+
+def test_spellings_of_names_have_the_same_effect(follower: ConsulFollower, base: bytes) -> None:
+    register, gateway = SETUP[0], SETUP[-1]
+    history = [
+        (register, register.body | {"Service": {"ID": "second", "Service": "API"}}),
+        (gateway, with_value(gateway.body, ("Entry", "Services"), [{"Name": "*"}])),
+        (register, register.body),
+        (register, {"Node": "İzmir", "ID": OTHER_ID}),
+    ]
+    _assert_same_effect(follower, base, [entry for step in history for entry in _proposed(*step)])
 
 
 # -- through the leader of a quorum

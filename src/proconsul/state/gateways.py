@@ -92,7 +92,7 @@ def service_vanished(tx: Transaction, name: str) -> Steps[None]:
 
 
 def _typical_names(tx: Transaction) -> Steps[set[str]]:
-    """Returns the names of all services that are not proxies, as they are spelt."""
+    """Returns the names of all services that are not proxies, as their first instance spells them."""
     services, names = tx.t.services, set[str]()
 
     def is_typical(key: InstanceKey) -> bool:
@@ -101,7 +101,8 @@ def _typical_names(tx: Transaction) -> Steps[set[str]]:
     for instances in tx.t.service_names.values():
         spellings = set(instances.values())
         if len(spellings) > 1:
-            names.update(name for key, name in instances.items() if is_typical(key))
+            if first := min(filter(is_typical, instances), default=None):
+                names.add(instances[first])
         elif any(map(is_typical, instances)):  # usually decided by the first instance
             names |= spellings
         if tx.is_due(1 + len(instances) // 16):
