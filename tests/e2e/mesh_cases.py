@@ -86,7 +86,7 @@ class Case(contextlib.ExitStack):
 
     def gateway(self, kind: str, *represented: str, **more: object) -> EnvoyAdmin:
         """Starts the gateway `gateway_name`, whose token may also act for the `represented` services."""
-        name = self.gateway_name
+        name = f"mesh-{self.gateway_name}" if kind == "mesh" else self.gateway_name
         token = self.mesh.token(name, *represented)
         self.register({"Kind": f"{kind}-gateway", "Name": name, "ID": name, **more}, token)
         self._allow(name)
