@@ -47,6 +47,7 @@ class _Server:
 
     def __init__(self) -> None:
         self.datacenter, self.is_leader = "dc1", False
+        self.is_rebuilding = False
         self.known_leader: Destination | None = S1
         self.failed: list[Destination] = []
         self.authorizer: Any = AllowAll()
@@ -80,7 +81,7 @@ def _fails(
     request: SnapshotRequest, error: type[ProconsulError], server: _Server | None = None
 ) -> list[str]:
     dialer, server = _Dialer(), server or _Server()
-    asked = Snapshots(server, None, server, None, dialer)  # type: ignore[arg-type]
+    asked = Snapshots(server, server, server, None, dialer)  # type: ignore[arg-type]
     with pytest.raises(error):
         asyncio.run(asked.snapshot(request, nothing()))
     return dialer.tried
@@ -95,6 +96,12 @@ def test_the_way_of_a_request() -> None:
     assert _fails(SnapshotRequest("dc3"), NoPathToDatacenterError) == []
     server.known_leader = None
     assert _fails(SnapshotRequest("dc1"), NoLeaderError, server) == []
+
+
+def test_a_server_that_rebuilds_its_state_passes_a_stale_save_to_the_leader() -> None:
+    server = _Server()
+    server.is_rebuilding = True
+    assert _fails(SnapshotRequest(allow_stale=True), HopError, server) == ["s1"]
 
 
 def test_what_is_refused_here() -> None:
