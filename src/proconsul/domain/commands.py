@@ -11,7 +11,7 @@ from typing import Any
 
 from proconsul.domain import connect as ca
 from proconsul.domain.acl import requests as acl
-from proconsul.domain.base import decode, is_nil
+from proconsul.domain.base import decode, is_byte_field, is_nil
 from proconsul.domain.bounds import linked_names
 from proconsul.domain.catalog import DeregisterRequest, RegisterRequest
 from proconsul.domain.config_entries.kinds import (
@@ -80,6 +80,8 @@ def check_command(type_: MessageType, body: bytes) -> None:
                 raise WireError(f"Kind must be {kind}")
     else:
         request = decode(body, request_type)
+    if request_type is KVSRequest and is_byte_field(request.dir_ent.raw_value):
+        return  # Most writes end here, since the value is their only untyped field.
     for struct in request if isinstance(request, list) else (request,):
         finished(check_loose_fields(struct))
         _check_for_consul(struct)
