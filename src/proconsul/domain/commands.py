@@ -73,7 +73,7 @@ def check_command(type_: MessageType, body: bytes) -> None:
     request_type = COMMAND_TYPES[type_]
     if request_type is ConfigEntryRequest:
         op, kind, body = open_request(body)
-        request = decode(body, ENTRY_TYPES[kind])
+        request: Any = decode(body, ENTRY_TYPES[kind])
         if op != DELETE:
             _refuse_nul(request.name, *(name for _, name in linked_names(request)))
             if request.kind != kind:
