@@ -19,10 +19,10 @@ from pathlib import Path
 from bench.beside import ROOT
 
 HOT = (
-    "core/raft/follower", "core/raft/leader", "core/raft/machine", "core/raft/replication",
+    "raft/core/follower", "raft/core/leader", "raft/core/machine", "raft/core/replication",
     "core/yamux/*", "wire/msgpack", "wire/netrpc", "wire/yamux",
     "state/kv", "state/fsm", "state/sorted_rows", "state/store", "util/metrics", "util/counted",
-    "drivers/http/incoming", "drivers/http/outgoing", "drivers/raft/applier", "drivers/raft/records",
+    "net/http/incoming", "net/http/outgoing", "raft/applier", "raft/records",
     "interfaces/http/answers", "interfaces/http/options", "interfaces/http/query",
     "interfaces/http/remembered",
 )  # fmt: skip

@@ -16,7 +16,7 @@ from bench.hold.state import MANAGER
 from msgspec.structs import replace
 
 from proconsul.domain.messages import MessageType
-from proconsul.drivers.snapshot_archive import ArchiveError, read_archive, write_archive
+from proconsul.raft.snapshot_archive import ArchiveError, read_archive, write_archive
 
 _ITEMS = 60_000
 _RESTORE_S_MAX = 180.0

@@ -18,10 +18,10 @@ from typing import Any
 
 from bench.scale.stand_in import StandIn, encoded_table
 
-from proconsul.core.gossip.memberlist import JoinDone, MemberlistConfig
-from proconsul.core.gossip.memberlist.config import consul_lan_config, consul_wan_config
-from proconsul.core.gossip.memberlist.machine import push_pull_scale
-from proconsul.core.gossip.serf import Serf, SerfConfig
+from proconsul.gossip.core.memberlist import JoinDone, MemberlistConfig
+from proconsul.gossip.core.memberlist.config import consul_lan_config, consul_wan_config
+from proconsul.gossip.core.memberlist.machine import push_pull_scale
+from proconsul.gossip.core.serf import Serf, SerfConfig
 from proconsul.testing.simnet import SimNet
 from proconsul.util.address import Address
 

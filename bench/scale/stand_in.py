@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from proconsul.core.gossip.memberlist import OpenStream, Output, SendPacket, WriteStream
-from proconsul.core.gossip.memberlist.types import packed
-from proconsul.core.gossip.serf import SerfConfig
+from proconsul.gossip.core.memberlist import OpenStream, Output, SendPacket, WriteStream
+from proconsul.gossip.core.memberlist.types import packed
+from proconsul.gossip.core.serf import SerfConfig
 from proconsul.util.address import Address
 from proconsul.util.steps import finished
 from proconsul.wire import memberlist, serf

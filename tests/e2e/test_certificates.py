@@ -16,7 +16,7 @@ from e2e_support import (
     status_shows,
 )
 
-from proconsul.drivers import certs
+from proconsul.pki import certs
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import world_spec
 from proconsul.testing.datacenters.waiting import Missing

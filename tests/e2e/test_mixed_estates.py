@@ -34,7 +34,7 @@ from estate_checks import CHECKS, acls_are_ready, active_id, everywhere, leaf_ch
 from estates import OURS, SURE_GOSSIP, THEIRS, LogMark, estate, run_by
 from typing_extensions import override
 
-from proconsul.drivers import certs
+from proconsul.pki import certs
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import Host, WorldError, WorldSpec

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from proconsul.cli.envoy_bootstrap import AgentAddress, Bootstrap, envoy_argv, find_envoy
+from proconsul.cli.envoy.bootstrap import AgentAddress, Bootstrap, envoy_argv, find_envoy
 from proconsul.envoy.errors import UnknownProxyError
 from proconsul.envoy.resources import ResourceSet
 from proconsul.interfaces.xds.server import XdsConfig, XdsServer

@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
-from proconsul.core.gossip.memberlist import Keyring, MemberlistConfig
-from proconsul.core.gossip.serf import MemberStatus, QueryEvent, SerfConfig
-from proconsul.drivers.gossip.pool import GossipPool, PoolEvent
-from proconsul.drivers.gossip.transport import SocketTransport
+from proconsul.gossip.core.memberlist import Keyring, MemberlistConfig
+from proconsul.gossip.core.serf import MemberStatus, QueryEvent, SerfConfig
+from proconsul.gossip.pool import GossipPool, PoolEvent
+from proconsul.gossip.transport import SocketTransport
 from proconsul.testing.ports import free_ports
 
 DEADLINE_S = 60.0

@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from proconsul.drivers.mesh_keys import generate
+from proconsul.pki.mesh_keys import generate
 from proconsul.pki.certificates import key_pem_of
 
 

@@ -12,7 +12,7 @@ from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, ready, syn
 from quorum_support import leader_of
 
 from proconsul.domain.messages import MessageType
-from proconsul.drivers.snapshot_archive import ArchiveMeta, read_archive, write_archive
+from proconsul.raft.snapshot_archive import ArchiveMeta, read_archive, write_archive
 from proconsul.util.gocase import go_lower
 from proconsul.wire import raft
 from proconsul.wire.gotime import ZERO_TIME_NS, encode_time

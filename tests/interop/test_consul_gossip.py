@@ -13,7 +13,7 @@ import pytest
 import uvloop
 from gossip_support import Ours, consul_binary, eventually, process, run
 
-from proconsul.core.gossip.serf import MemberStatus
+from proconsul.gossip.core.serf import MemberStatus
 from proconsul.testing.ports import free_ports
 
 pytestmark = pytest.mark.peer

@@ -14,7 +14,7 @@ import pytest
 import uvloop
 from agent_support import until
 
-from proconsul.drivers.tls_config import TlsConfig, TlsContexts
+from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.locator import Gateway
 from proconsul.federation.status_causes import Cause

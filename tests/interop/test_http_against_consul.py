@@ -26,7 +26,7 @@ from http_fake_agent import FakeAgent
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import DomainError
-from proconsul.drivers.http import Request, Response
+from proconsul.net.http import Request, Response
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.rpc.methods import METHODS

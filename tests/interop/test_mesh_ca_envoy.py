@@ -27,9 +27,9 @@ from cryptography import x509
 from envoy_support import envoy_binary
 from mesh_ca_support import new_key
 
-from proconsul.cli.envoy_bootstrap import envoy_argv
+from proconsul.cli.envoy.bootstrap import envoy_argv
 from proconsul.domain.spiffe import SigningId
-from proconsul.drivers.mesh_keys import generate
+from proconsul.pki.mesh_keys import generate
 from proconsul.pki.ca import create_root
 from proconsul.testing.ports import free_port
 

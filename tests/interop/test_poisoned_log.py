@@ -13,8 +13,8 @@ from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, needs_cons
 from quorum_support import Cluster, insist
 from replica_support import assert_equal_replicas, mixed_pair
 
-from proconsul.core.raft.types import Output
-from proconsul.drivers.raft.store import LmdbStore
+from proconsul.raft.core.types import Output
+from proconsul.raft.store import LmdbStore
 from proconsul.wire.msgpack import pack
 from proconsul.wire.raft import Entry, LogType, decode_entry
 

@@ -23,14 +23,15 @@ from typing import BinaryIO
 
 import pytest
 
-from proconsul.core.raft.types import Config
-from proconsul.drivers import tcp, tcp_server
-from proconsul.drivers.raft.applier import Replace
-from proconsul.drivers.raft.node import NodeConfig, RaftNode
-from proconsul.drivers.raft.snapshots import FileSnapshotStore
-from proconsul.drivers.raft.store import LmdbStore
-from proconsul.drivers.raft.transport import Transport
-from proconsul.drivers.stream import PushStream
+from proconsul.raft.core.types import Config
+from proconsul.net import tcp
+from proconsul.net import tcp_server
+from proconsul.raft.applier import Replace
+from proconsul.raft.node import NodeConfig, RaftNode
+from proconsul.raft.snapshots import FileSnapshotStore
+from proconsul.raft.store import LmdbStore
+from proconsul.raft.transport import Transport
+from proconsul.net.stream import PushStream
 from proconsul.testing.ports import free_ports
 from proconsul.util.steps import Steps
 

@@ -17,21 +17,21 @@ import msgpack
 import pytest
 import uvloop
 
-from proconsul.drivers.stream import PushStream, StreamError
-from proconsul.drivers.tcp import connect
-from proconsul.drivers.tls import client_handshake
-from proconsul.drivers.tls_config import TlsConfig, TlsContexts
-from proconsul.drivers.tls_errors import TlsClientCertificateError
+from proconsul.net.stream import PushStream, StreamError
+from proconsul.net.tcp import connect
+from proconsul.net.tls import client_handshake
+from proconsul.net.tls_config import TlsConfig, TlsContexts
+from proconsul.net.tls_errors import TlsClientCertificateError
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.errors import DeadlineError, TransportError
 from proconsul.rpc.pool import ConnectionPool
-from proconsul.rpc.yamux_session import YamuxSession
+from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.testing.ports import free_ports
 from proconsul.util.errors import RemoteError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))

@@ -9,8 +9,8 @@ import pytest
 import uvloop
 from gossip_support import Ours, SerfAgent, eventually
 
-from proconsul.core.gossip.serf import MemberStatus, QueryParams, UserEvent
-from proconsul.drivers.gossip.targets import JoinError
+from proconsul.gossip.core.serf import MemberStatus, QueryParams, UserEvent
+from proconsul.gossip.targets import JoinError
 
 pytestmark = pytest.mark.peer
 ALIVE, FAILED, LEFT = MemberStatus.ALIVE, MemberStatus.FAILED, MemberStatus.LEFT

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from fuzz_inputs import Target
 
 from proconsul.domain import ca_config, spiffe
-from proconsul.drivers.mesh_keys import generate
+from proconsul.pki.mesh_keys import generate
 from proconsul.pki import certificates as certs
 from proconsul.pki.ca import Subject, authority_request, create_root, leaf_request
 from proconsul.pki.certificates import CertificateError, SigningRequestError

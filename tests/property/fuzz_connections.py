@@ -10,15 +10,15 @@ from typing import Any
 
 from fuzz_inputs import GOLDEN, Target
 
-from proconsul.drivers.http import HttpServer
-from proconsul.drivers.http.protocol import HttpConnection
-from proconsul.drivers.raft.transport import Transport
-from proconsul.drivers.stream import StreamError, memory_pair
+from proconsul.net.http import HttpServer
+from proconsul.net.http.protocol import HttpConnection
+from proconsul.raft.transport import Transport
+from proconsul.net.stream import StreamError, memory_pair
 from proconsul.federation.wan_transport import WanTransport
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.util.errors import WireError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import finished
 from proconsul.wire import raft
 

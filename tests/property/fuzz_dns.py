@@ -15,12 +15,13 @@ from proconsul.domain.query_template import (
     UnsupportedTemplate,
     compile_template,
 )
-from proconsul.drivers import dns_exchange, dns_resolver
-from proconsul.drivers.turns import Turns
+from proconsul.net import dns_exchange
+from proconsul.net import dns_resolver
+from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.util.errors import WireError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import finished
 from proconsul.wire import dns
 

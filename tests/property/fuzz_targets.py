@@ -28,10 +28,10 @@ from proconsul.cluster.discovery import args
 from proconsul.cluster.server_meta import parse_server
 from proconsul.config.errors import SettingError
 from proconsul.config.sources import parse_text
-from proconsul.core.gossip.memberlist import MemberlistConfig
-from proconsul.core.gossip.serf import Serf, SerfConfig
-from proconsul.core.gossip.serf.snapshot import parse_address, replay
-from proconsul.core.yamux.session import Session, YamuxConfig
+from proconsul.gossip.core.memberlist import MemberlistConfig
+from proconsul.gossip.core.serf import Serf, SerfConfig
+from proconsul.gossip.core.serf.snapshot import parse_address, replay
+from proconsul.rpc.yamux.core import Session, YamuxConfig
 from proconsul.domain.acl.authorizers import authorizer
 from proconsul.domain.acl.rules import RulesError, Syntax, parse_rules
 from proconsul.domain.acl.translate import translate_legacy_rules
@@ -49,8 +49,8 @@ from proconsul.domain.golang.parse import GoDecodeError, float_steps, parse_json
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.regexps.regexps import RegexpError, compile_regexp
-from proconsul.drivers.gossip import keyring_file
-from proconsul.interfaces.http import acl_views
+from proconsul.gossip import keyring_file
+from proconsul.interfaces.http.acl import views as acl_views
 from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
 from proconsul.util import gobase64, goduration

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from proconsul.core.raft.types import HardState, Output, SnapshotMeta
-from proconsul.drivers.raft.snapshots import FileSnapshotStore
-from proconsul.drivers.raft.store import LmdbStore, StoreError
+from proconsul.raft.core.types import HardState, Output, SnapshotMeta
+from proconsul.raft.snapshots import FileSnapshotStore
+from proconsul.raft.store import LmdbStore, StoreError
 from proconsul.wire.raft import Configuration, Entry, LogType, Server, Suffrage
 
 _HARD = HardState(7, 6, b"10.0.0.1:8300")

@@ -31,7 +31,7 @@ from proconsul.domain.connect import CAConfiguration
 from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.federation import FederationState
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.drivers.mesh_keys import generate
+from proconsul.pki.mesh_keys import generate
 from proconsul.federation.replicator import FOREIGN_PRIMARY
 from proconsul.pki.certificates import key_pem_of
 from proconsul.state.config_graph import compiled

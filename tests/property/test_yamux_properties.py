@@ -7,7 +7,7 @@ from collections import defaultdict
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proconsul.core.yamux.session import (
+from proconsul.rpc.yamux.core import (
     Session,
     SessionFailed,
     StreamData,

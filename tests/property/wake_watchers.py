@@ -20,7 +20,7 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.messages import MessageType as Type
-from proconsul.drivers.scope import TaskScope
+from proconsul.runtime.scope import TaskScope
 from proconsul.rpc.methods import METHODS
 from proconsul.util.errors import ProconsulError
 

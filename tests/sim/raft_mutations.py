@@ -15,11 +15,11 @@ from typing import Any
 
 import pytest
 
-from proconsul.core.raft import follower, log, machine, state
-from proconsul.core.raft.leader import Leadership
-from proconsul.core.raft.membership import Membership
-from proconsul.core.raft.progress import Commitment
-from proconsul.core.raft.replication import Replication
+from proconsul.raft.core import follower, log, machine, state
+from proconsul.raft.core.leader import Leadership
+from proconsul.raft.core.membership import Membership
+from proconsul.raft.core.progress import Commitment
+from proconsul.raft.core.replication import Replication
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,7 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from proconsul.core.gossip.memberlist import Memberlist, NodeState, lan_config
+from proconsul.gossip.core.memberlist import Memberlist, NodeState, lan_config
 from proconsul.testing.simnet import RecordingDelegate, SimHost, SimNet
 
 _MEMBERS = int(os.environ.get("PROCONSUL_SIM_MEMBERS", "200"))

@@ -9,8 +9,8 @@ from __future__ import annotations
 import pytest
 from raft_mutations import MUTATIONS, Mutation, plant
 
-from proconsul.core.raft import replication
-from proconsul.core.raft.types import RaftError
+from proconsul.raft.core import replication
+from proconsul.raft.core.types import RaftError
 from proconsul.testing.raftsim.world import run_seed
 
 RUNS = 60

@@ -7,7 +7,7 @@ from statistics import mean
 import pytest
 from msgspec.structs import replace
 
-from proconsul.core.raft.types import Config
+from proconsul.raft.core.types import Config
 from proconsul.testing.raftsim.server import SimServer
 from proconsul.testing.raftsim.world import World
 

@@ -11,7 +11,7 @@ from endpoint_support import ServerInMemory
 
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
-from proconsul.server.acl.settings import AclSettings
+from proconsul.acl.settings import AclSettings
 from proconsul.server.acl.source import resolver
 from proconsul.server.acl.system import AclSystem
 

@@ -17,7 +17,7 @@ from proconsul.domain import connect as ca
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.spiffe import AgentId, ServiceId
-from proconsul.drivers.mesh_keys import generate
+from proconsul.pki.mesh_keys import generate
 from proconsul.federation.replicator import Source
 from proconsul.pki.ca import Subject, leaf_request
 from proconsul.pki.certificates import key_pem_of
@@ -27,7 +27,7 @@ from proconsul.server.ca.signing import LeafSigner
 from proconsul.server.replication.primary import Primary
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 CLUSTER = "11111111-2222-3333-4444-555555555555"
 

@@ -8,7 +8,7 @@ from collections.abc import Awaitable
 from types import FrameType
 from typing import Any
 
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scheduler import Turns
 from proconsul.util.steps import Steps
 
 LINE_S = 2e-6

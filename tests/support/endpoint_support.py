@@ -15,7 +15,7 @@ from proconsul.domain.acl.authorizer import AllowAll, Authorizer, Scope
 from proconsul.domain.acl.authorizers import PolicyAuthorizer, authorizer
 from proconsul.domain.acl.rules import parse_rules
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.table import Call, EndpointTable
 from proconsul.server.catalog.endpoints import catalog
@@ -27,13 +27,13 @@ from proconsul.server.operator.endpoints import operator
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.replication.primary import Primary
 from proconsul.server.sessions.endpoints import sessions
-from proconsul.server.under_way import WritesUnderWay
+from proconsul.server.in_flight import WritesUnderWay
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
 from proconsul.util.errors import ProconsulError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.wire.raft import Configuration, Server, Suffrage
 
 

@@ -17,15 +17,15 @@ from proconsul.domain.catalog import (
     ServiceAddress,
 )
 from proconsul.domain.federation import FederationState
-from proconsul.drivers.stream import PeerInfo, PushStream
-from proconsul.drivers.tls_config import TlsConfig, TlsContexts
+from proconsul.net.stream import PeerInfo, PushStream
+from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener
 from proconsul.rpc.server_session import RpcServerSession
 from proconsul.testing import virtual_time
 from proconsul.testing.certs import CertificateFiles
 from proconsul.testing.ports import free_port
 from proconsul.testing.sni_gateway import SniGateway
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 Address = tuple[str, int]
 

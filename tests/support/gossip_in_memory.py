@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 
-from proconsul.drivers.gossip.transport import OnPacket, OnStream, TransportError
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.stream import PeerInfo, Stream, StreamError, memory_pair
+from proconsul.gossip.transport import OnPacket, OnStream, TransportError
+from proconsul.runtime.scope import TaskScope
+from proconsul.net.stream import PeerInfo, Stream, StreamError, memory_pair
 from proconsul.util.address import Address
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from http_fake_agent import FakeAgent
 
-from proconsul.drivers.http import Request, Response
+from proconsul.net.http import Request, Response
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig

@@ -16,8 +16,8 @@ from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.acl.authorizers import NOBODY
 from proconsul.domain.definitions import UnknownIdError
 from proconsul.domain.errors import DomainError, NoPathToDatacenterError
-from proconsul.drivers.turns import Turns
-from proconsul.util.metrics import Metrics
+from proconsul.runtime.scheduler import Turns
+from proconsul.telemetry.metrics import Metrics
 
 META = {"index": 7, "known_leader": True}
 

@@ -13,15 +13,15 @@ from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.server_core import ServerCore
 from proconsul.domain import kv
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.drivers.http import Request, Response
-from proconsul.interfaces.http.remembered import BYTES_MAX, RememberedAnswers
+from proconsul.net.http import Request, Response
+from proconsul.interfaces.http.response_cache import BYTES_MAX, RememberedAnswers
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.rpc.table import EndpointTable
 from proconsul.server.acl.endpoints import access_control
-from proconsul.server.acl.settings import AclSettings
+from proconsul.acl.settings import AclSettings
 from proconsul.server.acl.source import resolver
 from proconsul.server.ca.endpoints import certificate_authority
 from proconsul.server.config_entries.endpoints import config_entries

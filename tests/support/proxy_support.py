@@ -23,8 +23,8 @@ from proconsul.domain.discovery_chain import types as chains
 from proconsul.domain.discovery_chain.compile import compile_chain
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.intention import IndexedIntentionMatches
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scheduler import Turns
 from proconsul.envoy.resources import ResourceSet
 from proconsul.util.steps import finished
 

@@ -29,7 +29,7 @@ from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import EndpointTable
 from proconsul.server.acl.endpoints import access_control
-from proconsul.server.acl.settings import AclSettings
+from proconsul.acl.settings import AclSettings
 from proconsul.server.acl.source import resolver
 from proconsul.server.ca.endpoints import certificate_authority
 from proconsul.server.config_entries.endpoints import config_entries

@@ -9,18 +9,18 @@ from dataclasses import dataclass, field
 
 import uvloop
 
-from proconsul.drivers.loops import EventLoop, LoopThread
-from proconsul.drivers.stream import PeerInfo, PushStream
-from proconsul.drivers.tcp import connect
-from proconsul.drivers.tls import client_handshake
-from proconsul.drivers.tls_config import TlsConfig, TlsContexts
+from proconsul.runtime.loops import EventLoop, LoopThread
+from proconsul.net.stream import PeerInfo, PushStream
+from proconsul.net.tcp import connect
+from proconsul.net.tls import client_handshake
+from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener
 from proconsul.rpc.server_session import RpcServerSession
 from proconsul.testing.certs import CertificateFiles
 from proconsul.util.errors import ProconsulError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 
 def run(test: Callable[[], Awaitable[None]]) -> None:

@@ -12,7 +12,7 @@ from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.config_entries.kinds import ConfigEntry
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scheduler import Turns
 from proconsul.federation.replicator import Progress, ReplicationStatus
 from proconsul.server.replication.primary import Primary
 from proconsul.state.errors import StateError

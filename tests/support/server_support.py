@@ -13,12 +13,12 @@ from proconsul.agent.client import Client
 from proconsul.agent.config import ClientConfig
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
-from proconsul.core.gossip.memberlist.config import consul_lan_config
-from proconsul.core.raft.types import Config as RaftConfig
+from proconsul.gossip.core.memberlist.config import consul_lan_config
+from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.server.config import ServerConfig
 from proconsul.server.server import Server
 from proconsul.testing.ports import free_port
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import finished
 
 LOOPBACK = "127.0.0.1"
@@ -61,7 +61,7 @@ def server_config(name: str, data_dir: Path | None = None, **fields: object) -> 
 
 def client(name: str, **fields: object) -> Client:
     config = ClientConfig(identity(name), gossip(name), LOOPBACK, None, rpc_hold_s=4.0)
-    from proconsul.drivers.tls_config import TlsConfig
+    from proconsul.net.tls_config import TlsConfig
 
     metrics = Metrics()
     return Client(replace(config, **fields), TlsConfig(), metrics, CallLimit(metrics))  # type: ignore[arg-type]

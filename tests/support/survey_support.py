@@ -1,11 +1,11 @@
-"""Servers whose answers to `agent/survey` a test can set."""
+"""Servers whose answers to `diagnostics/probes` a test can set."""
 
 from __future__ import annotations
 
 import asyncio
 from typing import Any
 
-from proconsul.agent.survey.questions import Questions
+from proconsul.diagnostics.probes.questions import Questions
 from proconsul.domain.autopilot import SERF_ALIVE, OperatorHealthReply, ServerHealth
 from proconsul.domain.operator import DEFAULT_AUTOPILOT, RaftConfigurationResponse, RaftServer
 from proconsul.federation import reports

@@ -10,8 +10,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from endpoint_support import ServerInMemory, registration
 from msgspec.structs import replace
 
-from proconsul.agent.why import collector, facts
-from proconsul.agent.why.report import Report
+from proconsul.diagnostics.explanation import collector, facts
+from proconsul.diagnostics.explanation.report import Report
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
 from proconsul.domain import catalog, connect, intention
@@ -24,7 +24,7 @@ from proconsul.domain.federation import FederationState, FederationStateRequest
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.spiffe import SigningId
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scheduler import Turns
 from proconsul.pki.ca import create_root
 from proconsul.rpc.table import Call, EndpointTable
 from proconsul.server.config_entries.endpoints import config_entries

@@ -27,11 +27,12 @@ from proconsul.domain.golang.json import to_json
 from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import check_node_meta
 from proconsul.domain.watches import parse_watch
-from proconsul.drivers import logs, profiling
-from proconsul.drivers.http import Request
-from proconsul.drivers.probes import http_probe
+from proconsul.telemetry import logs
+from proconsul.telemetry import profiling
+from proconsul.net.http import Request
+from proconsul.agent.checks.network import http_probe
 from proconsul.interfaces.http import catalog_rows, federation, profiler, txn, views
-from proconsul.interfaces.http.answers import indented
+from proconsul.interfaces.http.responses import indented
 from proconsul.interfaces.http.long_json import (
     PORTION_BYTES,
     free_form_tree,

@@ -16,10 +16,11 @@ from proconsul.domain.acl.translate import translate_legacy_rules, translation_s
 from proconsul.domain.filters import grammar
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.regexps.regexps import RegexpError, compile_regexp, matching
-from proconsul.drivers import probes, tcp
-from proconsul.drivers.gossip.targets import TargetError, parse_target, resolve
-from proconsul.drivers.stream import memory_pair
-from proconsul.drivers.tls import client_handshake
+from proconsul.agent.checks import network as probes
+from proconsul.net import tcp
+from proconsul.gossip.targets import TargetError, parse_target, resolve
+from proconsul.net.stream import memory_pair
+from proconsul.net.tls import client_handshake
 from proconsul.util.address import excess_in_target, is_resolvable
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Effort, finished

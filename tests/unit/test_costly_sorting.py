@@ -14,7 +14,7 @@ from endpoint_support import registration
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proconsul.agent.estate.service_rows import ServiceRow, differ, summarised
+from proconsul.diagnostics.inventory.service_rows import ServiceRow, differ, summarised
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.types import ACLNodeIdentity, ACLServiceIdentity
 from proconsul.domain.golang.json import free_form, to_json

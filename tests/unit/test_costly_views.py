@@ -12,15 +12,15 @@ from busiest_turn import Lines
 from http_fake_agent import FakeAgent
 
 from proconsul.agent.access import Access
-from proconsul.agent.estate.facts import Datacenter, Estate
-from proconsul.agent.estate.service_list import Listing
-from proconsul.agent.estate.service_rows import ServiceRow, merged, summarised
-from proconsul.agent.estate.situation import Loss
-from proconsul.agent.estate.what_if import what_if
+from proconsul.diagnostics.inventory.facts import Datacenter, Estate
+from proconsul.diagnostics.inventory.service_list import Listing
+from proconsul.diagnostics.inventory.service_rows import ServiceRow, merged, summarised
+from proconsul.diagnostics.inventory.situation import Loss
+from proconsul.diagnostics.inventory.what_if import what_if
 from proconsul.agent.events import UserEvent, UserEvents
 from proconsul.agent.services.local import LocalState
-from proconsul.agent.why import instances, source
-from proconsul.agent.why.report import Hop
+from proconsul.diagnostics.explanation import instances, source
+from proconsul.diagnostics.explanation.report import Hop
 from proconsul.domain import catalog as c
 from proconsul.domain import gateways
 from proconsul.domain.acl import requests as r
@@ -28,7 +28,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.operator import RaftServer
 from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
-from proconsul.drivers.http import Request, Response
+from proconsul.net.http import Request, Response
 from proconsul.interfaces.dns import parents
 from proconsul.interfaces.http import catalog_rows
 from proconsul.interfaces.http.api import complete

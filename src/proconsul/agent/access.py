@@ -21,8 +21,8 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.definitions import CheckType
 from proconsul.domain.errors import DomainError, PermissionDeniedError
-from proconsul.drivers.turns import Turns
-from proconsul.server.acl.resolver import ENTRIES_MAX, ROOTS, RootDeniedError, TokenResolver
+from proconsul.runtime.scheduler import Turns
+from proconsul.acl.resolver import ENTRIES_MAX, ROOTS, RootDeniedError, TokenResolver
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered

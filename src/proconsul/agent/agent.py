@@ -36,20 +36,20 @@ from proconsul.agent.sync.anti_entropy import AntiEntropy
 from proconsul.agent.sync.catalog_writer import NodeIdentity
 from proconsul.agent.tokens import KIND_BY_URL, AgentTokens, Kind
 from proconsul.cluster.tags import NEW_LEADER_EVENT
-from proconsul.core.gossip.serf import MemberEvent, MemberEventKind, QueryEvent, UserEvent
+from proconsul.gossip.core.serf import MemberEvent, MemberEventKind, QueryEvent, UserEvent
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
-from proconsul.drivers.clock import SystemClock
-from proconsul.drivers.gossip.pool import PoolEvent
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.slices import in_slices
+from proconsul.runtime.clock import SystemClock
+from proconsul.gossip.pool import PoolEvent
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.slices import in_slices
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.util.errors import ProconsulError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import finished
 
 if TYPE_CHECKING:
-    from proconsul.agent.estate.service_list import ServiceLists
-    from proconsul.agent.survey.viewers import Viewers
+    from proconsul.diagnostics.inventory.service_list import ServiceLists
+    from proconsul.diagnostics.probes.viewers import Viewers
 
 log = logging.getLogger("proconsul.agent")
 
@@ -156,7 +156,7 @@ class Agent:
     @cached_property
     def service_lists(self) -> ServiceLists:
         """The services of all datacenters. Most agents are never asked for them."""
-        from proconsul.agent.estate.service_list import ServiceLists
+        from proconsul.diagnostics.inventory.service_list import ServiceLists
 
         return ServiceLists(self.settings.identity.datacenter, self.rpc, self.turns, self._scope)
 
@@ -292,7 +292,7 @@ class Agent:
     @cached_property
     def viewers(self) -> Viewers:
         """What each token has seen of all datacenters. Most agents never load this code."""
-        from proconsul.agent.survey.viewers import Viewers
+        from proconsul.diagnostics.probes.viewers import Viewers
 
         return Viewers(self.settings.identity.datacenter, self.rpc, self._scope.spawn, self.turns)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from proconsul.domain.errors import RateExceededError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.throttle import Bucket
 
 

@@ -23,17 +23,17 @@ from proconsul.cluster.pools import make_pool
 from proconsul.cluster.router import AREA_LAN, Router
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import client_tags, lan_merge
-from proconsul.core.gossip.serf import MemberEvent, MemberEventKind
+from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.domain import errors
 from proconsul.domain.base import encode
 from proconsul.domain.definitions import DefinitionError
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
-from proconsul.drivers.gossip.pool import GossipPool, PoolEvent
-from proconsul.drivers.gossip.transport import SocketTransport
-from proconsul.drivers.loops import LoopThread
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.tls_config import TlsConfig, TlsContexts
-from proconsul.drivers.turns import BusyError, Turns
+from proconsul.gossip.pool import GossipPool, PoolEvent
+from proconsul.gossip.transport import SocketTransport
+from proconsul.runtime.loops import LoopThread
+from proconsul.runtime.scope import TaskScope
+from proconsul.net.tls_config import TlsConfig, TlsContexts
+from proconsul.runtime.scheduler import BusyError, Turns
 from proconsul.rpc.cross_dc import CALL_S
 from proconsul.rpc.dialer import HopError
 from proconsul.rpc.direct_dialer import DirectDialer
@@ -44,13 +44,13 @@ from proconsul.rpc.methods import METHODS
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.snapshot_stream import Answer, SnapshotRelay
-from proconsul.server.acl.remote_rows import Environment
-from proconsul.server.acl.resolver import TokenResolver
-from proconsul.server.acl.token_rows import NothingKnown
+from proconsul.acl.remote_rows import Environment
+from proconsul.acl.resolver import TokenResolver
+from proconsul.acl.token_rows import NothingKnown
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.throttle import News
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from proconsul.agent.cache import CacheOptions
 from proconsul.agent.checks.probes import AgentTls, GrpcProbe
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
-from proconsul.server.acl.settings import AclSettings
+from proconsul.acl.settings import AclSettings
 from proconsul.util import defaults
 from proconsul.util.section import Section
 

@@ -10,7 +10,7 @@ from proconsul.agent.config import AgentSettings
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
 from proconsul.domain.coordinate import Coordinate, CoordinateUpdateRequest
-from proconsul.drivers.gossip.pool import GossipPool
+from proconsul.gossip.pool import GossipPool
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError

@@ -14,14 +14,14 @@ from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.mesh.certificates import Use
 from proconsul.cluster.router import Router
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
-from proconsul.drivers.gossip.pool import GossipPool, PoolEvent
-from proconsul.drivers.tls_config import TlsContexts
-from proconsul.drivers.turns import Turns
+from proconsul.gossip.pool import GossipPool, PoolEvent
+from proconsul.net.tls_config import TlsContexts
+from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.grounds import Grounds
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.snapshot_stream import Answer
-from proconsul.server.acl.resolver import TokenResolver
+from proconsul.acl.resolver import TokenResolver
 
 if TYPE_CHECKING:
     from proconsul.server.federation_states.federation import Federation

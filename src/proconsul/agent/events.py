@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 from msgspec import Raw, field
 
-from proconsul.core.gossip.serf import UserEvent as GossipEvent
+from proconsul.gossip.core.serf import UserEvent as GossipEvent
 from proconsul.domain.base import NIL, bytes_of, decode, raw_bytes
 from proconsul.domain.catalog import NodeService
 from proconsul.domain.errors import DomainError
@@ -27,7 +27,7 @@ from proconsul.domain.regexps.regexps import (
     matching_in_steps,
     regexp_in_steps,
 )
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scheduler import Turns
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps
 

@@ -6,9 +6,9 @@ import logging
 
 from proconsul.agent.access import Access
 from proconsul.agent.core import AgentCore
-from proconsul.core.gossip.serf import Member, SerfError
+from proconsul.gossip.core.serf import Member, SerfError
 from proconsul.domain.definitions import DefinitionError
-from proconsul.drivers.gossip.pool import GossipPool
+from proconsul.gossip.pool import GossipPool
 from proconsul.util.steps import chosen
 
 log = logging.getLogger("proconsul.agent")

@@ -30,7 +30,7 @@ from proconsul.domain.kv import (
     KeyRequest,
     KVSRequest,
 )
-from proconsul.drivers.commands import CommandFailed, shell_command, start_command
+from proconsul.runtime.subprocesses import CommandFailed, shell_command, start_command
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError, WireError
 

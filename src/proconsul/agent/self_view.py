@@ -10,8 +10,8 @@ from typing import Any
 from proconsul import CONSUL_VERSION
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.coordinates import coordinate_view
-from proconsul.drivers.gossip.pool import GossipPool
-from proconsul.drivers.scope import task_count
+from proconsul.gossip.pool import GossipPool
+from proconsul.runtime.scope import task_count
 
 
 def self_view(

@@ -11,14 +11,14 @@ from typing import Any
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.mesh.certificates import Use, agent_certificate, mesh_certificates
 from proconsul.domain.catalog import SERF_CHECK_ID
-from proconsul.drivers.gossip.pool import PoolEvent
+from proconsul.gossip.pool import PoolEvent
 from proconsul.rpc.grounds import Grounds
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.methods import METHODS
 from proconsul.server.config import ServerConfig
 from proconsul.server.replication.status import federation_status
 from proconsul.server.server import Server
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 
 class ServerCore:

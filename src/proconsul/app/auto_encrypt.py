@@ -13,8 +13,8 @@ from proconsul.agent.mesh.auto_encrypt import AutoEncrypt, AutoEncryptSettings
 from proconsul.app import build
 from proconsul.cluster.retry_join import Resolver
 from proconsul.config.model import AgentConfig
-from proconsul.drivers.dns_exchange import DnsError, lookup_host
-from proconsul.drivers.scope import TaskScope
+from proconsul.net.dns_exchange import DnsError, lookup_host
+from proconsul.runtime.scope import TaskScope
 from proconsul.rpc.insecure import InsecureCaller
 from proconsul.util.address import Address
 

@@ -18,14 +18,14 @@ from proconsul.app.gossip import lan_settings, wan_settings
 from proconsul.cluster.identity import Identity
 from proconsul.config.model import AgentConfig
 from proconsul.config.tls import openssl_ciphers
-from proconsul.core.raft.types import Config as RaftConfig
+from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
 from proconsul.domain.golang.decode import decode_service_definition, decode_struct
 from proconsul.domain.operator import AutopilotConfig
-from proconsul.drivers.loading import load
-from proconsul.drivers.tls_config import TlsConfig, TlsContexts
+from proconsul.runtime.loading import load
+from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.limits import Rates
-from proconsul.server.acl.settings import AclSettings
+from proconsul.acl.settings import AclSettings
 from proconsul.server.config import ServerConfig
 from proconsul.util import defaults
 

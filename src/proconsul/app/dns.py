@@ -14,8 +14,8 @@ from collections.abc import Callable
 
 from proconsul.agent.agent import Agent
 from proconsul.config.model import AgentConfig
-from proconsul.drivers.dns_exchange import exchange
-from proconsul.drivers.dns_server import DnsListener
+from proconsul.net.dns_exchange import exchange
+from proconsul.net.dns_server import DnsListener
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings, Recursor
 from proconsul.util.address import host_port

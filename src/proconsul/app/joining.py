@@ -9,8 +9,8 @@ from collections.abc import Callable
 from proconsul.agent.core import AgentCore
 from proconsul.cluster.retry_join import Resolver, RetryJoinError, retry_join
 from proconsul.config.model import AgentConfig, Join
-from proconsul.drivers.gossip.pool import GossipPool
-from proconsul.drivers.scope import TaskScope
+from proconsul.gossip.pool import GossipPool
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.agent")

@@ -16,7 +16,7 @@ from itertools import islice
 from proconsul.agent.agent import Agent
 from proconsul.agent.sync.delivery import WAIT_S_MAX
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
-from proconsul.core.gossip.serf import MemberStatus
+from proconsul.gossip.core.serf import MemberStatus
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog import PASSING, SERF_CHECK_ID
 from proconsul.domain.options import DCSpecificRequest, NodeSpecificRequest

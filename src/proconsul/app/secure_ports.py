@@ -1,6 +1,6 @@
 """The certificate that an agent shows to people and proxies: at its HTTPS port, and for gRPC.
 
-Ports between agents have contexts of their own (`drivers.tls_config`). As in Consul 1.8, `ports.grpc`
+Ports between agents have contexts of their own (`net.tls_config`). As in Consul 1.8, `ports.grpc`
 speaks TLS wherever HTTPS is on. Later versions have `ports.grpc_tls` beside it; with that one set,
 `ports.grpc` is plain as it is there. Unix sockets are always plain: nothing can listen in on them.
 """
@@ -16,7 +16,7 @@ from proconsul.agent.mesh.auto_encrypt import AutoEncrypt
 from proconsul.agent.mesh.certificates import AGENT_METRIC, RENEW_FILES, Use
 from proconsul.config.model import AgentConfig, ListenAddress, Tls
 from proconsul.config.tls import openssl_ciphers
-from proconsul.drivers.tls_config import VERSIONS, AutoTls, load_pair
+from proconsul.net.tls_config import VERSIONS, AutoTls, load_pair
 from proconsul.util.errors import ConfigError
 
 log = logging.getLogger("proconsul.agent")

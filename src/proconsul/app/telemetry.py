@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from proconsul.config.model import Telemetry
-from proconsul.util.metric_names import MetricNames
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metric_names import MetricNames
+from proconsul.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:
-    from proconsul.drivers.metrics_push import MetricsPush
+    from proconsul.telemetry.metrics_push import MetricsPush
 
 _RECEIVERS = ("statsd_address", "dogstatsd_addr", "statsite_address")
 
@@ -33,7 +33,7 @@ def pushes(telemetry: Telemetry, metrics: Metrics) -> dict[str, MetricsPush]:
     """The configured senders, by setting."""
     if not any(getattr(telemetry, setting) for setting in _RECEIVERS):
         return {}
-    from proconsul.drivers.metrics_push import (
+    from proconsul.telemetry.metrics_push import (
         MetricsPush,
         Style,
     )  # only agents that push pay its memory

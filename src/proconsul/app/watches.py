@@ -17,11 +17,11 @@ from msgspec import Struct
 
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.watches import Progress, Watch, WatchError, parse_watch
-from proconsul.drivers.commands import CommandFailed, shell_command, start_command
-from proconsul.drivers.http import Request, Response
-from proconsul.drivers.probes import ProbeError, http_probe
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.slices import in_slices
+from proconsul.runtime.subprocesses import CommandFailed, shell_command, start_command
+from proconsul.net.http import Request, Response
+from proconsul.agent.checks.network import ProbeError, http_probe
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.slices import in_slices
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.goduration import parse_duration

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts, grpc_addresses
 from proconsul.config.model import AgentConfig, ListenAddress
-from proconsul.drivers.loading import load
-from proconsul.drivers.scope import TaskScope
+from proconsul.runtime.loading import load
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port
 
 if TYPE_CHECKING:

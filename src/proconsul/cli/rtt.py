@@ -71,7 +71,7 @@ def _lan(client: Client, nodes: list[str]) -> Pair:
 
 
 def _distance_ms(first: dict[str, Any] | None, second: dict[str, Any] | None) -> float:
-    from proconsul.core.gossip.serf.coordinate import Coordinate
+    from proconsul.gossip.core.serf.coordinate import Coordinate
 
     def position(view: dict[str, Any] | None) -> Coordinate:
         view = view or {}

@@ -71,7 +71,7 @@ class _Files:
 
     @staticmethod
     def _write(path: Path, text: str, *, secret: bool) -> None:
-        from proconsul.drivers.certs import write_new
+        from proconsul.pki.certs import write_new
 
         write_new(path, text.encode(), secret=secret)
         out(f"==> Saved {path}")
@@ -153,7 +153,7 @@ def _program() -> str:
 
 def _write_authority(files: _Files, directory: Path, machines: Sequence[Machine]) -> None:
     """Writes the CA. Its key is needed only while certificates are missing."""
-    from proconsul.drivers import certs
+    from proconsul.pki import certs
 
     certificate, key = directory / "ca.pem", directory / "ca-key.pem"
     if certificate.exists() and not key.exists():
@@ -182,7 +182,7 @@ def _write_machine(
     datacenter: str,
     program: str,
 ) -> None:
-    from proconsul.drivers import certs
+    from proconsul.pki import certs
 
     own = directory / machine.name
     for path in (own, own / "tls", own / "systemd"):

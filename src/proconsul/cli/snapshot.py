@@ -26,7 +26,7 @@ def _reason(action: str, path: Path, error: OSError) -> str:
 
 
 def _save(parsed: Parsed) -> int:
-    from proconsul.drivers.snapshot_archive import ArchiveError, read_archive
+    from proconsul.raft.snapshot_archive import ArchiveError, read_archive
 
     path = _file(parsed)
     client = connect(parsed)
@@ -84,7 +84,7 @@ def _restore(parsed: Parsed) -> int:
 
 
 def _inspect(parsed: Parsed) -> int:
-    from proconsul.drivers.snapshot_archive import ArchiveError, read_archive
+    from proconsul.raft.snapshot_archive import ArchiveError, read_archive
 
     path = _file(parsed)
     try:

@@ -9,7 +9,7 @@ from proconsul.cli.command import Command, CommandError, out
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag, strings_flag
 
 if TYPE_CHECKING:
-    from proconsul.drivers.certs import KeyPair
+    from proconsul.pki.certs import KeyPair
 
 _MAX_NUMBERED_FILES = 10_000
 _WARNING = """==> WARNING: Server Certificates grants authority to become a
@@ -19,7 +19,7 @@ _WARNING = """==> WARNING: Server Certificates grants authority to become a
 
 
 def _ca_create(parsed: Parsed) -> int:
-    from proconsul.drivers import certs
+    from proconsul.pki import certs
 
     domain = parsed["domain"]
     certificate, key = Path(f"{domain}-agent-ca.pem"), Path(f"{domain}-agent-ca-key.pem")
@@ -41,7 +41,7 @@ def _days(parsed: Parsed) -> int:
 
 
 def _save(pair: KeyPair, certificate: Path, key: Path) -> None:
-    from proconsul.drivers import certs
+    from proconsul.pki import certs
 
     for path, data, secret in ((certificate, pair.certificate, False), (key, pair.key, True)):
         try:
@@ -60,7 +60,7 @@ def _read(path: str, what: str) -> bytes:
 
 
 def _cert_create(parsed: Parsed) -> int:
-    from proconsul.drivers import certs
+    from proconsul.pki import certs
 
     for name, what in (("ca", "ca"), ("key", "key")):
         if not parsed[name]:

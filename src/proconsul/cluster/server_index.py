@@ -10,7 +10,7 @@ from collections.abc import Hashable, Iterable
 from itertools import islice
 
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
-from proconsul.core.gossip.serf import MemberEventKind
+from proconsul.gossip.core.serf import MemberEventKind
 from proconsul.util.address import host_port
 
 NAMESAKES_MAX = 4

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from proconsul import VERSION
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.server_meta import parse_server
-from proconsul.core.gossip.serf import Member, MemberStatus
+from proconsul.gossip.core.serf import Member, MemberStatus
 
 PROTOCOL_VERSION = 2
 PROTOCOL_MIN, PROTOCOL_MAX = 2, 3

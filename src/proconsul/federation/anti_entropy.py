@@ -22,7 +22,7 @@ from proconsul.domain.federation import (
     FederationStateRequest,
     raw_time,
 )
-from proconsul.drivers.slices import in_slices
+from proconsul.runtime.slices import in_slices
 from proconsul.federation.ports import FederationServer
 from proconsul.federation.replicator import token_hint
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX

@@ -6,12 +6,12 @@ for the name, or nothing at the end of that route answered.
 
 from __future__ import annotations
 
-from proconsul.drivers.buffer import StreamError
-from proconsul.drivers.stream import Stream
-from proconsul.drivers.tcp import ConnectError, TcpStream, connect
-from proconsul.drivers.tls import client_handshake
-from proconsul.drivers.tls_config import TlsContexts
-from proconsul.drivers.tls_errors import TlsAlpnError, TlsEofError, TlsError
+from proconsul.net.buffer import StreamError
+from proconsul.net.stream import Stream
+from proconsul.net.tcp import ConnectError, TcpStream, connect
+from proconsul.net.tls import client_handshake
+from proconsul.net.tls_config import TlsContexts
+from proconsul.net.tls_errors import TlsAlpnError, TlsEofError, TlsError
 from proconsul.rpc.dialer import Hop, HopError
 
 UNACKED_S_MAX = 8.0

@@ -19,7 +19,7 @@ from proconsul.domain.federation import (
     FederationState,
     FederationStateRequest,
 )
-from proconsul.drivers.slices import in_slices
+from proconsul.runtime.slices import in_slices
 from proconsul.federation.replicator import ForeignPrimaryError, Pace, Progress, Replicator, Source
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
@@ -27,7 +27,7 @@ from proconsul.util.steps import Steps
 if TYPE_CHECKING:
     from proconsul.federation.locator import GatewayLocator
     from proconsul.federation.ports import FederationServer
-    from proconsul.util.metrics import Metrics
+    from proconsul.telemetry.metrics import Metrics
 
 
 class Diff(Struct, frozen=True):

@@ -1,7 +1,7 @@
 """What a server reports to agents: its survey of the federation, and details about itself.
 
 `Status` reads the JSON of `federation.status`. Agents and servers may differ in version, so a new field
-needs a default. The answers of the HTTP API are made from these types in `agent/survey`.
+needs a default. The answers of the HTTP API are made from these types in `diagnostics/probes`.
 """
 
 from __future__ import annotations

@@ -39,8 +39,8 @@ from msgspec import Struct
 
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.federation import FederationState
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.slices import in_slices
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.slices import in_slices
 from proconsul.federation.locator import (
     Gateway,
     GatewayLocator,

@@ -14,8 +14,8 @@ from typing import Any
 from msgspec import Struct, field
 
 from proconsul.domain.errors import ACL_NOT_FOUND, NO_LEADER, PERMISSION_DENIED
-from proconsul.drivers.tcp import ConnectError
-from proconsul.drivers.tls_errors import (
+from proconsul.net.tcp import ConnectError
+from proconsul.net.tls_errors import (
     TlsAlpnError,
     TlsClientCertificateError,
     TlsEofError,

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 from msgspec import Struct
 
 from proconsul.domain.server_names import server_name
-from proconsul.drivers.stream import PeerInfo, PushStream
+from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.federation.locator import Gateway
 from proconsul.federation.status_causes import Failure, failure_of
 from proconsul.rpc.connection import RpcClientStream
@@ -19,7 +19,7 @@ from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
-    from proconsul.drivers.stream import Stream
+    from proconsul.net.stream import Stream
 
 PROBE_S = 3.0
 """Time limit of one probe, including connection and TLS."""

@@ -16,7 +16,7 @@ from typing import Protocol, TypeVar
 
 from msgspec import Struct
 
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scheduler import Turns
 from proconsul.util import defaults
 from proconsul.util.clock import Rng
 

@@ -12,7 +12,7 @@ from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Protocol
 
 from proconsul.domain import errors
-from proconsul.drivers.turns import BusyError, client
+from proconsul.runtime.scheduler import BusyError, client
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.outages import SLOW_S, Outages
 from proconsul.rpc.outcome import error_for_caller, may_repeat
@@ -22,7 +22,7 @@ from proconsul.util.redact import HIDDEN, SECRET_CHARS_MIN
 from proconsul.util.throttle import News
 
 if TYPE_CHECKING:
-    from proconsul.util.metrics import Metrics
+    from proconsul.telemetry.metrics import Metrics
 
 log = logging.getLogger("proconsul.rpc")
 

@@ -15,7 +15,7 @@ from msgspec import Struct
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
-    from proconsul.drivers.stream import Stream
+    from proconsul.net.stream import Stream
 
 
 class Purpose(Enum):

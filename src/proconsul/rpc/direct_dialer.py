@@ -6,12 +6,12 @@ Follows `ConnPool.dial` in Consul's agent/pool. `federation.dialer` adds the rou
 from __future__ import annotations
 
 from proconsul.domain.server_names import server_name
-from proconsul.drivers.buffer import StreamError
-from proconsul.drivers.stream import PushStream
-from proconsul.drivers.tcp import ConnectError, connect
-from proconsul.drivers.tls import client_handshake
-from proconsul.drivers.tls_config import TlsContexts
-from proconsul.drivers.tls_errors import TlsError
+from proconsul.net.buffer import StreamError
+from proconsul.net.stream import PushStream
+from proconsul.net.tcp import ConnectError, connect
+from proconsul.net.tls import client_handshake
+from proconsul.net.tls_config import TlsContexts
+from proconsul.net.tls_errors import TlsError
 from proconsul.rpc.dialer import TYPE_BYTE_TLS, Destination, Hop, HopError, Purpose
 from proconsul.util import defaults
 from proconsul.util.address import host_port

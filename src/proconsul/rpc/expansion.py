@@ -26,10 +26,10 @@ from proconsul.domain.decode_steps import (
     token_in_steps,
 )
 from proconsul.domain.loose_fields import check_loose_fields
-from proconsul.drivers.fair_slots import FairSlots
-from proconsul.drivers.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
-from proconsul.drivers.slices import in_slices
-from proconsul.drivers.turns import Turns, caller, client, set_if_changed
+from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
+from proconsul.runtime.slices import in_slices
+from proconsul.runtime.scheduler import Turns, caller, client, set_if_changed
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.util.steps import Steps, Tally, finished

@@ -25,9 +25,9 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode
-from proconsul.drivers.quota import Quota
-from proconsul.drivers.time_limit import TimeLimit
-from proconsul.drivers.turns import BUSY, BusyError, Turns, budget_s, client
+from proconsul.runtime.quota import Quota
+from proconsul.runtime.time_limit import TimeLimit
+from proconsul.runtime.scheduler import BUSY, BusyError, Turns, budget_s, client
 from proconsul.rpc.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.expansion import Admission, decoded_answer
@@ -44,9 +44,9 @@ from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
-    from proconsul.drivers.stream import PeerInfo
+    from proconsul.net.stream import PeerInfo
     from proconsul.util.clock import Rng
-    from proconsul.util.metrics import Metrics
+    from proconsul.telemetry.metrics import Metrics
 
 Send: TypeAlias = Callable[[bytes], Awaitable[bytes]]
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 import asyncio
 
 from proconsul.domain.server_names import server_name
-from proconsul.drivers.buffer import StreamError
-from proconsul.drivers.stream import PeerInfo, PushStream
-from proconsul.drivers.tcp import ConnectError, connect
-from proconsul.drivers.tls import client_handshake
-from proconsul.drivers.tls_config import TlsContexts
-from proconsul.drivers.tls_errors import TlsError
+from proconsul.net.buffer import StreamError
+from proconsul.net.stream import PeerInfo, PushStream
+from proconsul.net.tcp import ConnectError, connect
+from proconsul.net.tls import client_handshake
+from proconsul.net.tls_config import TlsContexts
+from proconsul.net.tls_errors import TlsError
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.dialer import TYPE_BYTE_TLS_INSECURE, Destination, Hop, HopError
 from proconsul.rpc.server_session import Dispatch

@@ -13,14 +13,14 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
-from proconsul.drivers.pace import TaskPace
-from proconsul.drivers.unfinished import Holder, Unfinished
-from proconsul.drivers.unsent import Unsent
+from proconsul.runtime.pace import TaskPace
+from proconsul.net.unfinished import Holder, Unfinished
+from proconsul.runtime.unsent import Unsent
 from proconsul.rpc import methods
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.util import defaults
 from proconsul.util.address import host_port
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.throttle import Bucket, Throttle
 
 log = logging.getLogger("proconsul.rpc")

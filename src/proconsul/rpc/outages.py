@@ -13,7 +13,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 
-from proconsul.drivers.scope import TaskScope
+from proconsul.runtime.scope import TaskScope
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.errors import TransportError
 from proconsul.util.errors import ProconsulError

@@ -12,15 +12,15 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeAlias
 
-from proconsul.drivers.buffer import StreamError, joined
-from proconsul.drivers.stream import PeerInfo, PushStream
+from proconsul.net.buffer import StreamError, joined
+from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.rpc import methods
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
-from proconsul.rpc.yamux_stream import YamuxStream, write_message
+from proconsul.rpc.yamux.stream import YamuxStream, write_message
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, WireError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.wire.netrpc import PART_BYTES, TooLargeError, encode_response, request_decoder
 
 log = logging.getLogger("proconsul.rpc")

@@ -20,9 +20,9 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.answer_steps import PORTION_BYTES, encode_steps, is_short, members
 from proconsul.domain.base import SelfMarshalled, encode
 from proconsul.domain.options import QueryOptions
-from proconsul.drivers.joint import Joint
-from proconsul.drivers.long_answers import Encoding, LongAnswers
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.joint import Joint
+from proconsul.runtime.long_answers import Encoding, LongAnswers
+from proconsul.runtime.scheduler import Turns
 from proconsul.state.store import Store
 from proconsul.state.watch import Answer
 from proconsul.util.steps import Steps, Tally

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.drivers.time_limit import TimeLimit
+from proconsul.runtime.time_limit import TimeLimit
 from proconsul.util.errors import ProconsulError
 
 PAUSE_S = 0.5

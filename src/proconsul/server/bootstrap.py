@@ -9,11 +9,11 @@ from collections.abc import Callable, Sequence
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.cluster.versions import may_vote
-from proconsul.core.raft.types import ConfigurationError
+from proconsul.raft.core.types import ConfigurationError
 from proconsul.domain.base import decode, encode
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.drivers.raft.node import RaftNode
-from proconsul.drivers.scope import TaskScope
+from proconsul.raft.node import RaftNode
+from proconsul.runtime.scope import TaskScope
 from proconsul.rpc.methods import RaftStats
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.util.address import host_port

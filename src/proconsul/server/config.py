@@ -10,11 +10,11 @@ from msgspec import field
 
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
-from proconsul.core.raft.types import Config as RaftConfig
+from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.domain.operator import DEFAULT_AUTOPILOT, AutopilotConfig
-from proconsul.drivers.tls_config import TlsConfig
+from proconsul.net.tls_config import TlsConfig
 from proconsul.rpc.limits import Rates
-from proconsul.server.acl.settings import AclSettings
+from proconsul.acl.settings import AclSettings
 from proconsul.util import defaults
 from proconsul.util.address import Address
 from proconsul.util.section import Section

@@ -16,24 +16,24 @@ from proconsul.cluster.rate import Signal
 from proconsul.domain.commands import check_command
 from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
-from proconsul.drivers.raft.errors import ApplyTimeout
+from proconsul.raft.errors import ApplyTimeout
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.server.large_values import LargeValues
 from proconsul.server.replication.primary import Primary
-from proconsul.server.under_way import AWAITED_ONLY_WITH_ACLS, WritesUnderWay, rows_of
+from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesUnderWay, rows_of
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
 from proconsul.util.errors import WireError
 
 if TYPE_CHECKING:
     from proconsul.cluster.server_meta import ServerMeta
-    from proconsul.drivers.raft.node import RaftNode
-    from proconsul.drivers.scope import TaskScope
-    from proconsul.drivers.turns import Turns
+    from proconsul.raft.node import RaftNode
+    from proconsul.runtime.scope import TaskScope
+    from proconsul.runtime.scheduler import Turns
     from proconsul.server.config import ServerConfig
     from proconsul.server.readiness import Readiness
     from proconsul.state.store import Store
-    from proconsul.util.metrics import Metrics
+    from proconsul.telemetry.metrics import Metrics
     from proconsul.wire.raft import Server as RaftServer
 
 APPLY_S = 30.0

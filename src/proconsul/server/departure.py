@@ -13,7 +13,7 @@ from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import Suffrage
 
 if TYPE_CHECKING:
-    from proconsul.drivers.raft.node import RaftNode
+    from proconsul.raft.node import RaftNode
     from proconsul.server.config import ServerConfig
     from proconsul.server.gossip import ServerGossip
     from proconsul.server.routes import ServerRoutes

@@ -11,7 +11,7 @@ from typing import BinaryIO
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import Steps
 
 RESTORE_CHUNK = 256 << 10
@@ -32,7 +32,7 @@ FREEZE_BYTES_MIN = 8 << 20
 
 
 class RaftFsm:
-    """`state.fsm.Fsm` with the interface that `drivers.raft` needs."""
+    """`state.fsm.Fsm` with the interface that `raft` needs."""
 
     def __init__(self, metrics: Metrics | None = None) -> None:
         self._fsm = Fsm()

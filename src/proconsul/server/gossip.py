@@ -13,11 +13,11 @@ from proconsul.cluster.server_index import ServerIndex
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import lan_merge, wan_merge
 from proconsul.cluster.versions import explain_no_vote, may_vote
-from proconsul.core.gossip.serf import Member, MemberEvent, MemberEventKind, MemberStatus
-from proconsul.drivers.gossip.pool import GossipPool, PoolEvent
-from proconsul.drivers.gossip.transport import GossipTransport, SocketTransport
-from proconsul.drivers.loops import EventLoop
-from proconsul.drivers.slices import in_slices
+from proconsul.gossip.core.serf import Member, MemberEvent, MemberEventKind, MemberStatus
+from proconsul.gossip.pool import GossipPool, PoolEvent
+from proconsul.gossip.transport import GossipTransport, SocketTransport
+from proconsul.runtime.loops import EventLoop
+from proconsul.runtime.slices import in_slices
 from proconsul.server.catalog.reconcile import server_of, servers_of
 from proconsul.server.tags import server_tags
 from proconsul.util.steps import Steps, finished

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TypeVar
 
-from proconsul.drivers.fair_slots import FairSlots
+from proconsul.runtime.fair_slots import FairSlots
 from proconsul.rpc.table import Call
 
 R = TypeVar("R")

@@ -11,16 +11,16 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 from proconsul.cluster.tags import NEW_LEADER_EVENT
-from proconsul.core.gossip.serf import MemberEvent, MemberEventKind
-from proconsul.core.raft.types import LeadershipLost
-from proconsul.drivers.gossip.pool import GossipPool
-from proconsul.drivers.raft.node import RaftNode
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.timing import timed
+from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
+from proconsul.raft.core.types import LeadershipLost
+from proconsul.gossip.pool import GossipPool
+from proconsul.raft.node import RaftNode
+from proconsul.runtime.scope import TaskScope
+from proconsul.telemetry.timing import timed
 from proconsul.server.catalog.members import MemberReconciler
 from proconsul.server.context import ServerContext
 from proconsul.server.readiness import Readiness
-from proconsul.server.subject import Subject
+from proconsul.server.subsystem import Subject
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.server")

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from proconsul.drivers.gossip.pool import PoolEvent
+from proconsul.gossip.pool import PoolEvent
 from proconsul.rpc.dialer import Dialer
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.server.federation_states.federation import Federation
@@ -15,9 +15,9 @@ from proconsul.server.gossip import ServerGossip
 if TYPE_CHECKING:
     from proconsul.cluster.router import Router
     from proconsul.cluster.server_meta import ServerMeta
-    from proconsul.drivers.loops import EventLoop
-    from proconsul.drivers.scope import TaskScope
-    from proconsul.drivers.tls_config import TlsContexts
+    from proconsul.runtime.loops import EventLoop
+    from proconsul.runtime.scope import TaskScope
+    from proconsul.net.tls_config import TlsContexts
     from proconsul.rpc.direct_dialer import DirectDialer
     from proconsul.rpc.limits import ConnectionLimiter
     from proconsul.server.context import ServerContext

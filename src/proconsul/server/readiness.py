@@ -9,9 +9,9 @@ import asyncio
 from collections.abc import Callable
 
 from proconsul.cluster.rate import Signal
-from proconsul.core.raft.types import NotLeader
+from proconsul.raft.core.types import NotLeader
 from proconsul.domain.errors import NotReadyForConsistentReadsError
-from proconsul.drivers.raft.node import RaftNode
+from proconsul.raft.node import RaftNode
 
 VERIFY_S = 10.0
 

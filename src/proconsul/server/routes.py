@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.drivers.raft.node import RaftNode
-from proconsul.drivers.scope import TaskScope
+from proconsul.raft.node import RaftNode
+from proconsul.runtime.scope import TaskScope
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.outages import Outages
-from proconsul.server.acl.resolver import TokenResolver
+from proconsul.acl.resolver import TokenResolver
 from proconsul.server.acl.source import everyone
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork

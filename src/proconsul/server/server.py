@@ -15,16 +15,16 @@ from typing import TYPE_CHECKING, Any
 
 from proconsul.cluster.router import Router
 from proconsul.cluster.versions import may_vote
-from proconsul.core.gossip.serf import MemberEvent, MemberEventKind
-from proconsul.drivers.gossip.pool import PoolEvent
-from proconsul.drivers.loops import LoopThread
-from proconsul.drivers.raft.node import NodeConfig, RaftNode
-from proconsul.drivers.raft.snapshots import FileSnapshotStore, MemorySnapshotStore
-from proconsul.drivers.raft.store import LmdbStore, MemoryStore
-from proconsul.drivers.raft.transport import Transport as RaftTransport
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.tls_config import TlsContexts
-from proconsul.drivers.turns import Turns
+from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
+from proconsul.gossip.pool import PoolEvent
+from proconsul.runtime.loops import LoopThread
+from proconsul.raft.node import NodeConfig, RaftNode
+from proconsul.raft.snapshots import FileSnapshotStore, MemorySnapshotStore
+from proconsul.raft.store import LmdbStore, MemoryStore
+from proconsul.raft.transport import Transport as RaftTransport
+from proconsul.runtime.scope import TaskScope
+from proconsul.net.tls_config import TlsContexts
+from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.forward import ForwardConfig, Forwarder
@@ -45,15 +45,15 @@ from proconsul.server.operator.status import RaftViews
 from proconsul.server.port import ServerPort
 from proconsul.server.readiness import Readiness
 from proconsul.server.routes import ServerRoutes
-from proconsul.server.subjects import subjects
+from proconsul.server.subsystems import subjects
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError, ProconsulError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.wire.raft import Server as RaftServer
 from proconsul.wire.raft import Suffrage
 
 if TYPE_CHECKING:
-    from proconsul.drivers.stream import PushStream
+    from proconsul.net.stream import PushStream
 
 log = logging.getLogger("proconsul.server")
 

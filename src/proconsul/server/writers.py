@@ -13,9 +13,9 @@ from collections.abc import Awaitable, Callable, Hashable
 from typing import TypeVar
 from weakref import WeakValueDictionary
 
-from proconsul.drivers.turns import client
+from proconsul.runtime.scheduler import client
 from proconsul.rpc.table import Call
-from proconsul.server.under_way import WritesUnderWay
+from proconsul.server.in_flight import WritesUnderWay
 
 R = TypeVar("R")
 T = TypeVar("T")

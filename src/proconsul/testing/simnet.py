@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Protocol
 
-from proconsul.core.gossip.memberlist import (
+from proconsul.gossip.core.memberlist import (
     CloseStream,
     Node,
     OpenStream,
@@ -24,7 +24,7 @@ from proconsul.util.steps import Steps
 
 
 class GossipMachine(Protocol):
-    """The inputs of a gossip machine. `core.gossip.memberlist.Memberlist` describes them."""
+    """The inputs of a gossip machine. `gossip.core.memberlist.Memberlist` describes them."""
 
     def start(self, now: float) -> None: ...
     def handle_packet(self, data: bytes, source: Address, now: float) -> None: ...

@@ -9,7 +9,7 @@ T = TypeVar("T")
 
 
 class Clock(Protocol):
-    """The source of time. `drivers.clock.SystemClock` implements it, and tests pass a clock that they set."""
+    """The source of time. `runtime.clock.SystemClock` implements it, and tests pass a clock that they set."""
 
     def monotonic(self) -> float:
         """Returns seconds from an arbitrary start. Never goes back. Deadlines use this clock."""

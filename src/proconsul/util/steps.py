@@ -2,7 +2,7 @@
 
 A computation is a generator. It may be interrupted at every `yield`, and its return value is the result. Each
 step should take a fraction of a millisecond. The state may change between two steps, so a computation uses
-rows that it has collected, or a view of the state. Pure code is written in this way, and `drivers.turns` runs
+rows that it has collected, or a view of the state. Pure code is written in this way, and `runtime.scheduler` runs
 it on the event loop.
 """
 

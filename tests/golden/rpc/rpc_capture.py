@@ -36,7 +36,7 @@ from proconsul.domain.acl.requests import (  # noqa: E402
     ACLRoleBatchGetRequest,
 )
 from proconsul.domain.base import encode  # noqa: E402
-from proconsul.drivers.stream import PeerInfo, PushStream  # noqa: E402
+from proconsul.net.stream import PeerInfo, PushStream  # noqa: E402
 from proconsul.rpc.dialer import Destination  # noqa: E402
 from proconsul.rpc.direct_dialer import DirectDialer  # noqa: E402
 from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener  # noqa: E402
@@ -44,7 +44,7 @@ from proconsul.rpc.methods import Empty  # noqa: E402
 from proconsul.rpc.pool import ConnectionPool  # noqa: E402
 from proconsul.rpc.server_session import RpcServerSession  # noqa: E402
 from proconsul.util.errors import ProconsulError, RemoteError  # noqa: E402
-from proconsul.util.metrics import Metrics  # noqa: E402
+from proconsul.telemetry.metrics import Metrics  # noqa: E402
 
 KEY = re.compile(rb"(BEGIN [A-Z ]*PRIVATE KEY-----\n)(.+?)(?=\n-----END)", re.DOTALL)
 PER_METHOD_MAX = 12

@@ -14,16 +14,16 @@ from proconsul.agent.access import Access
 from proconsul.agent.membership import Membership
 from proconsul.agent.services.local import LocalState
 from proconsul.agent.tokens import AgentTokens, Kind
-from proconsul.core.gossip.serf import Member, MemberStatus
+from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.domain import catalog as c
 from proconsul.domain import errors
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.definitions import CheckType
-from proconsul.drivers.turns import Turns
-from proconsul.server.acl.remote_rows import Environment
-from proconsul.server.acl.resolver import RootDeniedError, TokenResolver
-from proconsul.server.acl.settings import AclSettings
-from proconsul.util.metrics import Metrics
+from proconsul.runtime.scheduler import Turns
+from proconsul.acl.remote_rows import Environment
+from proconsul.acl.resolver import RootDeniedError, TokenResolver
+from proconsul.acl.settings import AclSettings
+from proconsul.telemetry.metrics import Metrics
 
 RULES = {
     "web": 'service "web" { policy = "write" }',

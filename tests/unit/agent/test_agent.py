@@ -23,7 +23,7 @@ from proconsul.agent.services.local import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.cluster import pools
 from proconsul.cluster.tags import NEW_LEADER_EVENT
-from proconsul.core.gossip.serf import SerfError, UserEvent
+from proconsul.gossip.core.serf import SerfError, UserEvent
 from proconsul.domain import catalog as c
 from proconsul.domain.definitions import (
     CheckDefinition,
@@ -38,7 +38,7 @@ from proconsul.server.server import Server
 from proconsul.testing.durations import assert_brief
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import finished
 
 TTL = 30_000_000_000

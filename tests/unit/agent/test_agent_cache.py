@@ -30,10 +30,10 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.errors import AclNotFoundError, NoServersError
 from proconsul.domain.options import DatacentersRequest, ServiceSpecificRequest
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.turns import client
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scheduler import client
 from proconsul.testing.waiting import until
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 REQUEST = ServiceSpecificRequest(datacenter="dc1", service_name="web", service_tags=["b", "a"])
 

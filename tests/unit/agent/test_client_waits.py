@@ -12,7 +12,7 @@ from proconsul.domain import errors
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc.errors import TransportError
 from proconsul.server.server import Server
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 
 def test_a_call_waits_until_a_server_is_found() -> None:

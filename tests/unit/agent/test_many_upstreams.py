@@ -12,9 +12,9 @@ import pytest
 from proconsul.agent.proxies import queries
 from proconsul.agent.proxies.upstreams import Upstreams
 from proconsul.domain.catalog import Upstream
-from proconsul.drivers.pace import TaskPace
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.pace import TaskPace
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scheduler import Turns
 
 
 def test_an_upstream_takes_a_step_even_before_its_chain_is_known() -> None:

@@ -17,10 +17,10 @@ from proconsul.agent.events import (
     decode_event,
     encode_event,
 )
-from proconsul.core.gossip.serf import UserEvent as GossipEvent
+from proconsul.gossip.core.serf import UserEvent as GossipEvent
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.errors import DomainError
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scheduler import Turns
 from proconsul.testing.waiting import until
 from proconsul.util.errors import WireError
 from proconsul.util.steps import finished

@@ -9,7 +9,7 @@ import pytest
 
 from proconsul.app import telemetry
 from proconsul.config.model import Telemetry
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 
 def _counted() -> Metrics:

@@ -15,11 +15,11 @@ from proconsul.app.watches import HttpHandler, Plan, Watches, parse_plans
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv import DirEntry, IndexedDirEntries
 from proconsul.domain.watches import WatchError, parse_watch
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import finished
 
 KEY = {"type": "key", "key": "a"}

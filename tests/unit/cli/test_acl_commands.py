@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from cli_support import answering_agent
 
-from proconsul.cli import acl_support as s
+from proconsul.cli.acl import support as s
 from proconsul.cli.command import CommandError
 from proconsul.cli.main import main
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from cli_support import answering_agent
 
-from proconsul.agent.why.report import Hop, Path, Report, Verdict
+from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict
 from proconsul.cli.main import main
 from proconsul.domain.golang.json import to_json
 

@@ -12,7 +12,7 @@ import pytest
 from cli_support import Agent, answering_agent
 
 from proconsul.cli.main import main
-from proconsul.drivers.snapshot_archive import ArchiveMeta, write_archive
+from proconsul.raft.snapshot_archive import ArchiveMeta, write_archive
 from proconsul.wire.raft import Configuration
 
 CONFIG = (

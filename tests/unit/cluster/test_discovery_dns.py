@@ -21,9 +21,9 @@ from proconsul.cluster.discovery.resolver import (
     default_providers,
     split_host_port,
 )
-from proconsul.drivers import dns_resolver
-from proconsul.drivers.dns_exchange import DnsError, lookup_host
-from proconsul.drivers.dns_resolver import StubResolver, read_resolv_conf
+from proconsul.net import dns_resolver
+from proconsul.net.dns_exchange import DnsError, lookup_host
+from proconsul.net.dns_resolver import StubResolver, read_resolv_conf
 
 Address = tuple[str, int]
 ZONE = """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from proconsul.cluster.server_index import NAMESAKES_MAX, ServerIndex
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
-from proconsul.core.gossip.serf import MemberEventKind as Kind
+from proconsul.gossip.core.serf import MemberEventKind as Kind
 
 SERVER = ServerMeta("s1", "s1", "dc2", ("10.0.0.1", 8300), "ID")
 

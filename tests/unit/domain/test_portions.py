@@ -18,7 +18,7 @@ from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.decode_steps import decode_answer
 from proconsul.domain.discovery_chain import types as dc
 from proconsul.domain.txn import TxnResult
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.shared_reads import Encodings
 from proconsul.util.steps import finished
 

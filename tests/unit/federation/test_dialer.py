@@ -19,8 +19,8 @@ from federation_support import (
     soon,
 )
 
-from proconsul.drivers.stream import MemoryStream, Stream, memory_pair
-from proconsul.drivers.tls_errors import TlsNameError
+from proconsul.net.stream import MemoryStream, Stream, memory_pair
+from proconsul.net.tls_errors import TlsNameError
 from proconsul.federation import dialer as dialer_module
 from proconsul.federation.dialer import FederationDialer
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
@@ -28,7 +28,7 @@ from proconsul.federation.locator import GatewayLocator
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.waiting import until
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import finished
 
 TO = Destination("dc2", "s1", ("10.0.0.1", 8300))

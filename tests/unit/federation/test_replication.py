@@ -33,7 +33,7 @@ from proconsul.federation.replication import diff, federation_state_replicator
 from proconsul.federation.replicator import Pace, Replicator
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import finished
 
 LOCAL = ("10.2.0.1", 8443)

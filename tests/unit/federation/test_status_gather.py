@@ -22,7 +22,7 @@ from federation_support import (
     state,
 )
 
-from proconsul.cli.federation_status import render
+from proconsul.cli.federation.status import render
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.errors import NoPathToDatacenterError, PermissionDeniedError
 from proconsul.domain.federation import FederationState
@@ -38,7 +38,7 @@ from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.errors import TransportError
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.util.errors import ProconsulError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import Steps, finished
 
 Address = tuple[str, int]

@@ -11,9 +11,9 @@ from typing import Any
 from proconsul.domain import errors, kv
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.stream import PeerInfo
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scope import TaskScope
+from proconsul.net.stream import PeerInfo
+from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
@@ -27,7 +27,7 @@ from proconsul.rpc.table import (
 )
 from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 HERE = kv.KeyRequest(datacenter="dc1", key="a")
 THERE = kv.KeyRequest(datacenter="dc2", key="a")

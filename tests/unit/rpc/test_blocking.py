@@ -7,7 +7,7 @@ import time
 import pytest
 
 from proconsul.domain.kv import DirEntry
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.blocking import AHEAD_S, BlockingLimits, block, wait_s
 from proconsul.state import kv
 from proconsul.state.store import Store

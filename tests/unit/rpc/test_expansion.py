@@ -20,9 +20,9 @@ from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.base import encode
 from proconsul.domain.options import ServiceSpecificRequest
-from proconsul.drivers import turns as turns_module
-from proconsul.drivers.stream import PeerInfo
-from proconsul.drivers.turns import ANONYMOUS, BusyError, Turns, client
+from proconsul.runtime import scheduler as turns_module
+from proconsul.net.stream import PeerInfo
+from proconsul.runtime.scheduler import ANONYMOUS, BusyError, Turns, client
 from proconsul.rpc import expansion
 from proconsul.rpc.expansion import decoded_answer
 from proconsul.rpc.forward import ForwardConfig, Forwarder
@@ -35,7 +35,7 @@ from proconsul.rpc.table import (
 )
 from proconsul.testing import virtual_time
 from proconsul.util.errors import WireError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 
 def test_invented_tokens_share_the_time_of_callers_without_a_token() -> None:

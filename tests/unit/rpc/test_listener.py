@@ -11,17 +11,17 @@ from pathlib import Path
 import pytest
 from rpc_support import NativeDialer, Service, contexts, run, soon
 
-from proconsul.drivers.stream import PushStream, StreamError
-from proconsul.drivers.tcp import connect
-from proconsul.drivers.tls import client_handshake
-from proconsul.drivers.tls_config import TlsConfig, TlsContexts
-from proconsul.drivers.tls_errors import TlsClientCertificateError
+from proconsul.net.stream import PushStream, StreamError
+from proconsul.net.tcp import connect
+from proconsul.net.tls import client_handshake
+from proconsul.net.tls_config import TlsConfig, TlsContexts
+from proconsul.net.tls_errors import TlsClientCertificateError
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.dialer import Destination, HopError, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.limits import GATEWAY_FACTOR, ConnectionLimiter
 from proconsul.rpc.listener import RpcListener
-from proconsul.rpc.yamux_session import YamuxSession
+from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.testing.certs import TestAuthority, costly_hello
 from proconsul.testing.durations import assert_brief
 from proconsul.testing.waiting import until

@@ -10,13 +10,13 @@ import pytest
 from rpc_support import NativeDialer, Service, contexts, run, soon
 from typing_extensions import override
 
-from proconsul.drivers.stream import PeerInfo
+from proconsul.net.stream import PeerInfo
 from proconsul.rpc import listener as listener_module
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.listener import RpcListener
-from proconsul.rpc.yamux_session import Budget, YamuxSession
+from proconsul.rpc.yamux.session import Budget, YamuxSession
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.waiting import until
 from proconsul.wire.netrpc import encode_request

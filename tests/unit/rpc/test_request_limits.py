@@ -12,7 +12,7 @@ from proconsul.rpc.methods import METHODS
 from proconsul.rpc.outcome import may_repeat
 from proconsul.testing import virtual_time
 from proconsul.util.errors import RemoteError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 READ, WRITE = METHODS["KVS.Get"], METHODS["KVS.Apply"]
 

@@ -10,8 +10,8 @@ from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.kv import KV_SET, DirEntry, KVSRequest
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import QuerySource, ServiceSpecificRequest
-from proconsul.drivers import joint
-from proconsul.drivers.turns import Turns
+from proconsul.runtime import joint
+from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.shared_reads import ENTRIES_MAX, QUESTION_ITEMS_MAX, ROWS_MAX, SharedReads
 from proconsul.state.fsm import Fsm
 from proconsul.state.watch import Answer

@@ -11,8 +11,8 @@ import pytest
 from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
-from proconsul.drivers.stream import MemoryStream, StreamError, memory_pair
-from proconsul.drivers.turns import client
+from proconsul.net.stream import MemoryStream, StreamError, memory_pair
+from proconsul.runtime.scheduler import client
 from proconsul.rpc import snapshot_stream
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
 from proconsul.rpc.errors import TransportError

@@ -7,9 +7,9 @@ import logging
 import pytest
 from rpc_support import Service, run, soon
 
-from proconsul.drivers.stream import PeerInfo, PushStream
-from proconsul.drivers.tcp import connect
-from proconsul.drivers.unfinished import Unfinished
+from proconsul.net.stream import PeerInfo, PushStream
+from proconsul.net.tcp import connect
+from proconsul.net.unfinished import Unfinished
 from proconsul.rpc import server_session
 from proconsul.rpc.connection import PooledConnection, RpcClientStream
 from proconsul.rpc.dialer import Purpose
@@ -131,7 +131,7 @@ def test_our_own_calls_are_refused_before_they_are_sent() -> None:
     from test_pool import S1, MemoryDialer
 
     from proconsul.rpc.pool import ConnectionPool
-    from proconsul.util.metrics import Metrics
+    from proconsul.telemetry.metrics import Metrics
 
     async def test() -> None:
         pool = ConnectionPool(MemoryDialer(Service()), Metrics())

@@ -7,9 +7,10 @@ from contextlib import AsyncExitStack
 
 import uvloop
 
-from proconsul.drivers import tcp, tcp_server
-from proconsul.rpc.yamux_session import CONTROL_BACKLOG_BYTES, YamuxSession
-from proconsul.rpc.yamux_stream import YamuxStream
+from proconsul.net import tcp
+from proconsul.net import tcp_server
+from proconsul.rpc.yamux.session import CONTROL_BACKLOG_BYTES, YamuxSession
+from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.testing.waiting import until
 
 STREAMS, ANSWER = 200, bytes(range(256)) * 1200

@@ -9,10 +9,11 @@ from contextlib import AsyncExitStack
 import pytest
 import uvloop
 
-from proconsul.drivers import tcp, tcp_server
-from proconsul.rpc import yamux_session
-from proconsul.rpc.yamux_session import CORKED_MAX, YamuxSession
-from proconsul.rpc.yamux_stream import YamuxStream, write_message
+from proconsul.net import tcp
+from proconsul.net import tcp_server
+from proconsul.rpc.yamux import session as yamux_session
+from proconsul.rpc.yamux.session import CORKED_MAX, YamuxSession
+from proconsul.rpc.yamux.stream import YamuxStream, write_message
 from proconsul.testing.waiting import until
 from proconsul.wire import yamux
 

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from server_support import running, server_config
 
-from proconsul.core.gossip.serf import MemberStatus
-from proconsul.core.raft.types import Config
+from proconsul.gossip.core.serf import MemberStatus
+from proconsul.raft.core.types import Config
 from proconsul.domain import kv
 from proconsul.server.server import Server
 from proconsul.testing.waiting import until
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 BUSY_S = 10.0
 """More than followers wait before they elect another leader, and suspected members have."""

@@ -26,14 +26,14 @@ from proconsul.domain.config_entries import kinds
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.loose_fields import check_loose_fields
 from proconsul.domain.options import QueryOptions
-from proconsul.drivers.stream import PeerInfo
+from proconsul.net.stream import PeerInfo
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Method
-from proconsul.server.acl.settings import AclSettings
+from proconsul.acl.settings import AclSettings
 from proconsul.server.server import Server
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError, WireError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import finished
 
 MASTER = "5a000000-0000-0000-0000-000000000001"

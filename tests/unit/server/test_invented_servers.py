@@ -8,7 +8,7 @@ from typing import Any
 
 from server_support import identity
 
-from proconsul.drivers.scope import TaskScope
+from proconsul.runtime.scope import TaskScope
 from proconsul.federation import status
 from proconsul.rpc.outages import PROBED_MAX, Outages
 from proconsul.server.bootstrap import Bootstrapper

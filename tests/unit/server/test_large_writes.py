@@ -16,7 +16,7 @@ from proconsul.domain import txn
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.base import encode
 from proconsul.domain.federation import FederationStateRequest
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scheduler import Turns
 from proconsul.federation.anti_entropy import are_same
 from proconsul.federation.locator import ADDRESSES_MAX, GatewayLocator
 from proconsul.federation.replication import diff

@@ -12,13 +12,13 @@ from msgspec.structs import replace
 from server_support import running, server_config
 
 from proconsul.cluster import pools
-from proconsul.core.raft.types import Config, RaftError
+from proconsul.raft.core.types import Config, RaftError
 from proconsul.domain import errors, kv
 from proconsul.server import leader as leader_module
 from proconsul.server.server import Server
-from proconsul.server.subject import Subject
+from proconsul.server.subsystem import Subject
 from proconsul.testing.waiting import until
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.wire.raft import TimeoutNowRequest
 
 ELECTION_S = 10.0

@@ -1,6 +1,6 @@
 """Connections that have ended are freed at once.
 
-The collector does not look again at objects that survived a slow run (`drivers.runtime`), so a cycle would
+The collector does not look again at objects that survived a slow run (`telemetry.runtime_metrics`), so a cycle would
 keep them for a day, and anybody can open connections.
 """
 
@@ -13,9 +13,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from proconsul.drivers.http import HttpServer, Response
-from proconsul.drivers.stream import memory_pair
-from proconsul.rpc.yamux_session import YamuxSession
+from proconsul.net.http import HttpServer, Response
+from proconsul.net.stream import memory_pair
+from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.testing.waiting import until
 
 

@@ -12,12 +12,12 @@ from server_support import client, gossip, identity, running, server_config, sta
 
 from proconsul.cluster import pools
 from proconsul.cluster.pools import GossipSettings
-from proconsul.core.gossip.serf import Member, MemberStatus
-from proconsul.core.raft.membership import voters
+from proconsul.gossip.core.serf import Member, MemberStatus
+from proconsul.raft.core.membership import voters
 from proconsul.domain import catalog as c
 from proconsul.domain import errors, kv
 from proconsul.domain import options as o
-from proconsul.drivers.gossip.targets import JoinError
+from proconsul.gossip.targets import JoinError
 from proconsul.server import context
 from proconsul.server import leader as leader_module
 from proconsul.server import server as server_module
@@ -26,7 +26,7 @@ from proconsul.server.server import Server
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError, ProconsulError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import finished
 
 OTHER_ID = "abcd0001-0000-4000-8000-000000000000"

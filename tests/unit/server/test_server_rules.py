@@ -13,7 +13,7 @@ from server_support import server_config
 
 from proconsul import VERSION
 from proconsul.cluster.tags import client_tags, is_agent, lan_merge, wan_merge
-from proconsul.core.gossip.serf import Member, MemberStatus
+from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.domain import catalog as c
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.server.bootstrap import first_configuration, may_bootstrap

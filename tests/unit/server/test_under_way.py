@@ -17,12 +17,12 @@ from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.server.acl.settings import AclSettings
+from proconsul.acl.settings import AclSettings
 from proconsul.server.server import Server
-from proconsul.server.under_way import DOUBTED_ROWS_MAX, WAIT_S, WritesUnderWay, rows_of
+from proconsul.server.in_flight import DOUBTED_ROWS_MAX, WAIT_S, WritesUnderWay, rows_of
 from proconsul.state.fsm import Fsm
 from proconsul.testing import virtual_time
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 ROW = frozenset({("node", "n")})
 

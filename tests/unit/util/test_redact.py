@@ -8,11 +8,11 @@ from unittest.mock import Mock
 import pytest
 
 from proconsul.domain.errors import NoPathToDatacenterError
-from proconsul.drivers.http import Request
+from proconsul.net.http import Request
 from proconsul.interfaces.http.request_log import failed_request
 from proconsul.rpc.cross_dc import CrossDatacenter
 from proconsul.rpc.methods import METHODS
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.redact import redact_credentials
 
 SECRET = "b6bfaf36-b8be-453e-b935-e5af3dd41b57"

@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
 from proconsul.domain.definitions import CheckType
-from proconsul.drivers.check_scripts import ScriptResult, run_script
-from proconsul.drivers.docker_exec import DEFAULT_HOST, parse_host, run_in_container
-from proconsul.drivers.probe_connections import tls_context
-from proconsul.drivers.probes import (
+from proconsul.agent.checks.scripts import ScriptResult, run_script
+from proconsul.agent.checks.docker import DEFAULT_HOST, parse_host, run_in_container
+from proconsul.agent.checks.connections import tls_context
+from proconsul.agent.checks.network import (
     ALPN,
     REDIRECTS_MAX,
     ProbeError,

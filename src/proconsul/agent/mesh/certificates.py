@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 from msgspec import Struct
 
 from proconsul.cluster.identity import Identity
-from proconsul.drivers.tls_config import TlsContexts
+from proconsul.net.tls_config import TlsContexts
 from proconsul.util.errors import ProconsulError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:
     from proconsul.state.connect import ConnectQueries

@@ -27,8 +27,8 @@ from proconsul.domain.base import bytes_of
 from proconsul.domain.connect import CASignRequest, IndexedCARoots, IssuedCert
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.drivers.fair_slots import FairSlots
-from proconsul.drivers.scope import TaskScope
+from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.scope import TaskScope
 from proconsul.rpc.blocking import AHEAD_S
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.clock import Rng

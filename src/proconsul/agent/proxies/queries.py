@@ -17,9 +17,9 @@ from msgspec.structs import replace
 
 from proconsul.agent.mesh.leaf import NO_CA, RATE_LIMITED, LeafManager
 from proconsul.domain import errors
-from proconsul.drivers.pace import TaskPace
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.turns import BUSY, Turns
+from proconsul.runtime.pace import TaskPace
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scheduler import BUSY, Turns
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.errors import TransportError
 from proconsul.util.defaults import QUERY_RETRY_S

@@ -31,7 +31,7 @@ from proconsul.domain.catalog import (
     NodeService,
 )
 from proconsul.domain.errors import DomainError
-from proconsul.drivers.worker import Worker
+from proconsul.runtime.worker import Worker
 from proconsul.envoy.assembly import Assembly, SharedParts
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.escape_hatches import has_resources, with_parsed_resources

@@ -17,7 +17,7 @@ from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
 from proconsul.domain.catalog import MESH_GATEWAY
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
 from proconsul.domain.options import ServiceSpecificRequest
-from proconsul.drivers.slices import in_slices
+from proconsul.runtime.slices import in_slices
 
 
 class GuardedRegistrations:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from proconsul.drivers.scope import TaskScope
+from proconsul.runtime.scope import TaskScope
 
 
 class InOrder:

@@ -29,7 +29,7 @@ from proconsul.agent.services.stored import (
 )
 from proconsul.domain.catalog import HealthCheck, NodeService
 from proconsul.domain.definitions import CheckType
-from proconsul.drivers.worker import Worker
+from proconsul.runtime.worker import Worker
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.agent")

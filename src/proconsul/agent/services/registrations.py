@@ -42,8 +42,8 @@ from proconsul.domain.definitions import (
     ServiceDefinition,
     UnknownIdError,
 )
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.slices import in_slices
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.slices import in_slices
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.clock import Clock, Rng
 from proconsul.util.errors import ProconsulError

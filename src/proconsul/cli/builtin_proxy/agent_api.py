@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from proconsul.cli.client import ApiError, Client, Query
 from proconsul.cli.command import CommandError
-from proconsul.drivers.threads import AbandonableThreads, ThreadsBusyError
+from proconsul.runtime.threads import AbandonableThreads, ThreadsBusyError
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.proxy")

@@ -22,12 +22,12 @@ from proconsul.cli.builtin_proxy.config import Public
 from proconsul.cli.builtin_proxy.relay import NO_UNACKED_LIMIT, Relay
 from proconsul.domain.intention import WILDCARD, Intention, decides
 from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
-from proconsul.drivers import tcp
-from proconsul.drivers.stream import PushStream, StreamError
-from proconsul.drivers.tls import server_handshake
-from proconsul.drivers.tls_errors import TlsEofError
+from proconsul.net import tcp
+from proconsul.net.stream import PushStream, StreamError
+from proconsul.net.tls import server_handshake
+from proconsul.net.tls_errors import TlsEofError
 from proconsul.util.errors import ProconsulError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 log = logging.getLogger("proconsul.proxy.inbound")
 

@@ -14,17 +14,17 @@ from proconsul.cli.builtin_proxy.agent_api import AgentApi
 from proconsul.cli.builtin_proxy.config import ANY_ADDRESS, ProxyConfig
 from proconsul.cli.builtin_proxy.proxy import Proxy
 from proconsul.cli.client import ApiError, Client
-from proconsul.cli.proxy_lookup import SIDECAR_KIND
+from proconsul.cli.connect.proxy_lookup import SIDECAR_KIND
 from proconsul.config.goflags import Parsed
-from proconsul.drivers.http import HttpServer, Request, Response
-from proconsul.drivers.metrics_push import MetricsPush, Style
-from proconsul.drivers.open_files import allow_open_files
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.turns import Turns
+from proconsul.net.http import HttpServer, Request, Response
+from proconsul.telemetry.metrics_push import MetricsPush, Style
+from proconsul.runtime.open_files import allow_open_files
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.http.profiler import Profiler
 from proconsul.util.address import Address
-from proconsul.util.metric_names import MetricNames
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metric_names import MetricNames
+from proconsul.telemetry.metrics import Metrics
 
 log = logging.getLogger("proconsul.proxy")
 

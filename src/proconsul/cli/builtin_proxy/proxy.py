@@ -14,11 +14,11 @@ from proconsul.cli.builtin_proxy.config import ProxyConfig, Upstream, from_regis
 from proconsul.cli.builtin_proxy.inbound import Inbound
 from proconsul.cli.builtin_proxy.outbound import Outbound
 from proconsul.cli.command import CommandError
-from proconsul.drivers import tcp_server
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.stream import PushStream
+from proconsul.net import tcp_server
+from proconsul.runtime.scope import TaskScope
+from proconsul.net.stream import PushStream
 from proconsul.util.address import Address, host_port
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 log = logging.getLogger("proconsul.proxy")
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.stream import PushStream, StreamError
-from proconsul.util.metrics import Labels, Metrics
+from proconsul.runtime.scope import TaskScope
+from proconsul.net.stream import PushStream, StreamError
+from proconsul.telemetry.metrics import Labels, Metrics
 
 FLUSH_POLL_S = 0.05
 NO_UNACKED_LIMIT = 0.0

@@ -6,8 +6,8 @@ import ipaddress
 from collections.abc import Mapping
 
 from proconsul.cluster.discovery.provider import DiscoveryError
-from proconsul.drivers.dns_exchange import DnsError, lookup_host
-from proconsul.drivers.dns_resolver import TIMEOUT_S, StubResolver
+from proconsul.net.dns_exchange import DnsError, lookup_host
+from proconsul.net.dns_resolver import TIMEOUT_S, StubResolver
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration

@@ -13,8 +13,8 @@ from proconsul.cluster.discovery.cloud import CLOUD_PROVIDERS
 from proconsul.cluster.discovery.dns import DnsProvider, SrvProvider
 from proconsul.cluster.discovery.provider import ENTRY_POINTS, DiscoveryError, Provider
 from proconsul.cluster.retry_join import GATEWAY_PORT_DEFAULT
-from proconsul.drivers.dns_exchange import DnsError, lookup_host
-from proconsul.drivers.scope import TaskScope
+from proconsul.net.dns_exchange import DnsError, lookup_host
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address, is_ip
 
 log = logging.getLogger("proconsul.agent")

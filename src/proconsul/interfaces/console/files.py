@@ -10,7 +10,7 @@ import asyncio
 import hashlib
 from pathlib import Path
 
-from proconsul.drivers.http import Response
+from proconsul.net.http import Response
 from proconsul.interfaces.http.api import HttpApi, Route
 from proconsul.interfaces.http.errors import HttpError
 from proconsul.interfaces.http.query import Ask

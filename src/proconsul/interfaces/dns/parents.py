@@ -20,8 +20,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog import CheckServiceNode, Node
 from proconsul.domain.prepared_query import PreparedQuery
-from proconsul.drivers.joint import Joint
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.joint import Joint
+from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.lookups import Lookups
 from proconsul.interfaces.dns.questions import (

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.row_bytes import checks_cost
-from proconsul.drivers.joint import Joint
-from proconsul.drivers.turns import Turns, unlimited
+from proconsul.runtime.joint import Joint
+from proconsul.runtime.scheduler import Turns, unlimited
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.instances import Instance, Shape, instances_of
 from proconsul.interfaces.dns.srv_entries import Entries, entries_of

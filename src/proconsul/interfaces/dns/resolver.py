@@ -15,7 +15,7 @@ from proconsul.agent.agent import Agent
 from proconsul.domain import catalog as c
 from proconsul.domain.prepared_query import InAnyOrder
 from proconsul.domain.row_bytes import checks_cost
-from proconsul.drivers.turns import budget_s
+from proconsul.runtime.scheduler import budget_s
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.instances import (
     Instance,

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from functools import partial
 
 from proconsul.domain.catalog import Node
-from proconsul.drivers.joint import Joint
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.joint import Joint
+from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.lookups import Lookups
 from proconsul.interfaces.dns.settings import DnsSettings

@@ -13,21 +13,21 @@ from functools import partial
 from typing import Any
 
 from proconsul import CONSUL_VERSION
-from proconsul.core.gossip.serf import Member
+from proconsul.gossip.core.serf import Member
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.filters.filter import filter_in_steps
-from proconsul.drivers.http import Response
-from proconsul.drivers.logs import Monitor, is_level
-from proconsul.drivers.turns import Turns
+from proconsul.net.http import Response
+from proconsul.telemetry.logs import Monitor, is_level
+from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.http import views
-from proconsul.interfaces.http.answers import text_answer
+from proconsul.interfaces.http.responses import text_answer
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.long_json import Portions, Rows, each
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, Ask, parse_bool
 from proconsul.util.goquote import go_quote
-from proconsul.util.metrics import PROMETHEUS_CONTENT_TYPE, Metrics
+from proconsul.telemetry.metrics import PROMETHEUS_CONTENT_TYPE, Metrics
 from proconsul.util.steps import Steps, Tally, mapped
 
 ALL_SEGMENTS = "_all"

@@ -33,10 +33,10 @@ from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.later_fields import without_later_fields
 from proconsul.domain.registration import service_problem
-from proconsul.drivers.http import Response
+from proconsul.net.http import Response
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.agent import set_maintenance
-from proconsul.interfaces.http.answers import JSON_HEAD
+from proconsul.interfaces.http.responses import JSON_HEAD
 from proconsul.interfaces.http.api import Answer, HttpApi
 from proconsul.interfaces.http.catalog import decode_body
 from proconsul.interfaces.http.catalog_rows import (

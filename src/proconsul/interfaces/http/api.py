@@ -1,6 +1,6 @@
 """The HTTP API: finds the endpoint of a request, applies Consul's general rules, translates errors.
 
-`HttpApi` is the handler that `drivers.http.HttpServer` calls, and `admit` is its `admit`.
+`HttpApi` is the handler that `net.http.HttpServer` calls, and `admit` is its `admit`.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from proconsul.domain.decode_steps import ITEM_BYTES
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import VALUES_MAX, GoDecodeError, punctuation
-from proconsul.drivers.fair_slots import FairSlots
-from proconsul.drivers.http import Request, Response
-from proconsul.drivers.http.protocol import COUNTED_BYTES_MIN
-from proconsul.drivers.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
-from proconsul.drivers.turns import budget_s, caller, client, set_if_changed
-from proconsul.interfaces.http.answers import (
+from proconsul.runtime.fair_slots import FairSlots
+from proconsul.net.http import Request, Response
+from proconsul.net.http.protocol import COUNTED_BYTES_MIN
+from proconsul.runtime.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
+from proconsul.runtime.scheduler import budget_s, caller, client, set_if_changed
+from proconsul.interfaces.http.responses import (
     JSON_HEAD,
     NO_ANSWER_HEAD,
     VARY_HEAD,

@@ -25,7 +25,7 @@ from proconsul.domain.options import (
     NodeSpecificRequest,
     ServiceSpecificRequest,
 )
-from proconsul.drivers.http import Response
+from proconsul.net.http import Response
 from proconsul.interfaces.http import catalog_rows, views
 from proconsul.interfaces.http.api import Answer, HttpApi
 from proconsul.interfaces.http.errors import bad_request, undecodable

@@ -25,7 +25,7 @@ from proconsul.domain.config_entries.normal import proxy_defaults_name
 from proconsul.domain.golang.parse import GoDecodeError, float_steps, json_steps
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.mesh_requests import ConfigEntryQuery
-from proconsul.drivers.http import Response
+from proconsul.net.http import Response
 from proconsul.interfaces.http.api import Answer, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.long_json import Rows, costly_bytes, each, free_form_tree

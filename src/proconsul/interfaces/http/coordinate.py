@@ -15,7 +15,7 @@ from proconsul.domain.base import bytes_of
 from proconsul.domain.connect import CARoot, IndexedCARoots
 from proconsul.domain.coordinate import CoordinateUpdateRequest, IndexedCoordinates, NodeCoordinate
 from proconsul.domain.options import DCSpecificRequest, NodeSpecificRequest
-from proconsul.drivers.http import Response
+from proconsul.net.http import Response
 from proconsul.interfaces.http.api import Answer, HttpApi
 from proconsul.interfaces.http.catalog import decode_body
 from proconsul.interfaces.http.errors import HttpError, bad_request

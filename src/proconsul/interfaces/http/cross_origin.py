@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from proconsul.drivers.http import Request
+from proconsul.net.http import Request
 from proconsul.interfaces.http.errors import HttpError
 
 READS_WITH_EFFECTS = ("/v1/agent/connect/ca/leaf/", "/v1/snapshot", "/debug/pprof/")

@@ -14,7 +14,7 @@ from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, Disco
 from proconsul.domain.golang.parse import GoDecodeError, float_steps, json_steps
 from proconsul.domain.golang.weak_decode import WeakDecodeError, kind_name, weak_steps
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
-from proconsul.drivers.http import Response
+from proconsul.net.http import Response
 from proconsul.interfaces.http.api import Answer, HttpApi
 from proconsul.interfaces.http.config import entry_tree
 from proconsul.interfaces.http.errors import bad_request

@@ -11,9 +11,9 @@ from typing import Any, TypeAlias
 
 from msgspec import Struct
 
-from proconsul.drivers.http import Response
-from proconsul.drivers.long_answers import Encoding, LongAnswers
-from proconsul.drivers.turns import Turns
+from proconsul.net.http import Response
+from proconsul.runtime.long_answers import Encoding, LongAnswers
+from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.http.long_json import Portions, same
 from proconsul.util.steps import Steps, Tally
 

@@ -18,7 +18,7 @@ from proconsul.domain.options import (
     ServiceSpecificRequest,
 )
 from proconsul.domain.row_bytes import checks_cost
-from proconsul.drivers.http import Response
+from proconsul.net.http import Response
 from proconsul.interfaces.http import catalog_rows
 from proconsul.interfaces.http.api import Answer, HttpApi, complete
 from proconsul.interfaces.http.catalog import node_request, service_request

@@ -13,7 +13,7 @@ from proconsul.domain.config_entries import forms
 from proconsul.domain.golang.decode import object_steps, struct_steps
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.drivers.http import Response
+from proconsul.net.http import Response
 from proconsul.interfaces.http.api import Answer, HttpApi
 from proconsul.interfaces.http.errors import PERMISSION_DENIED, HttpError, bad_request
 from proconsul.interfaces.http.long_json import Rows, each

@@ -25,8 +25,8 @@ from proconsul.domain.kv import (
     KeyRequest,
     KVSRequest,
 )
-from proconsul.drivers.http import Response
-from proconsul.interfaces.http.answers import redirect
+from proconsul.net.http import Response
+from proconsul.interfaces.http.responses import redirect
 from proconsul.interfaces.http.api import KV_HINT, Answer, HttpApi, complete, too_large
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.long_json import LIGHT_BYTES, Rows

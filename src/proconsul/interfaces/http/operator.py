@@ -23,7 +23,7 @@ from proconsul.domain.operator import (
     Usage,
 )
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
-from proconsul.drivers.http import Request, Response
+from proconsul.net.http import Request, Response
 from proconsul.interfaces.http.api import Answer, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.options import query_options

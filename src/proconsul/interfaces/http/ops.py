@@ -20,7 +20,7 @@ from proconsul.domain.operator import (
     KeyringResponse,
     KeyringResponses,
 )
-from proconsul.drivers.http import Response
+from proconsul.net.http import Response
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.long_json import Rows, costly_bytes, each

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from proconsul.drivers.http import Request
+from proconsul.net.http import Request
 from proconsul.interfaces.http.query import clean_path, is_clean, is_escaped
 
 _WITH_PARTS = frozenset({"/v1/query/", "/v1/acl/token/"})

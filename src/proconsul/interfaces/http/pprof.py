@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from proconsul.domain.errors import ACL_DISABLED
-from proconsul.drivers.http import Response
-from proconsul.interfaces.http.answers import text_answer
+from proconsul.net.http import Response
+from proconsul.interfaces.http.responses import text_answer
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError
 from proconsul.interfaces.http.query import Ask

@@ -13,7 +13,7 @@ from proconsul.domain.errors import QUERY_NOT_FOUND
 from proconsul.domain.golang.decode import has_too_many_fields, object_steps, struct_steps
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest, QuerySource
-from proconsul.drivers.http import Response
+from proconsul.net.http import Response
 from proconsul.interfaces.http import catalog_rows
 from proconsul.interfaces.http.api import Answer, HttpApi, complete
 from proconsul.interfaces.http.errors import HttpError, bad_request

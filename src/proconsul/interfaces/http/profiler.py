@@ -9,10 +9,10 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 
-from proconsul.drivers import profiling
-from proconsul.drivers.http import Response
-from proconsul.drivers.turns import Turns
-from proconsul.interfaces.http.answers import TEXT_HEAD, text_answer
+from proconsul.telemetry import profiling
+from proconsul.net.http import Response
+from proconsul.runtime.scheduler import Turns
+from proconsul.interfaces.http.responses import TEXT_HEAD, text_answer
 from proconsul.interfaces.http.long_json import PORTION_BYTES, Portions
 from proconsul.util.steps import Steps
 from proconsul.wire.pprof import Stack, profile_steps

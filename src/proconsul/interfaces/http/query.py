@@ -6,7 +6,7 @@ import ipaddress
 import posixpath
 import re
 
-from proconsul.drivers.http import Request
+from proconsul.net.http import Request
 from proconsul.interfaces.http.errors import HttpError
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.goquote import go_quote

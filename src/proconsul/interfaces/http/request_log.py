@@ -11,7 +11,7 @@ from urllib.parse import unquote_plus
 
 from typing_extensions import override
 
-from proconsul.drivers.http.message import Request
+from proconsul.net.http.message import Request
 from proconsul.util.address import host_port
 from proconsul.util.redact import HIDDEN, SECRET_CHARS_MIN, redact_uuids
 

@@ -24,7 +24,7 @@ from proconsul.domain.session import (
     SessionRequest,
     SessionSpecificRequest,
 )
-from proconsul.drivers.http import Response
+from proconsul.net.http import Response
 from proconsul.interfaces.http.api import Answer, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.long_json import Rows, each

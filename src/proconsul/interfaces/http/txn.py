@@ -29,8 +29,8 @@ from proconsul.domain.txn import (
     TxnServiceOp,
     writes,
 )
-from proconsul.drivers.http import Response
-from proconsul.drivers.turns import BusyError
+from proconsul.net.http import Response
+from proconsul.runtime.scheduler import BusyError
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.catalog_rows import service_bytes, service_tree

@@ -29,8 +29,8 @@ from proconsul.domain.options import (
     ServiceDumpRequest,
     ServiceSpecificRequest,
 )
-from proconsul.drivers.http import Response
-from proconsul.drivers.loading import load
+from proconsul.net.http import Response
+from proconsul.runtime.loading import load
 from proconsul.interfaces.http import catalog_rows, views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
@@ -87,7 +87,7 @@ async def services_everywhere(api: HttpApi, ask: Ask) -> Response:
     waiting_s = wait_s(wait_ns, BlockingLimits(), random.SystemRandom())
     token = api.token(ask) if api.config.acls_enabled else ""
     authorizer = await api.agent.access.authorizer(token)
-    await load("proconsul.agent.estate.service_list")
+    await load("proconsul.diagnostics.inventory.service_list")
     listing = await api.agent.service_lists.get(token, authorizer, seen, waiting_s)
     # The token may have lost rights during the wait.
     if (present := await api.agent.access.authorizer(token)) is not authorizer:

@@ -10,8 +10,8 @@ import ssl
 
 import grpc
 
-from proconsul.drivers.probe_connections import converse, tls_context
-from proconsul.drivers.probes import ProbeError
+from proconsul.agent.checks.connections import converse, tls_context
+from proconsul.agent.checks.network import ProbeError
 
 _METHOD = "/grpc.health.v1.Health/Check"
 _UNHEALTHY = "gRPC application didn't report service healthy"

@@ -16,7 +16,7 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from proconsul.drivers.scope import TaskScope
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
 
 Certificate = tuple[bytes, bytes]

@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from proconsul.drivers.turns import BUSY, Turns
+from proconsul.runtime.scheduler import BUSY, Turns
 from proconsul.interfaces.xds.ports import Certificate, Ports
 from proconsul.interfaces.xds.stream import Stream, Streams, Watch
 from proconsul.interfaces.xds.stream_slots import StreamSlots

@@ -19,11 +19,11 @@ import grpc.aio
 from envoy.service.discovery.v3 import discovery_pb2
 from google.protobuf import any_pb2
 
-from proconsul.drivers.buffer import joined
-from proconsul.drivers.fair_slots import FairSlots
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.slices import in_slices
-from proconsul.drivers.turns import Turns, budget_s, client
+from proconsul.net.buffer import joined
+from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.slices import in_slices
+from proconsul.runtime.scheduler import Turns, budget_s, client
 from proconsul.envoy.encoding import BYTES_PER_STEP, encoded, field_head
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.resources import ResourceSet

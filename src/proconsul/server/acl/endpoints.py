@@ -12,10 +12,10 @@ from proconsul.domain.acl.enforce import (
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl import bootstrap, leader, legacy, logins, policies, roles, tokens
-from proconsul.server.acl.resolver import TokenResolver
+from proconsul.acl.resolver import TokenResolver
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.context import ServerContext
-from proconsul.server.subject import Subject
+from proconsul.server.subsystem import Subject
 
 
 async def _authorize(  # noqa: ASYNC124 - as all handlers

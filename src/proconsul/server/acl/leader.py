@@ -20,12 +20,12 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.base import encode, raw_bytes
 from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import is_uuid
-from proconsul.drivers.slices import in_slices
+from proconsul.runtime.slices import in_slices
 from proconsul.federation.replicator import Replicator
 from proconsul.rpc.blocking import next_change
 from proconsul.server.acl.replication import BATCH_DELETES_MAX, batches
 from proconsul.server.acl.system import AclSystem
-from proconsul.server.subject import Work
+from proconsul.server.subsystem import Work
 from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES
 from proconsul.util.defaults import ANONYMOUS_SECRET

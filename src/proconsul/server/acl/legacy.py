@@ -20,9 +20,9 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import new_id
-from proconsul.server.acl.resolver import ROOTS
+from proconsul.acl.resolver import ROOTS
 from proconsul.server.acl.system import AclDisabledError, AclSystem
-from proconsul.server.acl.vetting import require
+from proconsul.server.acl.filtering import require
 from proconsul.server.reads import RequestError, meta, read
 from proconsul.util.defaults import ANONYMOUS_SECRET
 

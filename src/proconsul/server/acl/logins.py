@@ -13,7 +13,7 @@ from proconsul.domain.acl import types as t
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.system import AclSystem
-from proconsul.server.acl.vetting import require
+from proconsul.server.acl.filtering import require
 from proconsul.server.reads import RequestError, read
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES
 

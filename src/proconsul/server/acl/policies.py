@@ -11,7 +11,7 @@ from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import identified, rows_of_token
 from proconsul.server.acl.system import AclSystem
-from proconsul.server.acl.vetting import require
+from proconsul.server.acl.filtering import require
 from proconsul.server.reads import RequestError, meta, read
 from proconsul.state.table import POLICIES
 from proconsul.util.steps import Steps, mapped

@@ -16,7 +16,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import PERMISSION_DENIED
 from proconsul.domain.messages import MessageType
-from proconsul.drivers.slices import in_slices
+from proconsul.runtime.slices import in_slices
 from proconsul.server.context import ServerContext
 from proconsul.state.acl import Named
 from proconsul.state.acl_queries import AclQueries

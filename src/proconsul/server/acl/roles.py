@@ -17,7 +17,7 @@ from proconsul.server.acl.checks import (
     service_identities,
 )
 from proconsul.server.acl.system import AclSystem
-from proconsul.server.acl.vetting import require
+from proconsul.server.acl.filtering import require
 from proconsul.server.reads import meta, read
 from proconsul.state.acl_queries import leads_to
 from proconsul.state.table import POLICIES, ROLES

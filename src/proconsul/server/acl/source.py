@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
-from proconsul.server.acl.remote_rows import Environment
-from proconsul.server.acl.resolver import TokenResolver
-from proconsul.server.acl.settings import AclSettings
+from proconsul.acl.remote_rows import Environment
+from proconsul.acl.resolver import TokenResolver
+from proconsul.acl.settings import AclSettings
 from proconsul.state.acl import Named
 from proconsul.state.store import Store
 from proconsul.state.table import POLICIES, ROLES, TOKENS, Table

@@ -20,7 +20,7 @@ from proconsul.domain.errors import ACL_DISABLED, DomainError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.server.acl.replication import AclReplication
-from proconsul.server.acl.resolver import TokenResolver
+from proconsul.acl.resolver import TokenResolver
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, scan
 from proconsul.state.watch import Answer

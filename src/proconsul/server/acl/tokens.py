@@ -25,9 +25,9 @@ from proconsul.server.acl.checks import (
     service_identities,
     token_id,
 )
-from proconsul.server.acl.resolver import ROOTS
+from proconsul.acl.resolver import ROOTS
 from proconsul.server.acl.system import AclSystem
-from proconsul.server.acl.vetting import require
+from proconsul.server.acl.filtering import require
 from proconsul.server.reads import RequestError, read
 from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES, ROLES, TOKENS

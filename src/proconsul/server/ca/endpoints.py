@@ -15,7 +15,7 @@ from proconsul.domain import connect as ca
 from proconsul.domain import options as o
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.spiffe import ServiceId
-from proconsul.drivers.tls_config import TlsContexts
+from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.ca.authority import CertificateAuthority
@@ -24,7 +24,7 @@ from proconsul.server.ca.signing import LeafSigner
 from proconsul.server.ca.trust import trust_mesh_roots
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, read
-from proconsul.server.subject import Subject, Work
+from proconsul.server.subsystem import Subject, Work
 
 log = logging.getLogger("proconsul.connect.ca")
 

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 
 from proconsul.domain.ca_config import AuthorityConfig
 from proconsul.domain.errors import DomainError
-from proconsul.drivers.fair_slots import FairSlots
+from proconsul.runtime.fair_slots import FairSlots
 
 RATE_LIMITED = "Rate limit reached, try again later"
 WAIT_S = 0.5

@@ -22,7 +22,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.federation import raw_time
 from proconsul.domain.messages import MessageType
 from proconsul.domain.spiffe import SigningId, authority_common_name
-from proconsul.drivers.loading import load
+from proconsul.runtime.loading import load
 
 if TYPE_CHECKING:
     from proconsul.pki.ca import Subject
@@ -105,7 +105,7 @@ class Provider(Struct, frozen=True):
 
     def _make_root(self, serial: int, now: datetime) -> tuple[str, str]:
         # X.509 costs memory and time. It is imported only when something is signed, in a thread.
-        from proconsul.drivers.mesh_keys import compact_id, generate
+        from proconsul.pki.mesh_keys import compact_id, generate
         from proconsul.pki import ca as x509
         from proconsul.pki import certificates as certs
 

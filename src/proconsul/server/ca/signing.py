@@ -17,7 +17,7 @@ from proconsul.domain.federation import raw_time
 from proconsul.domain.gateways import services_behind
 from proconsul.domain.messages import MessageType
 from proconsul.domain.spiffe import NAMES_MAX, AgentId, ServiceId, leaf_dns_name
-from proconsul.drivers.fair_slots import FairSlots
+from proconsul.runtime.fair_slots import FairSlots
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.provider import CaError
 

@@ -9,7 +9,7 @@ import logging
 
 from msgspec.structs import replace
 
-from proconsul.drivers.tls_config import TlsContexts
+from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.blocking import next_change
 from proconsul.state.store import Store
 from proconsul.util.errors import ConfigError

@@ -8,13 +8,13 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from proconsul.cluster.router import Router
-from proconsul.core.gossip.serf import Coordinate, Member, MemberStatus
+from proconsul.gossip.core.serf import Coordinate, Member, MemberStatus
 from proconsul.domain import coordinate as co
 from proconsul.domain import options as o
 from proconsul.domain.bounds import long_name, too_long
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
-from proconsul.drivers.gossip.pool import GossipPool
+from proconsul.gossip.pool import GossipPool
 from proconsul.rpc.methods import METHODS, Empty
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint

@@ -17,11 +17,11 @@ from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.messages import MessageType
 from proconsul.domain.row_bytes import check_bytes
 from proconsul.domain.validate import wrong_uuid
-from proconsul.drivers.gossip.pool import GossipPool
+from proconsul.gossip.pool import GossipPool
 from proconsul.rpc.methods import METHODS, Empty
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.vetting import (
+from proconsul.server.acl.filtering import (
     allowed_instances,
     allowed_service_nodes,
     allowed_services,
@@ -34,10 +34,10 @@ from proconsul.server.catalog.health import Health, wanted_tags
 from proconsul.server.catalog.internal import Internal
 from proconsul.server.catalog.near import near
 from proconsul.server.catalog.registration import prepared_command, prepared_registration
-from proconsul.server.catalog.write_rights import vet_deregister, vet_register
+from proconsul.server.catalog.write_permissions import vet_deregister, vet_register
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, count_query, refuse, scan
-from proconsul.server.subject import Subject
+from proconsul.server.subsystem import Subject
 from proconsul.state.catalog_queries import CatalogQueries
 from proconsul.state.catalog_results import has_meta, service_node
 from proconsul.state.watch import Answer

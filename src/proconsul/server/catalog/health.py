@@ -13,7 +13,7 @@ from proconsul.domain.options import QuerySource
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.vetting import (
+from proconsul.server.acl.filtering import (
     allowed_instances,
     readable_services,
     sees_check,

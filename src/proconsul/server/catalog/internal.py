@@ -10,7 +10,7 @@ from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.vetting import allowed_dump, allowed_instances
+from proconsul.server.acl.filtering import allowed_dump, allowed_instances
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import Sharing, scan
 from proconsul.state.watch import Answer

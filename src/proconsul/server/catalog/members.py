@@ -10,13 +10,13 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from proconsul.core.gossip.serf import Member, MemberStatus
+from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.domain.messages import MessageType
-from proconsul.drivers.channel import Channel, Overflow
-from proconsul.drivers.gossip.pool import GossipPool
-from proconsul.drivers.raft.node import RaftNode
-from proconsul.drivers.slices import in_slices
-from proconsul.drivers.timing import timed
+from proconsul.runtime.channel import Channel, Overflow
+from proconsul.gossip.pool import GossipPool
+from proconsul.raft.node import RaftNode
+from proconsul.runtime.slices import in_slices
+from proconsul.telemetry.timing import timed
 from proconsul.server.catalog import reconcile
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.raft_members import RaftMembers

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable
 from typing import TypeVar
 
-from proconsul.core.gossip.serf.coordinate import Coordinate as Position
+from proconsul.gossip.core.serf.coordinate import Coordinate as Position
 from proconsul.domain.coordinate import Coordinate
 from proconsul.domain.options import QuerySource
 from proconsul.server.context import ServerContext

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from proconsul.cluster.server_meta import ServerMeta, parse_server
-from proconsul.core.gossip.serf import Member, MemberStatus
+from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.domain.catalog import (
     CONSUL_SERVICE,
     CRITICAL,

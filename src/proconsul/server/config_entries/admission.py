@@ -19,7 +19,7 @@ from proconsul.domain.discovery_chain.graph import (
     Graph,
 )
 from proconsul.domain.discovery_chain.types import ChainEntries
-from proconsul.server.acl.vetting import require
+from proconsul.server.acl.filtering import require
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps

@@ -16,7 +16,7 @@ from proconsul.domain.discovery_chain.types import (
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call
-from proconsul.server.acl.vetting import require
+from proconsul.server.acl.filtering import require
 from proconsul.server.config_entries.admission import require_for_entries
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, refuse, scan

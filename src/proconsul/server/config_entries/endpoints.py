@@ -28,11 +28,11 @@ from proconsul.domain.config_entries.services import (
 from proconsul.domain.config_entries.validation import validation_steps
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
-from proconsul.drivers.fair_slots import FairSlots
+from proconsul.runtime.fair_slots import FairSlots
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.vetting import require
+from proconsul.server.acl.filtering import require
 from proconsul.server.config_entries.admission import (
     OF_CHAINS,
     OF_SERVICES,
@@ -45,7 +45,7 @@ from proconsul.server.config_entries.replication import replicator
 from proconsul.server.context import ServerContext
 from proconsul.server.intentions.entries import check_fit, commit_entry, refuse_beside_consul
 from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
-from proconsul.server.subject import Subject
+from proconsul.server.subsystem import Subject
 from proconsul.state.watch import Answer
 from proconsul.util.steps import Steps, chosen
 

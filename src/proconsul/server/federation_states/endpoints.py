@@ -18,11 +18,11 @@ from proconsul.federation.anti_entropy import FederationStateAntiEntropy, prune_
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.vetting import allowed_instances
+from proconsul.server.acl.filtering import allowed_instances
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
-from proconsul.server.subject import Subject, Work
+from proconsul.server.subsystem import Subject, Work
 from proconsul.state.watch import Answer
 from proconsul.util.steps import Steps
 

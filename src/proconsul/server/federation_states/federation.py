@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 
 from proconsul.cluster.rate import Signal
 from proconsul.cluster.retry_join import Resolver
-from proconsul.core.gossip.serf import MemberStatus
+from proconsul.gossip.core.serf import MemberStatus
 from proconsul.domain.catalog import MESH_GATEWAY
-from proconsul.drivers.loops import EventLoop
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.slices import in_slices
+from proconsul.runtime.loops import EventLoop
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.slices import in_slices
 from proconsul.federation.dialer import FederationDialer
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.joining import Greeter, PrimaryGatewayRefresher, WanJoiner
@@ -26,9 +26,9 @@ from proconsul.rpc.dialer import Destination
 from proconsul.util.address import host_port
 
 if TYPE_CHECKING:
-    from proconsul.drivers.gossip.transport import SocketTransport
-    from proconsul.drivers.stream import PushStream
-    from proconsul.drivers.tls_config import TlsContexts
+    from proconsul.gossip.transport import SocketTransport
+    from proconsul.net.stream import PushStream
+    from proconsul.net.tls_config import TlsContexts
     from proconsul.rpc.direct_dialer import DirectDialer
     from proconsul.rpc.limits import ConnectionLimiter
     from proconsul.rpc.pool import ConnectionPool

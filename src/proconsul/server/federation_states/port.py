@@ -20,10 +20,10 @@ from proconsul.domain.federation import (
 )
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.drivers.loading import load
-from proconsul.drivers.shared_result import SharedResult
-from proconsul.drivers.slices import in_slices
-from proconsul.drivers.tls_config import TlsContexts
+from proconsul.runtime.loading import load
+from proconsul.runtime.shared_result import SharedResult
+from proconsul.runtime.slices import in_slices
+from proconsul.net.tls_config import TlsContexts
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.replication import federation_state_replicator
 from proconsul.federation.replicator import ReplicationStatus

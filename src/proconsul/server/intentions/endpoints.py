@@ -21,7 +21,7 @@ from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.intention_entries import source_id
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import id_problem
-from proconsul.drivers.fair_slots import FairSlots
+from proconsul.runtime.fair_slots import FairSlots
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -29,7 +29,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.intentions.entries import change_source
 from proconsul.server.intentions.replication import replicator, write_datacenter
 from proconsul.server.reads import RequestError, Sharing, refuse, scan
-from proconsul.server.subject import Subject
+from proconsul.server.subsystem import Subject
 from proconsul.state.watch import Answer
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, chosen

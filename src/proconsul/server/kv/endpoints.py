@@ -15,12 +15,12 @@ from proconsul.domain.session import id_problem
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.vetting import require
+from proconsul.server.acl.filtering import require
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.leader import LockDelays, reap_forever
 from proconsul.server.kv.txn import Txn
 from proconsul.server.reads import RequestError, Sharing, read, scan
-from proconsul.server.subject import Subject
+from proconsul.server.subsystem import Subject
 from proconsul.state.watch import Answer
 from proconsul.util.steps import Steps, chosen, emptied
 

@@ -43,7 +43,7 @@ from proconsul.server.catalog.endpoints import check_node, refuse_surplus_gatewa
 from proconsul.server.catalog.registration import prepared_service
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.leader import LockDelays
-from proconsul.server.kv.txn_rights import GET, TxnRights
+from proconsul.server.kv.txn_permissions import GET, TxnRights
 from proconsul.server.reads import RequestError, meta, refuse
 from proconsul.state.txn import Outcome, Results, Tree
 from proconsul.util.goquote import go_quote

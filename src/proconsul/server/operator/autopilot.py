@@ -14,14 +14,14 @@ from msgspec.structs import replace
 
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.versions import may_vote
-from proconsul.core.gossip.serf import Member, MemberStatus
-from proconsul.core.raft.replication import SILENCE_S, next_heartbeats
+from proconsul.gossip.core.serf import Member, MemberStatus
+from proconsul.raft.core.replication import SILENCE_S, next_heartbeats
 from proconsul.domain import autopilot as ap
 from proconsul.domain.base import decode
 from proconsul.domain.operator import AutopilotConfig
-from proconsul.drivers.pace import TaskPace
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.slices import in_slices
+from proconsul.runtime.pace import TaskPace
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.slices import in_slices
 from proconsul.rpc.methods import RaftStats
 from proconsul.server.catalog import reconcile
 from proconsul.util.address import host_port
@@ -32,7 +32,7 @@ from proconsul.wire.raft import Server as RaftServer
 from proconsul.wire.raft import Suffrage
 
 if TYPE_CHECKING:
-    from proconsul.drivers.raft.node import RaftNode
+    from proconsul.raft.node import RaftNode
     from proconsul.rpc.pool import ConnectionPool
     from proconsul.server.context import ServerContext
     from proconsul.server.gossip import ServerGossip

@@ -8,14 +8,14 @@ from contextlib import suppress
 import msgspec
 
 from proconsul.cluster.router import Router
-from proconsul.core.gossip.serf import Member, MemberStatus, QueryParams
+from proconsul.gossip.core.serf import Member, MemberStatus, QueryParams
 from proconsul.domain import held_certificates as held
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.drivers.gossip.pool import GossipPool
-from proconsul.drivers.shared_result import SharedResult, Spawn
-from proconsul.drivers.turns import Turns
+from proconsul.gossip.pool import GossipPool
+from proconsul.runtime.shared_result import SharedResult, Spawn
+from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint, UnknownMethod
 from proconsul.util.steps import Steps, mapped, ordered

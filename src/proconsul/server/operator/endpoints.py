@@ -11,7 +11,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.autopilot import OperatorHealthReply
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
-from proconsul.drivers.raft.node import RaftNode
+from proconsul.raft.node import RaftNode
 from proconsul.rpc.methods import METHODS, Empty
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
@@ -21,7 +21,7 @@ from proconsul.server.operator.census import CertificateCensus
 from proconsul.server.operator.gossip_ops import GossipOps
 from proconsul.server.operator.status import RaftViews, Status
 from proconsul.server.reads import RequestError, read
-from proconsul.server.subject import Subject
+from proconsul.server.subsystem import Subject
 from proconsul.state.usage import usage
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote

@@ -7,13 +7,13 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from proconsul.core.gossip.serf import SerfError
+from proconsul.gossip.core.serf import SerfError
 from proconsul.domain import operator as ops
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import DomainError, PermissionDeniedError
-from proconsul.drivers.gossip.key_manager import KeyManager
-from proconsul.drivers.gossip.pool import GossipPool
-from proconsul.drivers.scope import TaskScope
+from proconsul.gossip.key_manager import KeyManager
+from proconsul.gossip.pool import GossipPool
+from proconsul.runtime.scope import TaskScope
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext

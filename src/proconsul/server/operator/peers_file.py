@@ -11,11 +11,11 @@ import logging
 from pathlib import Path
 from typing import Any
 
-from proconsul.core.raft.membership import check
-from proconsul.core.raft.types import RaftError
-from proconsul.drivers.raft.recovery import last_members, recover
-from proconsul.drivers.raft.snapshots import FileSnapshotStore, sync_directory
-from proconsul.drivers.raft.store import Store
+from proconsul.raft.core.membership import check
+from proconsul.raft.core.types import RaftError
+from proconsul.raft.recovery import last_members, recover
+from proconsul.raft.snapshots import FileSnapshotStore, sync_directory
+from proconsul.raft.store import Store
 from proconsul.server.fsm import RaftFsm
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.wire.raft import Configuration, Server, Suffrage

@@ -10,11 +10,11 @@ import asyncio
 import logging
 
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
-from proconsul.core.gossip.serf import Member
+from proconsul.gossip.core.serf import Member
 from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS
-from proconsul.drivers.gossip.pool import GossipPool
-from proconsul.drivers.raft.node import RaftNode
-from proconsul.drivers.slices import in_slices
+from proconsul.gossip.pool import GossipPool
+from proconsul.raft.node import RaftNode
+from proconsul.runtime.slices import in_slices
 from proconsul.server.catalog import reconcile
 from proconsul.server.config import ServerConfig
 from proconsul.state.store import Store

@@ -14,15 +14,15 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import IO, TYPE_CHECKING, BinaryIO, TypeVar, cast
 
-from proconsul.core.raft.types import LeadershipLost
+from proconsul.raft.core.types import LeadershipLost
 from proconsul.domain import errors
 from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
-from proconsul.drivers.loading import load
-from proconsul.drivers.raft.node import RaftNode, RestoreUndecided
-from proconsul.drivers.raft.snapshots import Snapshot
-from proconsul.drivers.stream import PushStream
+from proconsul.runtime.loading import load
+from proconsul.raft.node import RaftNode, RestoreUndecided
+from proconsul.raft.snapshots import Snapshot
+from proconsul.net.stream import PushStream
 from proconsul.rpc.dialer import Dialer, HopError
 from proconsul.rpc.snapshot_stream import Answer, SnapshotRelay, serve
 from proconsul.server.intentions.entries import refuse_beside_consul
@@ -32,7 +32,7 @@ from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import SNAPSHOT_VERSION
 
 if TYPE_CHECKING:
-    from proconsul.drivers.snapshot_archive import ArchiveMeta
+    from proconsul.raft.snapshot_archive import ArchiveMeta
     from proconsul.server.context import ServerContext
     from proconsul.server.leader import Leadership
     from proconsul.server.routes import ServerRoutes
@@ -49,7 +49,7 @@ SAVES_MAX = 2
 """The most archives at a time, until their last byte is read. Each one needs a file and threads."""
 SAVE_WAIT_S = 30.0
 """The longest time that a further request waits."""
-_ARCHIVES = "proconsul.drivers.snapshot_archive"
+_ARCHIVES = "proconsul.raft.snapshot_archive"
 """This module is loaded at the first request, to save memory."""
 READ_BYTES = 256 * 1024
 SPOOL_MEMORY_BYTES = 1 << 20
@@ -136,7 +136,7 @@ class Snapshots:
     async def _archive(self, request: SnapshotRequest, archive: IO[bytes]) -> SnapshotResponse:
         """Fills `archive`, and rewinds it."""
         await load(_ARCHIVES)
-        from proconsul.drivers.snapshot_archive import ArchiveError, write_archive
+        from proconsul.raft.snapshot_archive import ArchiveError, write_archive
 
         if not request.allow_stale:
             await self._context.consistent_read()
@@ -165,7 +165,7 @@ class Snapshots:
 
     async def _restore(self, body: AsyncIterator[bytes]) -> None:
         await load(_ARCHIVES)
-        from proconsul.drivers.snapshot_archive import ArchiveError, read_archive
+        from proconsul.raft.snapshot_archive import ArchiveError, read_archive
 
         with ExitStack() as stack:
             spool = tempfile.SpooledTemporaryFile(SPOOL_MEMORY_BYTES)  # noqa: SIM115 - `_closing` closes it
@@ -273,7 +273,7 @@ def _failed(reason: str) -> DomainError:
 
 
 def _meta(snapshot: Snapshot) -> ArchiveMeta:
-    from proconsul.drivers.snapshot_archive import ArchiveMeta
+    from proconsul.raft.snapshot_archive import ArchiveMeta
 
     meta = snapshot.meta
     return ArchiveMeta(

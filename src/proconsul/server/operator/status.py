@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain import operator as op
 from proconsul.domain import options as o
-from proconsul.drivers.raft.node import RaftNode
-from proconsul.drivers.raft.stats import contact_text
+from proconsul.raft.node import RaftNode
+from proconsul.raft.stats import contact_text
 from proconsul.rpc.methods import METHODS, Empty, RaftStats
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.util.address import host_port

@@ -17,15 +17,15 @@ from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.query_template import compile_template
-from proconsul.drivers.fair_slots import FairSlots
+from proconsul.runtime.fair_slots import FairSlots
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.resolver import TokenResolver
+from proconsul.acl.resolver import TokenResolver
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.execution import Execution, QueryNotFoundError
 from proconsul.server.reads import RequestError, Sharing, meta, read, scan
-from proconsul.server.subject import Subject
+from proconsul.server.subsystem import Subject
 from proconsul.state.keys import uuid_key
 from proconsul.state.prepared_queries import QueryError
 from proconsul.state.watch import Answer

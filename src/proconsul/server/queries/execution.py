@@ -17,8 +17,8 @@ from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.errors import QUERY_NOT_FOUND, DomainError
 from proconsul.domain.options import QueryOptions, QuerySource
 from proconsul.rpc.table import Call
-from proconsul.server.acl.resolver import TokenResolver
-from proconsul.server.acl.vetting import allowed_instances, readable_services
+from proconsul.acl.resolver import TokenResolver
+from proconsul.server.acl.filtering import allowed_instances, readable_services
 from proconsul.server.catalog.near import nearest_first
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.selection import node_first, selected, shuffled

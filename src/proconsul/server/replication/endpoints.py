@@ -12,7 +12,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
 from proconsul.server.replication.fingerprint import gather_in_order
-from proconsul.server.subject import Subject
+from proconsul.server.subsystem import Subject
 
 RETRY_S = 1.0
 

@@ -19,8 +19,8 @@ from proconsul.domain.federation import (
     ServerReport,
     ServerReportRequest,
 )
-from proconsul.drivers.raft.node import RaftNode
-from proconsul.drivers.shared_result import SharedResult
+from proconsul.raft.node import RaftNode
+from proconsul.runtime.shared_result import SharedResult
 from proconsul.federation.replicator import Replicator
 from proconsul.rpc.cross_dc import CROSS_DC_SERVERS_MAX
 from proconsul.rpc.dialer import Destination, HopError
@@ -30,7 +30,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.routes import ServerRoutes
-from proconsul.server.subject import Subject
+from proconsul.server.subsystem import Subject
 from proconsul.util.defaults import STATUS_S
 
 FRESH_S = 1.0

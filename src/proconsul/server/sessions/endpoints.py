@@ -20,7 +20,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, meta, read, refuse, scan
 from proconsul.server.sessions.timers import SessionTimers
-from proconsul.server.subject import Subject
+from proconsul.server.subsystem import Subject
 from proconsul.state.watch import Answer
 from proconsul.util.goduration import format_duration_ns, parse_duration_ns
 from proconsul.util.goquote import go_quote

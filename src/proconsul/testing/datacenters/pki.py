@@ -11,7 +11,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from proconsul.drivers import certs
+from proconsul.pki import certs
 from proconsul.testing.datacenters.api import Api
 from proconsul.testing.datacenters.spec import AclSpec, Host
 from proconsul.testing.datacenters.waiting import PATIENCE_S, until

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from proconsul.core.raft.types import HardState, Output, SnapshotMeta
-from proconsul.drivers.raft.loading import contradicts
+from proconsul.raft.core.types import HardState, Output, SnapshotMeta
+from proconsul.raft.loading import contradicts
 from proconsul.util.clock import Rng
 from proconsul.wire.raft import Entry
 
@@ -85,7 +85,7 @@ class SimDisk:
         self.image, self._abandoned = self._boot_image(), []
 
     def _boot_image(self) -> Image | None:
-        """Returns the newest snapshot that the log does not contradict, as `drivers.raft.loading` does."""
+        """Returns the newest snapshot that the log does not contradict, as `raft.loading` does."""
         if not self._abandoned:
             return self.image
         images = [image for image in self._abandoned if not contradicts(self, image.meta)]

@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from proconsul.core.raft.membership import Change
-from proconsul.core.raft.types import RaftError
+from proconsul.raft.core.membership import Change
+from proconsul.raft.core.types import RaftError
 
 if TYPE_CHECKING:
     from proconsul.testing.raftsim.server import SimServer

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from proconsul.core.raft.log import Compacted
-from proconsul.core.raft.membership import quorum, voters
-from proconsul.core.raft.types import Diverged, Output, Role, RoleChanged
+from proconsul.raft.core.log import Compacted
+from proconsul.raft.core.membership import quorum, voters
+from proconsul.raft.core.types import Diverged, Output, Role, RoleChanged
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     AppendEntriesResponse,

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from proconsul.core.raft.pre_vote import sign_of_life
-from proconsul.core.raft.types import Channel, Reply, Role, Send
+from proconsul.raft.core.pre_vote import sign_of_life
+from proconsul.raft.core.types import Channel, Reply, Role, Send
 from proconsul.testing.raftsim.clock import Life, Timeline
 from proconsul.wire.raft import (
     InstallSnapshotRequest,

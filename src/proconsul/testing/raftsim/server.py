@@ -1,6 +1,6 @@
 """One simulated server: the machine, its disk, its clock, and a key-value state machine.
 
-It does the same as `drivers.raft`: it carries out outputs in their order, writes all that wait at once,
+It does the same as `raft`: it carries out outputs in their order, writes all that wait at once,
 applies committed entries, and answers clients.
 """
 
@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from proconsul.core.raft.log import Log
-from proconsul.core.raft.machine import Raft
-from proconsul.core.raft.membership import of_entry
-from proconsul.core.raft.types import (
+from proconsul.raft.core.log import Log
+from proconsul.raft.core.machine import Raft
+from proconsul.raft.core.membership import of_entry
+from proconsul.raft.core.types import (
     Diverged,
     Output,
     RaftError,

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from proconsul.core.raft.types import Config, Role
+from proconsul.raft.core.types import Config, Role
 from proconsul.testing.linearizability import Kind, Operation, assert_linearizable
 from proconsul.testing.raftsim.client import Client
 from proconsul.testing.raftsim.clock import Timeline

@@ -21,10 +21,10 @@ from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.services.local import LocalState
 from proconsul.domain import catalog as c
 from proconsul.domain.errors import NoServersError
-from proconsul.drivers.check_scripts import run_script
-from proconsul.drivers.docker_exec import DockerHost, parse_host, run_in_container
-from proconsul.drivers.probes import ProbeError
-from proconsul.drivers.scope import TaskScope
+from proconsul.agent.checks.scripts import run_script
+from proconsul.agent.checks.docker import DockerHost, parse_host, run_in_container
+from proconsul.agent.checks.network import ProbeError
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.steps import finished
 
 

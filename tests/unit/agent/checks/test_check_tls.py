@@ -12,7 +12,7 @@ from services_support import check_spec
 
 from proconsul.agent.checks.probes import AgentTls, Probes
 from proconsul.domain.catalog import CRITICAL, PASSING
-from proconsul.drivers.tls_config import TlsConfig, TlsContexts
+from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 
 

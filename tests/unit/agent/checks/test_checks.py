@@ -13,8 +13,8 @@ from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.checks.runner import CheckRunner
 from proconsul.agent.services.local import LocalStateError
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
-from proconsul.drivers import probes
-from proconsul.drivers.scope import TaskScope
+from proconsul.agent.checks import network as probes
+from proconsul.runtime.scope import TaskScope
 
 Result = tuple[str, str, str]
 

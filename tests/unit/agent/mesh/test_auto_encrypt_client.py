@@ -23,7 +23,7 @@ from proconsul.cluster.identity import Identity
 from proconsul.domain.base import decode, encode
 from proconsul.domain.connect import CASignRequest, SignedResponse
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.drivers.tls_config import AutoTls, TlsConfig, TlsContexts
+from proconsul.net.tls_config import AutoTls, TlsConfig, TlsContexts
 from proconsul.rpc.dialer import Destination
 from proconsul.util.errors import ConfigError, ProconsulError
 

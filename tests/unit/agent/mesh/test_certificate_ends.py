@@ -11,7 +11,7 @@ import pytest
 
 from proconsul.agent.mesh.certificates import AGENT_METRIC, CertificateWatch, Use
 from proconsul.testing.certs import TestAuthority
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 HOUR_S = 3600.0
 

@@ -23,7 +23,7 @@ from proconsul.domain.config_entries.kinds import ServiceIntentionsConfigEntry, 
 from proconsul.domain.intention_entries import as_rows
 from proconsul.domain.messages import MessageType
 from proconsul.envoy.rbac import access_of
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import finished
 
 JWT = {"Providers": [{"Name": "okta"}]}

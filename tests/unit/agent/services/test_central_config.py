@@ -21,7 +21,7 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.config_entries.messages import ServiceConfigResponse, UpstreamConfig
 from proconsul.domain.mesh_requests import ServiceConfigRequest, ServiceId
-from proconsul.drivers.scope import TaskScope
+from proconsul.runtime.scope import TaskScope
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 

@@ -31,8 +31,8 @@ from proconsul.domain.definitions import (
     DefinitionError,
     ServiceDefinition,
 )
-from proconsul.drivers.scope import TaskScope
-from proconsul.drivers.slices import in_slices
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.slices import in_slices
 from proconsul.testing import virtual_time
 from proconsul.util.steps import finished
 

@@ -25,7 +25,7 @@ from proconsul.domain.definitions import (
     ServiceDefinition,
     UnknownIdError,
 )
-from proconsul.drivers.scope import TaskScope
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.steps import finished
 
 TTL = 30_000_000_000

@@ -15,7 +15,7 @@ from proconsul.agent.services.in_order import InOrder
 from proconsul.agent.services.persisted import Persisted
 from proconsul.agent.services.stored import StoredReport
 from proconsul.domain.catalog import NodeService
-from proconsul.drivers.scope import TaskScope
+from proconsul.runtime.scope import TaskScope
 
 
 class _Files(Persisted):

@@ -18,11 +18,11 @@ from proconsul.domain.prepared_query import (
     PreparedQuery,
     PreparedQueryExecuteResponse,
 )
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.util.errors import ProconsulError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 
 def instance(

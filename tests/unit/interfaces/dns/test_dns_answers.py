@@ -15,7 +15,7 @@ from turn_calls import Calls
 from proconsul.domain.catalog import CheckServiceNode, IndexedNodes
 from proconsul.domain.errors import NoLeaderError, NoPathToDatacenterError
 from proconsul.domain.prepared_query import InAnyOrder
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.dns import answer_cache, parents, preparation, resolver
 from proconsul.interfaces.dns import server as dns_server
 from proconsul.interfaces.dns.instances import Instance, Shape, instances_of, rfc1464

@@ -30,11 +30,11 @@ from proconsul.domain.config_entries.messages import IndexedConfigEntries
 from proconsul.domain.golang import json as golang_json
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv import DirEntry
-from proconsul.drivers.http import Response
-from proconsul.drivers.turns import Turns
+from proconsul.net.http import Response
+from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.http import encodings as encodings_module
 from proconsul.interfaces.http import long_json
-from proconsul.interfaces.http.answers import indented
+from proconsul.interfaces.http.responses import indented
 from proconsul.interfaces.http.encodings import SharedEncodings
 from proconsul.interfaces.http.long_json import Rows, plain
 from proconsul.util.steps import finished

@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from proconsul.agent.cache_types import CacheType
 from proconsul.agent.membership import Membership
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.drivers.turns import ANONYMOUS, client
+from proconsul.runtime.scheduler import ANONYMOUS, client
 from proconsul.interfaces.http.query import unescape
 from proconsul.interfaces.http.routes import routes
 

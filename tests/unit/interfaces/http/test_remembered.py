@@ -22,11 +22,11 @@ from proconsul.domain.catalog import (
 from proconsul.domain.coordinate import Coordinate, CoordinateUpdateRequest
 from proconsul.domain.kv import KeyRequest
 from proconsul.domain.messages import MessageType
-from proconsul.interfaces.http.remembered import ENTRY_FRACTION, REQUEST_BYTES_MAX
+from proconsul.interfaces.http.response_cache import ENTRY_FRACTION, REQUEST_BYTES_MAX
 from proconsul.rpc.grounds import collecting
 from proconsul.rpc.limits import Rates
 from proconsul.state.kv import COMMITS_COMPARED_MAX
-from proconsul.util.counted import noting
+from proconsul.telemetry.counted import noting
 
 POLICY = "5a000000-0000-0000-0000-000000000001"
 

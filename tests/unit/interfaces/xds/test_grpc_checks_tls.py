@@ -10,7 +10,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from proconsul.drivers.probes import ProbeError
+from proconsul.agent.checks.network import ProbeError
 from proconsul.interfaces.xds.health_probe import probe
 from proconsul.testing.certs import TestAuthority
 

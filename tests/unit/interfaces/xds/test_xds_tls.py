@@ -14,7 +14,7 @@ import uvloop
 from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryResponse
 from test_xds_server import Source, request, status_of
 
-from proconsul.drivers.scope import TaskScope
+from proconsul.runtime.scope import TaskScope
 from proconsul.envoy.resources import LISTENER
 from proconsul.interfaces.xds import ports
 from proconsul.interfaces.xds.server import SERVICE, XdsConfig, XdsServer

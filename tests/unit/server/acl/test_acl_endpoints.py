@@ -20,7 +20,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc.table import Call, EndpointTable
 from proconsul.server.acl import endpoints as acl
 from proconsul.server.acl.bootstrap import RESET_FILE
-from proconsul.server.acl.remote_rows import INDEX_WITHOUT_TOKENS
+from proconsul.acl.remote_rows import INDEX_WITHOUT_TOKENS
 from proconsul.util.errors import ProconsulError
 
 WRITER = authorizer([parse_rules('acl = "write"')], default_allow=False)

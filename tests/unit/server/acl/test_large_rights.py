@@ -18,14 +18,14 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import Scope
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.drivers.turns import Turns
-from proconsul.server.acl.remote_rows import Environment
-from proconsul.server.acl.resolver import TokenResolver
-from proconsul.server.acl.settings import AclSettings
+from proconsul.runtime.scheduler import Turns
+from proconsul.acl.remote_rows import Environment
+from proconsul.acl.resolver import TokenResolver
+from proconsul.acl.settings import AclSettings
 from proconsul.server.acl.source import StoreSource
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import ROLES
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 CALLS_MAX = 8000
 LINKS = [t.ACLLink(str(uuid.UUID(int=1000 + number))) for number in range(1000)]

@@ -15,9 +15,9 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.base import NIL
 from proconsul.domain.federation import raw_time
 from proconsul.domain.messages import MessageType
-from proconsul.drivers import slices
+from proconsul.runtime import slices
 from proconsul.rpc.table import Call
-from proconsul.server.acl import resolver
+from proconsul.acl import resolver
 from proconsul.server.acl.checks import rows_of_token
 from proconsul.server.acl.legacy import Legacy
 from proconsul.server.acl.replicated import Tokens as ReplicatedTokens

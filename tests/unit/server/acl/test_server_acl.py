@@ -13,13 +13,13 @@ from proconsul.domain.acl.rules import RulesError
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.drivers.turns import Turns
-from proconsul.server.acl.remote_rows import Environment
-from proconsul.server.acl.resolver import TokenResolver
-from proconsul.server.acl.settings import AclSettings
+from proconsul.runtime.scheduler import Turns
+from proconsul.acl.remote_rows import Environment
+from proconsul.acl.resolver import TokenResolver
+from proconsul.acl.settings import AclSettings
 from proconsul.server.acl.source import StoreSource
 from proconsul.state.fsm import Fsm
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.wire.gotime import encode_time
 
 P1 = "5a000000-0000-0000-0000-000000000001"

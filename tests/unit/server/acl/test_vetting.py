@@ -12,7 +12,7 @@ from proconsul.domain import catalog as c
 from proconsul.domain import kv
 from proconsul.domain import options as o
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.server.acl.settings import AclSettings
+from proconsul.acl.settings import AclSettings
 from proconsul.server.reads import RequestError
 
 NODE = 'node "ok-node" { policy = "write" }'

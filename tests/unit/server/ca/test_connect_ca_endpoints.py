@@ -16,7 +16,7 @@ from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.spiffe import AgentId, ServiceId
-from proconsul.drivers.stream import PeerInfo
+from proconsul.net.stream import PeerInfo
 from proconsul.rpc.insecure import only_insecure
 from proconsul.rpc.table import Call
 from proconsul.server.ca.endpoints import AutoEncrypt, ConnectCa

@@ -17,11 +17,11 @@ from authority_support import (
 )
 from msgspec.structs import replace
 
-from proconsul.core.raft.types import LeadershipLost
+from proconsul.raft.core.types import LeadershipLost
 from proconsul.domain import connect as ca
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.drivers.mesh_keys import generate
+from proconsul.pki.mesh_keys import generate
 from proconsul.pki.certificates import key_pem_of
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.signing import LeafSigner

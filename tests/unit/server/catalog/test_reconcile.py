@@ -10,7 +10,7 @@ import msgspec
 from server_support import server_config
 
 from proconsul.cluster.tags import client_tags
-from proconsul.core.gossip.serf import Member, MemberStatus
+from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.domain import catalog as c
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.server.catalog import reconcile

@@ -16,7 +16,7 @@ from proconsul.domain.acl.identities import service_policy
 from proconsul.domain.acl.types import ACLServiceIdentity
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
-from proconsul.drivers.turns import Turns
+from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.table import Call
 from proconsul.server.reads import RequestError
 from proconsul.util.steps import finished

@@ -25,7 +25,7 @@ from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.rpc.table import EndpointTable
-from proconsul.server.acl.settings import AclSettings
+from proconsul.acl.settings import AclSettings
 from proconsul.server.config_entries.endpoints import config_entries
 from proconsul.server.intentions.endpoints import intentions
 from proconsul.server.reads import RequestError

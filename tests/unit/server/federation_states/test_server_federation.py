@@ -13,7 +13,7 @@ from proconsul.rpc.blocking import next_change
 from proconsul.server.server import Server
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ConfigError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 
 def _run(test: Callable[[], Awaitable[None]]) -> None:

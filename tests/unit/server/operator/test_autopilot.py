@@ -13,12 +13,12 @@ from busiest_turn import Lines
 from msgspec.structs import replace
 from server_support import running, server_config
 
-from proconsul.core.gossip.serf import Member, MemberStatus
-from proconsul.core.raft.types import Config as RaftConfig
-from proconsul.core.raft.types import NotLeader
+from proconsul.gossip.core.serf import Member, MemberStatus
+from proconsul.raft.core.types import Config as RaftConfig
+from proconsul.raft.core.types import NotLeader
 from proconsul.domain.base import encode
 from proconsul.domain.operator import DEFAULT_AUTOPILOT
-from proconsul.drivers import slices
+from proconsul.runtime import slices
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.methods import RaftStats
 from proconsul.server import gossip
@@ -29,7 +29,7 @@ from proconsul.server.server import Server as ProconsulServer
 from proconsul.server.tags import server_tags
 from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 from proconsul.wire.raft import Configuration, Server, Suffrage
 
 SECOND = 1_000_000_000

@@ -11,7 +11,7 @@ from msgspec import structs
 from server_support import server_config
 
 from proconsul.cluster.server_meta import SERVERS_MAX
-from proconsul.core.gossip.serf import Member, MemberStatus
+from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.domain.operator import DEFAULT_AUTOPILOT
 from proconsul.server.catalog import reconcile
 from proconsul.server.operator.raft_members import RaftMembers

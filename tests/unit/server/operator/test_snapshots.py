@@ -25,9 +25,9 @@ from proconsul.domain.errors import (
 )
 from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest
-from proconsul.drivers.raft.node import RestoreUndecided
-from proconsul.drivers.raft.snapshots import SnapshotError
-from proconsul.drivers.snapshot_archive import ArchiveError
+from proconsul.raft.node import RestoreUndecided
+from proconsul.raft.snapshots import SnapshotError
+from proconsul.raft.snapshot_archive import ArchiveError
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
 from proconsul.rpc.snapshot_stream import nothing
 from proconsul.server.operator import snapshots
@@ -35,7 +35,7 @@ from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.server import Server
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 S1 = Destination("dc1", "s1", ("10.0.0.1", 8300))
 S2 = Destination("dc2", "s2", ("10.0.0.2", 8300))
@@ -168,7 +168,7 @@ def test_only_a_few_archives_are_held_at_once(monkeypatch: pytest.MonkeyPatch) -
             await held[0].aclose()
             assert b"".join([chunk async for chunk in held[1]])
             with monkeypatch.context() as broken:
-                broken.setattr("proconsul.drivers.snapshot_archive.write_archive", no_space)
+                broken.setattr("proconsul.raft.snapshot_archive.write_archive", no_space)
                 for _ in range(3):
                     with pytest.raises(DomainError, match="failed to write snapshot file"):
                         await server.snapshots.snapshot(request, nothing())

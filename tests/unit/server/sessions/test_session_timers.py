@@ -20,7 +20,7 @@ from proconsul.state.transaction import Transaction
 from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from proconsul.util.metrics import Metrics
+from proconsul.telemetry.metrics import Metrics
 
 
 class _Log:

@@ -14,7 +14,7 @@ from msgspec import Struct, field
 
 from proconsul.cluster.discovery.args import is_secret
 from proconsul.cluster.discovery.provider import DiscoveryError
-from proconsul.drivers.threads import AbandonableThreads, ThreadsBusyError
+from proconsul.runtime.threads import AbandonableThreads, ThreadsBusyError
 
 REQUEST_S_MAX = 10.0
 """Time limit for a cloud's API to send the next byte."""

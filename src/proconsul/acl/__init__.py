@@ -1,0 +1,1 @@
+"""Resolves tokens to authorizers, on servers and on client agents."""

@@ -1,0 +1,335 @@
+"""Tokens, policies and roles that only other servers know.
+
+Client agents ask their servers for them. Servers of a secondary without token replication ask the primary
+datacenter. Answers are remembered until the ACLs change, at most for their TTL. Concurrent callers that need
+the same answer share one call. If nobody answers, `down_policy` decides whether old answers still
+count. This is the part of `ACLResolver` in agent/consul/acl.go that makes calls.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from proconsul.domain import errors
+from proconsul.domain.acl.requests import (
+    ACLPolicyBatchGetRequest,
+    ACLRoleBatchGetRequest,
+    ACLTokenGetRequest,
+)
+from proconsul.domain.acl.types import ID_SECRET, ACLPolicy, ACLRole, ACLToken
+from proconsul.runtime.scheduler import Turns
+from proconsul.acl.settings import AclSettings
+from proconsul.util.defaults import ANONYMOUS_SECRET, QUERY_RETRY_S
+from proconsul.util.errors import ProconsulError
+from proconsul.telemetry.metrics import Metrics
+
+log = logging.getLogger("proconsul.acl")
+
+T = TypeVar("T")
+
+TOKENS_MAX = 10_240
+ROWS_MAX = 1024
+TTL_FRACTION = 20
+"""While ACLs change all the time, cached rows still live for this part of `token_ttl`."""
+INDEX_WITHOUT_TOKENS = 1
+"""The index of an answer from servers that never had a token. They may be about to copy the primary's, so a
+client does not remember that they do not know one."""
+
+
+class Environment(NamedTuple):
+    """Where a resolver runs."""
+
+    datacenter: str
+    acl_datacenter: str
+    """The datacenter whose servers are asked."""
+    call: Callable[[str, Any], Awaitable[Any]]
+    """Calls an RPC, given its name and request."""
+    spawn: Callable[[str, Coroutine[Any, Any, Any]], asyncio.Future[Any]]
+    monotonic: Callable[[], float]
+    unix_ns: Callable[[], int]
+    metrics: Metrics
+    turns: Turns
+    """Time of the event loop, for long rules."""
+
+
+class AclRemoteError(ProconsulError):
+    """No server that knows the token could be asked."""
+
+    def __init__(self, cause: Exception) -> None:
+        super().__init__(f"Error communicating with the ACL Datacenter: {cause}")
+
+
+class TokenChanged(Exception):
+    """A token has other policies or roles than we remember. It must be looked up again."""
+
+
+class Until:
+    """The moment until which an answer is valid that was made of several parts; None is forever."""
+
+    def __init__(self) -> None:
+        self.moment: float | None = None
+
+    def limit(self, moment: float) -> None:
+        """One of the parts is valid until `moment`."""
+        self.moment = moment if self.moment is None else min(self.moment, moment)
+
+
+class _Answer(NamedTuple, Generic[T]):
+    value: T | None
+    """None if the row does not exist."""
+    at: float
+
+
+class Memory(Generic[T]):
+    """The last answers for one kind of rows, by id or secret. If there are too many, the oldest go."""
+
+    def __init__(self, noun: str, ttl_s: float, most: int, monotonic: Callable[[], float]) -> None:
+        self.noun, self.ttl_s = noun, ttl_s
+        self._most, self._monotonic = most, monotonic
+        self._answers: dict[str, _Answer[T]] = {}
+        self._absent: dict[str, _Answer[T]] = {}
+        """Rows that do not exist are kept apart, so that invented tokens cannot push out real ones."""
+        self.expired_at = -math.inf
+        """Responses up to this time are used only while the servers are unreachable."""
+
+    def get(self, key: str) -> _Answer[T] | None:
+        return self._answers.get(key) or self._absent.get(key)
+
+    def is_fresh(self, answer: _Answer[T]) -> bool:
+        return answer.at > self.expired_at and self._monotonic() - answer.at < self.ttl_s
+
+    def put(self, key: str, value: T | None) -> None:
+        self.forget(key)
+        answers = self._absent if value is None else self._answers
+        answers[key] = _Answer(value, self._monotonic())
+        if len(answers) > self._most:
+            del answers[next(iter(answers))]
+
+    def forget(self, key: str) -> None:
+        self._answers.pop(key, None)
+        self._absent.pop(key, None)
+
+
+class RemoteRows:
+    """What one agent asks others, and remembers."""
+
+    def __init__(
+        self, settings: AclSettings, environment: Environment, *, may_be_disabled: bool
+    ) -> None:
+        """With `may_be_disabled`, believe servers that say that ACLs are off. Client agents do."""
+        self._settings, self._env = settings, environment
+        self._may_be_disabled, self._disabled_until = may_be_disabled, 0.0
+        now = environment.monotonic
+        self.tokens: Memory[ACLToken] = Memory("token", settings.token_ttl_s, TOKENS_MAX, now)
+        self.policies: Memory[ACLPolicy] = Memory("policy", settings.policy_ttl_s, ROWS_MAX, now)
+        self.roles: Memory[ACLRole] = Memory("role", settings.role_ttl_s, ROWS_MAX, now)
+        self._calls: dict[tuple[str, ...], asyncio.Future[Any]] = {}
+        """Calls under way, by what they ask for."""
+        self._cached = asyncio.Event()
+        """Set when the first token after an expiry is cached."""
+        self._index = 0
+        """The index of the ACLs in the response for that token; 0 if the servers gave none."""
+
+    async def expire_at_change(self) -> None:
+        """Waits until the ACLs may differ from the cached rows, as after a restore, and expires the rows."""
+        await self._cached.wait()
+        earliest = self._env.monotonic() + self.tokens.ttl_s / TTL_FRACTION
+        while not self.are_disabled:
+            try:
+                await self._read_token(ANONYMOUS_SECRET, self._index)
+                break
+            except (ProconsulError, TimeoutError) as error:
+                if errors.ACL_NOT_FOUND in str(error):  # later versions of Consul respond like this
+                    break
+                self._note_disabled(error)
+                self._index = 0
+                await asyncio.sleep(QUERY_RETRY_S)
+        await asyncio.sleep(earliest - self._env.monotonic())
+        self._cached.clear()
+        for memory in (self.tokens, self.policies, self.roles):
+            memory.expired_at = self._env.monotonic()
+
+    def _watch_from(self, index: int) -> None:
+        if not self._cached.is_set():
+            self._index = index
+            self._cached.set()
+
+    def forget(self, noun: str, row_id: str) -> None:
+        """Forget a `token` (given by its secret), `policy` or `role`."""
+        memories: tuple[Memory[Any], ...] = (self.tokens, self.policies, self.roles)
+        next(memory for memory in memories if memory.noun == noun).forget(row_id)
+
+    @property
+    def are_disabled(self) -> bool:
+        """Whether a server said recently that ACLs are off."""
+        return self._disabled_until > self._env.monotonic()
+
+    # -- tokens ----------------------------------------------------------------------------
+
+    async def token(self, secret: str, until: Until) -> ACLToken | None:
+        """A token, or None if it does not exist. Raises `AclRemoteError`, `PermissionDeniedError`."""
+        known, metrics, now = self.tokens.get(secret), self._env.metrics, self._env.monotonic
+        if known is not None and self.tokens.is_fresh(known):
+            metrics.incr("consul.acl.token.cache_hit", 1)
+            until.limit(known.at + self.tokens.ttl_s)
+            return known.value
+        metrics.incr("consul.acl.token.cache_miss", 1)
+        call = self._shared(("token", secret), lambda: self._ask_token(secret, known))
+        if known is not None and self._settings.down_policy == "async-cache":
+            until.limit(now())
+            return known.value
+        token: ACLToken | None = await _result(call)
+        until.limit(now() + self.tokens.ttl_s)
+        return token
+
+    async def _read_token(self, secret: str, min_index: int = 0) -> Any:
+        request = ACLTokenGetRequest(
+            datacenter=self._env.acl_datacenter,
+            token_id=secret,
+            token_id_type=ID_SECRET,
+            token=secret,
+            allow_stale=True,
+            min_query_index=min_index,
+        )
+        return await self._env.call("ACL.TokenRead", request)
+
+    async def _ask_token(self, secret: str, known: _Answer[ACLToken] | None) -> ACLToken | None:
+        try:
+            answer = await self._read_token(secret)
+        except (ProconsulError, TimeoutError) as error:
+            self._watch_from(0)
+            self._note_disabled(error)
+            if errors.ACL_NOT_FOUND in str(error):
+                self.tokens.put(secret, None)
+                return None
+            if known is not None and self._extends:
+                self.tokens.put(secret, known.value)
+                return known.value
+            self.tokens.forget(secret)
+            raise AclRemoteError(error) from error
+        self._watch_from(answer.index)
+        token: ACLToken | None = answer.token
+        if token is not None and token.local and answer.source_datacenter != self._env.datacenter:
+            self.tokens.put(secret, None)
+            raise errors.PermissionDeniedError(
+                f'This is a local token in datacenter "{answer.source_datacenter}"'
+            )
+        if token is None and answer.index <= INDEX_WITHOUT_TOKENS:
+            self.tokens.forget(secret)
+        else:
+            self.tokens.put(secret, token)
+        return token
+
+    # -- policies and roles ----------------------------------------------------------------
+
+    async def linked(
+        self, memory: Memory[T], token: ACLToken, ids: Iterable[str], until: Until
+    ) -> list[T]:
+        """The `policies` or `roles` (given by their `memory`) of a token that exist.
+
+        Raises `AclRemoteError`, `AclNotFoundError`, `TokenChanged`.
+        """
+        found, missing, old = list[T](), list[str](), dict[str, T | None]()
+        now = self._env.monotonic()
+        for row_id in ids:
+            known = memory.get(row_id)
+            if known is None:
+                missing.append(row_id)
+            elif memory.is_fresh(known):
+                until.limit(known.at + memory.ttl_s)
+                found += _existing([known.value])
+            else:
+                old[row_id] = known.value
+        if not missing and not old:
+            return found
+        wanted = [*missing, *old]
+        call = self._shared(
+            (memory.noun, token.secret_id, *wanted),
+            lambda: self._ask_linked(memory, token.secret_id, wanted, old),
+        )
+        if not missing and self._settings.down_policy == "async-cache":
+            until.limit(now)
+            return found + _existing(old.values())
+        until.limit(now + memory.ttl_s)
+        asked: list[T] = await _result(call)
+        return found + asked
+
+    async def _ask_linked(
+        self, memory: Memory[T], secret: str, ids: list[str], old: dict[str, T | None]
+    ) -> list[T]:
+        options: dict[str, Any] = {
+            "datacenter": self._env.acl_datacenter,
+            "token": secret,
+            "allow_stale": True,
+        }
+        try:
+            if memory is self.policies:
+                policies = ACLPolicyBatchGetRequest(policy_ids=ids, **options)
+                rows = (await self._env.call("ACL.PolicyResolve", policies)).policies or ()
+            else:
+                roles = ACLRoleBatchGetRequest(role_ids=ids, **options)
+                rows = (await self._env.call("ACL.RoleResolve", roles)).roles or ()
+        except (ProconsulError, TimeoutError) as error:
+            self._note_disabled(error)
+            if errors.ACL_NOT_FOUND in str(error):
+                self.tokens.put(secret, None)
+                raise errors.AclNotFoundError from error
+            if errors.is_permission_denied(error):
+                self.tokens.forget(secret)
+                raise TokenChanged from error
+            if self._extends and len(old) == len(ids):
+                for row_id, value in old.items():
+                    memory.put(row_id, value)
+                return _existing(old.values())
+            raise AclRemoteError(error) from error
+        by_id = {row.id: row for row in rows}
+        for row_id in ids:
+            memory.put(row_id, by_id.get(row_id))
+        return list(by_id.values())
+
+    # -- calls -----------------------------------------------------------------------------
+
+    def _shared(
+        self, key: tuple[str, ...], ask: Callable[[], Coroutine[Any, Any, Any]]
+    ) -> asyncio.Future[Any]:
+        """The call that is under way for `key`, or a new one."""
+        call = self._calls.get(key)
+        if call is None:
+            call = self._calls[key] = self._env.spawn(f"acl {key[0]}", _outcome(ask()))
+            call.add_done_callback(lambda _: self._calls.pop(key, None))
+        return call
+
+    @property
+    def _extends(self) -> bool:
+        """Whether old answers count while nobody gives new ones."""
+        return self._settings.down_policy in {"extend-cache", "async-cache"}
+
+    def _note_disabled(self, error: Exception) -> None:
+        if self._may_be_disabled and errors.ACL_DISABLED in str(error):
+            ttl_s = self._settings.disabled_ttl_s
+            log.debug("ACLs disabled on upstream servers, will retry: retry_interval=%gs", ttl_s)
+            self._disabled_until = self._env.monotonic() + ttl_s
+
+
+def _existing(rows: Iterable[T | None]) -> list[T]:
+    return [row for row in rows if row is not None]
+
+
+async def _outcome(ask: Coroutine[Any, Any, Any]) -> Any:
+    """The answer or the error, as a value: a failed call may have nobody left who waits for it."""
+    try:
+        return await ask
+    except (ProconsulError, TokenChanged) as error:
+        return error
+
+
+async def _result(call: asyncio.Future[Any]) -> Any:
+    """The answer of a shared call. Raises its error."""
+    found = await asyncio.shield(call)
+    if isinstance(found, Exception):
+        raise found
+    return found

@@ -1,0 +1,237 @@
+"""Turns tokens into authorizers, on servers and on client agents (`ACLResolver` in agent/consul/acl.go).
+
+`known` answers at once, for most calls by one look into a dictionary. `resolve` may have to ask other
+servers. What follows from this server's own state is remembered until that state changes. Tokens with
+equal rules get the same authorizer, so that their reads are shared.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+from collections.abc import Hashable
+from weakref import WeakValueDictionary
+
+from proconsul.domain import errors
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer, authorizer_in_steps
+from proconsul.domain.acl.rules import (
+    NO_RULES,
+    PolicyRules,
+    RulesError,
+    Syntax,
+    merged_in_steps,
+    rules_in_steps,
+)
+from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
+from proconsul.rpc.token_watches import TokenWatches
+from proconsul.acl.remote_rows import AclRemoteError, Environment, RemoteRows, Until
+from proconsul.acl.settings import AclSettings
+from proconsul.acl.token_rows import TokenRows, TokenSource, computed
+from proconsul.util.at_once import WOULD_WAIT, run_at_once
+from proconsul.util.defaults import ANONYMOUS_SECRET
+from proconsul.util.steps import ROWS_PER_STEP, Steps
+from proconsul.util.throttle import News
+
+log = logging.getLogger("proconsul.acl")
+
+ROOTS = frozenset({"allow", "deny", "manage"})
+"""Names of default policies, never secrets."""
+ENTRIES_MAX = 10_240
+POLICIES_MAX = 1024
+SHORT_RULES_CHARS = 4096
+"""Rules up to this length are parsed at once, without waiting for a turn."""
+
+
+class RootDeniedError(errors.DomainError):
+    def __init__(self) -> None:
+        super().__init__(errors.ACL_ROOT_DENIED)
+
+
+def _digest(policies: list[ACLPolicy]) -> Steps[bytes]:
+    """Returns a short key for the rules. A tuple of thousands would be hashed and compared in one piece."""
+    digest = hashlib.sha256()
+    for policy in policies:
+        rules = policy.rules.encode("utf-8", "surrogatepass")
+        digest.update(b"%d %d " % (policy.syntax, len(rules)) + rules)
+        yield
+    return digest.digest()
+
+
+class TokenResolver:
+    """The resolver of one agent."""
+
+    def __init__(
+        self,
+        settings: AclSettings,
+        source: TokenSource,
+        environment: Environment,
+        *,
+        may_be_disabled: bool = False,
+    ) -> None:
+        """With `may_be_disabled`, believe servers that say that ACLs are off. Client agents do."""
+        self.settings = settings
+        self._source, self._env = source, environment
+        self._remote = RemoteRows(settings, environment, may_be_disabled=may_be_disabled)
+        self._rows = TokenRows(source, self._remote, environment)
+        allow = settings.allows_by_default
+        # The other values extend the cache. For tokens that it lacks, the default policy counts as in Consul.
+        down = {"allow": True, "deny": False}.get(settings.down_policy, allow)
+        self._default_allow = allow
+        self._down = PolicyAuthorizer(NO_RULES, default_allow=down)
+        self._known: dict[str, tuple[Authorizer, float | None]] = {}
+        self._following = False
+        self._changes = 0
+        """How often something changed that rights depend on."""
+        self._failures = News()
+        self._parsed: dict[tuple[str, int], PolicyRules] = {}
+        self._authorizers: dict[Hashable, Authorizer] = {}
+        self._in_use: WeakValueDictionary[Hashable, Authorizer] = WeakValueDictionary()
+        """Equal rules keep their authorizer while it is in use, since a new one ends blocking queries."""
+        self.watches = TokenWatches(self.resolve)
+
+    # -- authorizers -----------------------------------------------------------------------
+
+    @property
+    def enabled(self) -> bool:
+        """Whether ACLs are on, here and as far as we know on the servers."""
+        return self.settings.enabled and not self._remote.are_disabled
+
+    def known(self, secret: str) -> Authorizer | None:
+        """Returns the authorizer of a token; None if that needs a call or several turns. Use `resolve` then.
+
+        Raises `AclNotFoundError`, `RootDeniedError`, `PermissionDeniedError`, `RulesError`.
+        """
+        entry = self._known.get(secret)
+        if entry is not None and (entry[1] is None or self._env.monotonic() < entry[1]):
+            return entry[0]
+        # If nobody has to be asked, the coroutine ends without suspending.
+        found = run_at_once(self.resolve(secret))
+        return None if found is WOULD_WAIT else found
+
+    async def resolve(self, secret: str) -> Authorizer:
+        """The rights of a token. Raises as `known` does."""
+        if not self.enabled:
+            return EVERYTHING
+        if secret in ROOTS:
+            raise RootDeniedError
+        until, changes = Until(), self._follow()
+        try:
+            _, policies = await self._rows.with_token(
+                secret or ANONYMOUS_SECRET, until, self._rows.policies_of
+            )
+        except AclRemoteError as error:
+            news = self._failures.is_news(str(error), self._env.monotonic())
+            log.log(
+                logging.ERROR if news else logging.DEBUG, "Error resolving token: error=%s", error
+            )
+            return self._down if self.enabled else EVERYTHING
+        found = await self._compiled(policies)
+        if self._changes == changes:  # a change in the meantime may be missing from the result
+            self._remember(secret, found, until.moment)
+        return found
+
+    async def roles_of(self, secret: str) -> tuple[ACLToken, list[ACLRole]]:
+        """Returns a token and its roles.
+
+        Raises `AclNotFoundError`, `PermissionDeniedError`, `AclRemoteError`.
+        """
+        return await self._rows.with_token(secret or ANONYMOUS_SECRET, Until(), self._rows.roles_of)
+
+    async def rows_of(self, secret: str) -> tuple[ACLToken, list[ACLRole], list[ACLPolicy]]:
+        """A token, its roles, and all policies that are valid for it here, made up ones too.
+
+        Raises `AclNotFoundError`, `PermissionDeniedError`, `AclRemoteError`.
+        """
+
+        async def find(token: ACLToken, until: Until) -> tuple[list[ACLRole], list[ACLPolicy]]:
+            roles = await self._rows.roles_of(token, until)
+            return roles, await self._rows.policies_of(token, until)
+
+        token, (roles, policies) = await self._rows.with_token(
+            secret or ANONYMOUS_SECRET, Until(), find
+        )
+        return token, roles, policies
+
+    def forget(self, noun: str, row_id: str) -> None:
+        """Forget everything that follows from a `token` (given by its secret), `policy` or `role`."""
+        self._remote.forget(noun, row_id)
+        self._forget_all()
+
+    async def watch_remote_rows(self) -> None:
+        """Expires the rows that were cached from other servers whenever they change, until cancelled."""
+        while True:
+            await self._remote.expire_at_change()
+            self._forget_all()
+
+    # -- rules -----------------------------------------------------------------------------
+
+    def _remember(self, secret: str, found: Authorizer, until: float | None) -> None:
+        if len(self._known) >= ENTRIES_MAX:
+            self._known.clear()
+        self._known[secret] = found, until
+
+    def _follow(self) -> int:
+        """Learn of the next change of the rows. Returns how often they changed so far."""
+        if not self._following:
+            self._following = True
+            self._source.on_change(self._changed)
+        return self._changes
+
+    def _changed(self) -> None:
+        self._following = False
+        self._forget_all()
+
+    def _forget_all(self) -> None:
+        self._changes += 1
+        self.watches.acls_changed.set()
+        self._known.clear()
+
+    async def _compiled(self, policies: list[ACLPolicy]) -> Authorizer:
+        # The order matters: of rules that contradict each other in levels like "Read", the first one counts.
+        turns, are_few = self._env.turns, len(policies) <= ROWS_PER_STEP
+        key: Hashable = (
+            tuple((policy.rules, policy.syntax) for policy in policies)
+            if are_few
+            else await computed(turns, _digest(policies), is_short=False)
+        )
+        found = self._in_use.get(key)
+        if found is None:
+            is_short = are_few and sum(len(row.rules) for row in policies) <= SHORT_RULES_CHARS
+            made = await computed(turns, self._made(policies), is_short=is_short)
+            if len(self._authorizers) >= POLICIES_MAX:
+                self._authorizers.clear()
+            found = self._in_use.setdefault(key, made)  # others may have been faster
+            self._authorizers[key] = found
+        return found
+
+    def merged_rules(self, policies: list[ACLPolicy]) -> Steps[PolicyRules]:
+        """Returns the rules of all these policies together. Raises `RulesError`."""
+        return (yield from merged_in_steps((yield from self._all_rules(policies))))
+
+    def _made(self, policies: list[ACLPolicy]) -> Steps[Authorizer]:
+        rules = yield from self._all_rules(policies)
+        return (yield from authorizer_in_steps(rules, default_allow=self._default_allow))
+
+    def _all_rules(self, policies: list[ACLPolicy]) -> Steps[list[PolicyRules]]:
+        rules = list[PolicyRules]()
+        for policy in policies:
+            one = yield from self._rules(policy)
+            rules.append(one)
+            yield
+        return rules
+
+    def _rules(self, policy: ACLPolicy) -> Steps[PolicyRules]:
+        key = policy.rules, policy.syntax
+        found = self._parsed.get(key)
+        if found is None:
+            try:
+                found = yield from rules_in_steps(policy.rules, Syntax(policy.syntax))
+            except (RulesError, ValueError) as error:
+                raise RulesError(
+                    f'failed to parse the ACL policies: failed to parse "{policy.name}": {error}'
+                ) from None
+            if len(self._parsed) >= POLICIES_MAX:
+                self._parsed.clear()
+            self._parsed[key] = found
+        return found

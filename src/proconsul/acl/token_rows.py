@@ -1,0 +1,153 @@
+"""A token with its policies and roles: from this agent's own state, or from other servers.
+
+This is the part of `ACLResolver` in agent/consul/acl.go that finds rows. `TokenSource` has those that are
+known here, and `remote_rows` asks for the others. Many rows are looked up in steps. As in Consul, they may
+come from different versions of the state, but none is older than the beginning of the lookup.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Protocol, TypeVar
+
+from proconsul.domain import errors
+from proconsul.domain.acl.identities import (
+    embedded_policy,
+    has_links,
+    link_count,
+    linked_policies,
+    valid_policies,
+)
+from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
+from proconsul.runtime.scheduler import Turns, unlimited
+from proconsul.acl.remote_rows import Environment, Memory, RemoteRows, TokenChanged, Until
+from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
+
+log = logging.getLogger("proconsul.acl")
+
+T = TypeVar("T")
+
+ATTEMPTS_MAX = 5
+"""How often a token is looked up that changes while its policies are asked for."""
+
+
+async def computed(turns: Turns, steps: Steps[T], *, is_short: bool) -> T:
+    """Runs a part of the work of resolving a token. A short part never waits, and is never refused."""
+    if is_short:
+        return finished(steps)
+    with unlimited():
+        return await turns.run(steps)
+
+
+class TokenSource(Protocol):
+    """The rows that are known here.
+
+    Each answer is (whether it is final, the row). If it is not final, other servers may know the row.
+    The links of a role may have outdated names, or refer to deleted policies.
+    """
+
+    def token(self, secret: str) -> tuple[bool, ACLToken | None]: ...
+
+    def policy(self, policy_id: str) -> tuple[bool, ACLPolicy | None]: ...
+
+    def role(self, role_id: str) -> tuple[bool, ACLRole | None]: ...
+
+    def on_change(self, callback: Callable[[], None]) -> None:
+        """Calls `callback` once, as soon as any answer may have changed."""
+        ...
+
+
+class NothingKnown:
+    """The source of a client agent, which has no state."""
+
+    def token(self, _secret: str) -> tuple[bool, ACLToken | None]:
+        return False, None
+
+    def policy(self, _policy_id: str) -> tuple[bool, ACLPolicy | None]:
+        return False, None
+
+    def role(self, _role_id: str) -> tuple[bool, ACLRole | None]:
+        return False, None
+
+    def on_change(self, callback: Callable[[], None]) -> None:
+        """Nothing ever changes."""
+
+
+class TokenRows:
+    """The rows by which one agent judges tokens."""
+
+    def __init__(self, source: TokenSource, remote: RemoteRows, environment: Environment) -> None:
+        self._source, self._remote, self._env = source, remote, environment
+
+    async def with_token(
+        self, secret: str, until: Until, find: Callable[[ACLToken, Until], Awaitable[T]]
+    ) -> tuple[ACLToken, T]:
+        """A token that has not expired, and what `find` finds for it.
+
+        Raises `AclNotFoundError`, `PermissionDeniedError`, `AclRemoteError`.
+        """
+        for _ in range(ATTEMPTS_MAX):
+            is_final, token = self._source.token(secret)
+            if not is_final:
+                token = await self._remote.token(secret, until)
+            if token is None:
+                raise errors.AclNotFoundError
+            now_ns, ends_ns = self._env.unix_ns(), token.expires_ns
+            if ends_ns is not None:
+                if ends_ns < now_ns:
+                    raise errors.AclNotFoundError
+                until.limit(self._env.monotonic() + (ends_ns - now_ns) / 1e9)
+            try:
+                return token, await find(token, until)
+            except TokenChanged:
+                continue
+        raise errors.PermissionDeniedError
+
+    async def policies_of(self, token: ACLToken, until: Until) -> list[ACLPolicy]:
+        """All policies of a token that are valid here, also those that its identities stand for."""
+        if not has_links(token):
+            embedded = embedded_policy(token)
+            return [] if embedded is None else [embedded]
+        roles = await self.roles_of(token, until)
+        turns = self._env.turns
+        is_short = link_count(token) + sum(map(link_count, roles[:ROWS_PER_STEP])) <= ROWS_PER_STEP
+        ids = await computed(turns, linked_policies(token, roles), is_short=is_short)
+        linked = await self._linked(self._source.policy, self._remote.policies, token, ids, until)
+        valid = valid_policies(token, roles, linked, self._env.datacenter)
+        return await computed(turns, valid, is_short=is_short)
+
+    async def roles_of(self, token: ACLToken, until: Until) -> list[ACLRole]:
+        ids = [link.id for link in token.roles or ()]
+        return await self._linked(self._source.role, self._remote.roles, token, ids, until)
+
+    async def _linked(
+        self,
+        look: Callable[[str], tuple[bool, T | None]],
+        memory: Memory[T],
+        token: ACLToken,
+        ids: list[str],
+        until: Until,
+    ) -> list[T]:
+        """The rows with these ids. Those that do not exist any more are left out."""
+        found, elsewhere = list[T](), list[str]()
+
+        def look_up() -> Steps[None]:
+            for count, row_id in enumerate(ids, start=1):
+                is_final, row = look(row_id)
+                if row is not None:
+                    found.append(row)
+                elif is_final:  # this is normal, because a role keeps its links to deleted policies
+                    log.debug(
+                        "%s not found for identity: id=%s accessorID=%s",
+                        memory.noun, row_id, token.accessor_id,
+                    )  # fmt: skip
+                else:
+                    elsewhere.append(row_id)
+                if count % ROWS_PER_STEP == 0:
+                    yield
+
+        await computed(self._env.turns, look_up(), is_short=len(ids) <= ROWS_PER_STEP)
+        if elsewhere:
+            found += await self._remote.linked(memory, token, elsewhere, until)
+        return found

@@ -1,0 +1,108 @@
+"""Opens the connections of probes, without holding up anything else.
+
+Clients choose the targets of checks. Names whose lookups hang must therefore not occupy the threads that the
+rest of the agent uses. A target can also make a TLS handshake cost 300 ms (`net.tls_handshake`), so
+probes with TLS have an event loop of their own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import socket
+import ssl
+import threading
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import TypeVar
+
+from proconsul.runtime.loops import LoopThread
+from proconsul.util.address import is_ip
+
+T = TypeVar("T")
+
+LOOKUPS_MAX = 32
+"""How many names are looked up at once. Threads are started only when they are needed."""
+_loading = threading.Lock()
+
+
+@functools.cache
+def _lookups() -> ThreadPoolExecutor:
+    return ThreadPoolExecutor(LOOKUPS_MAX, "check-lookups")
+
+
+@functools.cache
+def _tls_loop() -> LoopThread:
+    return LoopThread("tls-checks")
+
+
+async def addresses_of(host: str) -> list[str]:
+    """Returns the IP addresses of a host, at least one. Raises OSError."""
+    if is_ip(host):
+        return [host]
+    lookup = functools.partial(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM)
+    found = await asyncio.get_running_loop().run_in_executor(_lookups(), lookup)
+    return [str(address[0]) for *_, address in found]
+
+
+async def converse(
+    host: str,
+    port: int,
+    tls: ssl.SSLContext | None,
+    server_name: str,
+    exchange: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[T]],
+) -> T:
+    """Connects to the first address of `host` that accepts, runs `exchange`, and disconnects. Raises OSError.
+
+    With `tls`, the certificate must be for `server_name`, or else for `host`, and `exchange` runs on
+    another thread.
+    """
+
+    async def connected() -> T:
+        reader, writer = await _connection(host, port, tls, server_name)
+        try:
+            return await exchange(reader, writer)
+        finally:
+            writer.transport.abort()
+
+    return await (connected() if tls is None else _tls_loop().run(connected()))
+
+
+async def _connection(
+    host: str, port: int, tls: ssl.SSLContext | None, server_name: str
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    name = (server_name or host) if tls else None
+    *others, last = await addresses_of(host)
+    for address in others:
+        try:
+            return await asyncio.open_connection(address, port, ssl=tls, server_hostname=name)
+        except ssl.SSLError:
+            raise
+        except OSError:
+            continue
+    return await asyncio.open_connection(last, port, ssl=tls, server_hostname=name)
+
+
+async def tls_context(skip_verify: bool, alpn: str = "") -> ssl.SSLContext:
+    """Returns a shared context. A thread reads the system's authorities, which takes tens of milliseconds."""
+    if skip_verify:
+        return _context(True, alpn)
+
+    def load() -> ssl.SSLContext:
+        with _loading:  # many checks may begin at once
+            return _context(False, alpn)
+
+    return await asyncio.to_thread(load)
+
+
+@functools.cache
+def _context(skip_verify: bool, alpn: str) -> ssl.SSLContext:
+    if skip_verify:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    else:
+        context = ssl.create_default_context()
+    if alpn:
+        context.set_alpn_protocols([alpn])
+    return context

@@ -1,0 +1,1 @@
+"""The `connect` commands, except for `connect envoy`."""

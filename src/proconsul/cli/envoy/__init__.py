@@ -1,0 +1,1 @@
+"""`connect envoy`, and the bootstrap file that it writes."""

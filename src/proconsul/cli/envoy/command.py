@@ -1,0 +1,329 @@
+"""`proconsul connect envoy`: registers a gateway, writes Envoy's bootstrap, and runs Envoy.
+
+It follows Consul's command/connect/envoy.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from proconsul.cli.client import ApiError, Client
+from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAGS, Command, CommandError, connect, out
+from proconsul.cli.envoy.bootstrap import (
+    ADMIN_ACCESS_LOG,
+    AgentAddress,
+    Bootstrap,
+    exec_envoy,
+    find_envoy,
+    resolved,
+    with_quick_drain,
+)
+from proconsul.cli.envoy.settings import configured
+from proconsul.cli.envoy.template import TEMPLATE_SETTING, from_template
+from proconsul.cli.envoy.gateway_addresses import (
+    ServiceAddress,
+    bind_config,
+    parse_address,
+    parse_named_address,
+)
+from proconsul.cli.patience import WAIT_FLAG, Patience
+from proconsul.cli.connect.proxy_lookup import (
+    SIDECAR_KIND,
+    only_gateway,
+    proxy_flags,
+    registration,
+    sidecar_id,
+)
+from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag
+from proconsul.envoy.settings import Settings
+from proconsul.util.address import host_port
+from proconsul.util.defaults import GRPC_PORT
+from proconsul.util.errors import ProconsulError
+
+GATEWAY_KINDS = {
+    "terminating": "terminating-gateway",
+    "mesh": "mesh-gateway",
+    "ingress": "ingress-gateway",
+}
+_ENFORCING_KINDS = (SIDECAR_KIND, GATEWAY_KINDS["terminating"])
+"""The proxies that enforce intentions."""
+HELP = """Usage: proconsul connect envoy [options] [-- envoy options]
+
+  Writes the bootstrap configuration of an Envoy that is a sidecar or a gateway,
+  and then runs Envoy in place of this command, with the options after "--"
+  (such as --concurrency 1) passed on to it. The token needs service:write for
+  the service that the proxy represents.
+
+  Runs the sidecar of the service "web". Every Envoy on a machine needs an
+  admin port of its own:
+
+    $ proconsul connect envoy -sidecar-for web -admin-bind localhost:19001
+
+  Registers a mesh gateway that carries the traffic between the servers of
+  federated datacenters, and runs it:
+
+    $ proconsul connect envoy -gateway=mesh -register -expose-servers \\
+        -address 10.0.0.5:8443 -wan-address 192.0.2.5:8443
+
+  Prints the bootstrap of a gateway that is registered already:
+
+    $ proconsul connect envoy -gateway=mesh -bootstrap
+"""
+
+
+def command() -> Command:
+    """Returns the command. Some defaults of its flags are in the environment."""
+    address = ServiceAddress()
+    env = os.environ.get
+    flags = (
+        string_flag("gateway", "The type of gateway to run: mesh, ingress or terminating."),
+        bool_flag("mesh-gateway", "Deprecated name of -gateway=mesh."),
+        *proxy_flags(),
+        bool_flag("register", "Register a new gateway service before starting Envoy."),
+        bool_flag("expose-servers", "Expose the servers for WAN federation via this mesh gateway."),
+        Flag("address", "LAN address to advertise.", parse_address, address),
+        Flag("wan-address", "WAN address to advertise.", parse_address, address),
+        Flag(
+            "bind-address",
+            "Bind address to use instead of the default binding rules, as <name>=<ip>:<port>. May"
+            " be specified multiple times.",
+            parse_named_address,
+            many=True,
+        ),
+        string_flag("service", "Service name to use for the registration."),
+        string_flag(
+            "deregister-after-critical",
+            "How long the gateway's health check can fail before it is deregistered.",
+            "6h",
+        ),
+        string_flag("admin-bind", "The address:port of Envoy's admin server.", "localhost:19000"),
+        string_flag("admin-access-log-path", "Access log of the admin server.", ADMIN_ACCESS_LOG),
+        bool_flag(
+            "bootstrap",
+            "Print the bootstrap configuration and do not run Envoy. Start a sidecar or a terminating"
+            " gateway with --drain-time-s 1 --drain-strategy immediate, as this command does. Otherwise"
+            " connections that an intention no longer allows stay open for ten minutes.",
+        ),
+        string_flag("envoy-ready-bind-address", "Address of the ready listener.", "127.0.0.1"),
+        int_flag(
+            "envoy-ready-bind-port",
+            "Port of a listener that answers GET /ready. Ingress gateways have one at -address.",
+        ),
+        string_flag("envoy-binary", "The envoy binary to run. Default: the one on $PATH."),
+        string_flag(
+            "grpc-addr",
+            "The agent's gRPC address, as host:port, http(s)://host:port or unix:///path.",
+            env("CONSUL_GRPC_ADDR", ""),
+        ),
+        string_flag(
+            "grpc-ca-file",
+            "File of the CA that signed the agent's gRPC certificate, if not -ca-file.",
+            env("CONSUL_GRPC_CACERT", ""),
+        ),
+        bool_flag(
+            "no-central-config",
+            "Do not request the proxy's registration from the local agent, which may be unreachable.",
+        ),
+        WAIT_FLAG,
+        string_flag("envoy-version", "Accepted for compatibility; every version gets xDS v3."),
+        *CLIENT_FLAGS,
+        *NAMESPACE_FLAGS,
+    )
+    return Command(HELP, _run, flags)
+
+
+def _run(parsed: Parsed) -> int:
+    """Returns the exit status, unless Envoy has replaced the process."""
+    try:
+        return _Envoy(parsed, connect(parsed)).run()
+    except (CommandError, ProconsulError) as error:
+        raise CommandError(f"==> {error}") from None
+
+
+class _Envoy:
+    """One run of the command."""
+
+    def __init__(self, parsed: Parsed, agent: Client) -> None:
+        self._flags, self._agent = parsed, agent
+        self._patience = Patience(parsed["wait"], permissions_may_come=True)
+        self._gateway = str(parsed["gateway"])
+        self._service = str(parsed["service"])
+        self._proxy_id = str(parsed["proxy-id"])
+
+    def run(self) -> int:
+        self._validate()
+        kind = GATEWAY_KINDS.get(self._gateway, "")
+        self._service = self._service or kind
+        self._proxy_id = self._proxy_id or self._find_proxy(kind)
+        if self._flags["register"]:
+            self._register(kind)
+        service: dict[str, Any] = {"Kind": kind or SIDECAR_KIND}
+        if not self._flags["no-central-config"]:
+            service = registration(self._agent, self._patience, self._proxy_id)
+        text = json.dumps(self._document(service.get("Proxy") or {}), indent=2)
+        if not self._flags["bootstrap"]:
+            given = self._flags.args
+            options = with_quick_drain(given) if service["Kind"] in _ENFORCING_KINDS else given
+            exec_envoy(find_envoy(str(self._flags["envoy-binary"])), text.encode(), options)
+        out(text)
+        return 0
+
+    def _validate(self) -> None:
+        if self._flags["mesh-gateway"]:
+            if self._gateway:
+                raise CommandError(
+                    "The mesh-gateway flag is deprecated and cannot be used alongside the gateway"
+                    " flag"
+                )
+            self._gateway = "mesh"
+        if self._flags["expose-servers"]:
+            if self._gateway != "mesh":
+                raise CommandError("'-expose-servers' can only be used for mesh gateways")
+            if not self._flags["register"]:
+                raise CommandError("'-expose-servers' requires '-register'")
+        if self._gateway and self._gateway not in GATEWAY_KINDS:
+            raise CommandError("Gateway must be one of: terminating, mesh, or ingress")
+        if self._flags["register"] and not self._gateway:
+            raise CommandError("Auto-Registration can only be used for gateways")
+
+    def _find_proxy(self, kind: str) -> str:
+        """Returns the ID of the proxy if -proxy-id does not give it."""
+        if self._flags["sidecar-for"]:
+            return sidecar_id(self._agent, self._patience, self._flags["sidecar-for"])
+        if not kind:
+            raise CommandError(
+                "No proxy ID specified. One of -proxy-id, -sidecar-for, or -gateway is required"
+            )
+        if self._flags["register"]:
+            return self._service
+        gateway = only_gateway(self._agent, self._patience, kind)
+        self._service = str(gateway["Service"])
+        return str(gateway["ID"])
+
+    def _register(self, kind: str) -> None:
+        lan, wan = self._flags["address"], self._flags["wan-address"]
+        service = {
+            "Kind": kind,
+            "Name": self._service,
+            "ID": self._proxy_id,
+            "Address": lan.host,
+            "Port": lan.port,
+            "Meta": {"consul-wan-federation": "1"} if self._flags["expose-servers"] else None,
+            "TaggedAddresses": {
+                name: address.as_json()
+                for name, address in (("lan", lan), ("wan", wan))
+                if address.host
+            },
+            "Proxy": {"Config": bind_config(lan, wan, self._flags["bind-address"])},
+            "Check": {
+                "Name": f"{kind} listening",
+                "TCP": host_port((lan.host or "127.0.0.1", lan.port)),
+                "Interval": "10s",
+                "DeregisterCriticalServiceAfter": self._flags["deregister-after-critical"],
+            },
+        }
+        try:
+            self._patience.call(lambda: self._agent.put_json("/v1/agent/service/register", service))
+        except ApiError as error:
+            raise CommandError(f'Error registering service "{self._service}": {error}') from error
+        # With -bootstrap, standard output must contain nothing else.
+        sys.stderr.write(f"==> Registered service: {self._service}\n")
+
+    def _document(self, proxy: Mapping[str, Any]) -> dict[str, Any]:
+        """Returns the whole bootstrap for the `Proxy` of a registration."""
+        cluster = proxy.get("DestinationServiceName") or self._flags["sidecar-for"] or self._service
+        bootstrap = self._bootstrap(cluster or self._proxy_id)
+        settings = Settings(proxy.get("Config"))
+        usual = configured(bootstrap, settings, self._ready_address())
+        template = settings.text(TEMPLATE_SETTING)
+        return from_template(template, bootstrap, usual) if template else usual
+
+    def _ready_address(self) -> str:
+        """An ingress gateway needs a listener at its registered address, because its check connects there."""
+        if port := self._flags["envoy-ready-bind-port"]:
+            return host_port((self._flags["envoy-ready-bind-address"], port))
+        lan = self._flags["address"]
+        return host_port((lan.host or "127.0.0.1", lan.port)) if self._gateway == "ingress" else ""
+
+    def _bootstrap(self, cluster: str) -> Bootstrap:
+        access = self._agent.settings
+        agent = self._grpc_address()
+        certificate = None
+        if agent.tls and access.client_cert:
+            key = read_text(access.client_key or access.client_cert)
+            certificate = (read_text(access.client_cert), key)
+        return Bootstrap(
+            proxy_id=self._proxy_id,
+            cluster=cluster,
+            agent=agent,
+            admin=resolved(self._flags["admin-bind"], "-admin-bind"),
+            admin_access_log=str(self._flags["admin-access-log-path"]) or ADMIN_ACCESS_LOG,
+            token=access.token,
+            ca_pem=self._authorities() if agent.tls else "",
+            server_name=access.tls_server_name,
+            client_certificate=certificate,
+            envoy_version=self._flags["envoy-version"],
+        )
+
+    def _authorities(self) -> str:
+        """Returns the CAs, as PEM text, that verify the agent's certificate."""
+        access = self._agent.settings
+        file = str(self._flags["grpc-ca-file"]) or access.ca_file
+        if file:
+            return read_text(file)
+        if access.ca_path:
+            paths = sorted(path for path in Path(access.ca_path).iterdir() if path.is_file())
+            return "".join(read_text(str(path)) for path in paths)
+        sys.stderr.write(
+            "==> Envoy will send its token without verifying the agent's certificate: give the"
+            " agent's CA by -ca-file or CONSUL_CACERT\n"
+        )
+        return ""
+
+    def _grpc_address(self) -> AgentAddress:
+        address = str(self._flags["grpc-addr"]) or self._served_address()
+        if address.startswith("unix://"):
+            return AgentAddress(socket_path=address.removeprefix("unix://"))
+        scheme, separator, rest = address.partition("://")
+        https = scheme if separator else self._agent.settings.scheme
+        tls = https.lower() == "https"
+        host, port = resolved(rest if separator else address, "-grpc-addr")
+        return AgentAddress(host, port, tls=tls)
+
+    def _agent_host(self) -> str:
+        """Returns the host on which the agent serves HTTP, which may not be 127.0.0.1."""
+        settings = self._agent.settings
+        if settings.scheme == "unix":
+            return "localhost"
+        return settings.address.rpartition(":")[0] or "localhost"
+
+    def _served_address(self) -> str:
+        """Returns the address of gRPC that the agent reports, with the scheme if it is known."""
+        host = self._agent_host()
+        try:
+            about = self._agent.get("/v1/agent/self") or {}
+        except ApiError as error:
+            sys.stderr.write(f"==> Error connecting to Consul agent: {error}\n")
+            about = {}
+        ports = (about.get("xDS") or {}).get("Ports") or {}
+        for scheme, name in (("https", "TLS"), ("http", "Plaintext")):
+            if int(ports.get(name) or 0) > 0:
+                return f"{scheme}://{host}:{ports[name]}"
+        port = int((about.get("DebugConfig") or {}).get("GRPCPort") or 0)
+        if port <= 0:
+            sys.stderr.write(f"    Defaulting to grpc port = {GRPC_PORT}\n")
+            port = GRPC_PORT
+        return f"{host}:{port}"
+
+
+def read_text(path: str) -> str:
+    """Returns a file's content. Raises `CommandError` with its name."""
+    try:
+        return Path(path).read_text(encoding="utf-8")
+    except (OSError, UnicodeDecodeError) as error:
+        raise CommandError(f"cannot read {path}: {error}") from error

@@ -1,0 +1,146 @@
+"""Adds the `envoy_*` settings of a proxy's `config` to its bootstrap: statistics, tracing, static resources.
+
+The names of settings, listeners and tags are those of Consul's command/connect/envoy/bootstrap_config.go.
+Settings that take effect while Envoy runs are not read here, but by the agent.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator
+from typing import Any
+from urllib.parse import urlsplit
+
+from proconsul.cli.command import CommandError
+from proconsul.cli.envoy.bootstrap import Bootstrap, resolved, socket_address
+from proconsul.envoy.api_v2 import translated, translated_cluster
+from proconsul.envoy.settings import Settings
+from proconsul.util.address import reachable_host
+
+ADMIN_CLUSTER = "self_admin"
+_NAME_PARTS = (
+    "custom_hash", "service_subset", "service", "namespace", "datacenter", "routing_type",
+    "trust_domain",
+)  # fmt: skip
+_TARGET = r"(?:{}~)?(?:{}\.)??{}\.{}\.{}"
+_DOMAIN = r"\.{}\.{}"
+"""Together they match the name of a cluster, with one place for each of `_NAME_PARTS`. Envoy matches every
+statistic of a new cluster by backtracking, so the usual form without a subset is tried first."""
+_GRPC = r"^cluster\.(?:[^.]+\.){5,6}consul\.grpc\."
+_GRPC_TAGS = (
+    {"tag_name": "envoy.grpc_bridge_service", "regex": _GRPC + r"(([^.]+)\.)"},
+    {"tag_name": "envoy.grpc_bridge_method", "regex": _GRPC + r".+\.(([^.]+)\.)\w+$"},
+)
+"""Today's Envoy finds these only in clusters without dots. The Envoys of Consul 1.8 found them in all."""
+
+
+def configured(bootstrap: Bootstrap, settings: Settings, ready: str = "") -> dict[str, Any]:
+    """Returns the bootstrap in Envoy's JSON form. Raises `CommandError`, which names the setting.
+
+    `ready` is the host and port of a listener that serves only `/ready`.
+    """
+    document = dict(bootstrap.render())
+    static = document["static_resources"]
+    static["clusters"] += map(
+        translated_cluster, _objects(settings, "envoy_extra_static_clusters_json")
+    )
+    to_admin = list(_admin_listeners(settings, ready))
+    if to_admin and all(cluster.get("name") != ADMIN_CLUSTER for cluster in static["clusters"]):
+        host, port = bootstrap.admin
+        cluster = {"name": ADMIN_CLUSTER, "hosts": [socket_address(reachable_host(host), port)]}
+        static["clusters"].append(translated_cluster(cluster))
+    if listeners := _objects(settings, "envoy_extra_static_listeners_json") + to_admin:
+        static["listeners"] = listeners
+    tags = {"stats_tags": _tags(settings, bootstrap.cluster), "use_all_default_tags": True}
+    optional = {
+        "stats_config": next(iter(_objects(settings, "envoy_stats_config_json")), tags),
+        "stats_sinks": [*_sinks(settings), *_objects(settings, "envoy_extra_stats_sinks_json")],
+        "stats_flush_interval": settings.text("envoy_stats_flush_interval"),
+        "tracing": next(iter(_objects(settings, "envoy_tracing_json")), None),
+    }
+    return document | {key: value for key, value in optional.items() if value}
+
+
+def _objects(settings: Settings, name: str) -> list[dict[str, Any]]:
+    """Returns the JSON objects of a setting, which are separated by commas."""
+    try:
+        found: list[Any] = json.loads(f"[{settings.text(name)}]", object_hook=translated)
+    except (ValueError, TypeError, AttributeError) as error:
+        raise CommandError(f"correct the JSON of {name} in the proxy's config: {error}") from None
+    if not all(isinstance(value, dict) for value in found):
+        raise CommandError(f"{name} takes JSON objects, without brackets around them")
+    return found
+
+
+def _sinks(settings: Settings) -> Iterator[dict[str, Any]]:
+    for name, kind in (("envoy_statsd_url", "statsd"), ("envoy_dogstatsd_url", "dog_statsd")):
+        if text := settings.text(name):
+            config = {"address": _sink_address(os.path.expandvars(text), name)}
+            yield translated({"name": f"envoy.stat_sinks.{kind}", "config": config})
+
+
+def _sink_address(url: str, name: str) -> Any:
+    if url.startswith("unix://"):
+        return {"pipe": {"path": urlsplit(url).path}}
+    if url.startswith("udp://"):
+        return socket_address(*resolved(url.removeprefix("udp://").rstrip("/"), name))
+    raise CommandError(f'{name} must be udp://host:port, unix:///path or $VARIABLE, not "{url}"')
+
+
+def _tags(settings: Settings, cluster: str) -> list[dict[str, str]]:
+    """Envoy removes the first group of an expression from the name, and takes the second as value."""
+    plain = ["[^.]+"] * len(_NAME_PARTS)
+    patterns = {
+        part: (_TARGET + _DOMAIN).format(*plain[:place], "([^.]+)", *plain[place + 1 :])
+        for place, part in enumerate(_NAME_PARTS)
+    }
+    patterns["target"] = f"({_TARGET}){_DOMAIN}".format(*plain)
+    patterns["full_target"] = f"({_TARGET}{_DOMAIN})".format(*plain)
+    fixed = {}
+    for tag in settings.texts("envoy_stats_tags"):
+        name, equals, value = tag.partition("=")
+        fixed[name.lower()] = value if equals else "1"
+    fixed.setdefault("local_cluster", cluster)
+    extracted = [
+        {"tag_name": f"consul.{part}", "regex": rf"^cluster\.({pattern}\.consul\.)"}
+        for part, pattern in patterns.items()
+    ]
+    given = [{"tag_name": name, "fixed_value": value} for name, value in fixed.items()]
+    return [*extracted, *_GRPC_TAGS, *given]
+
+
+def _admin_listeners(settings: Settings, ready: str) -> Iterator[dict[str, Any]]:
+    if text := settings.text("envoy_prometheus_bind_addr"):
+        address, match = resolved(text, "envoy_prometheus_bind_addr"), {"path": "/metrics"}
+        yield _admin_listener("envoy_prometheus_metrics", address, match, "/stats/prometheus")
+    if text := settings.text("envoy_stats_bind_addr"):
+        address = resolved(text, "envoy_stats_bind_addr")
+        yield _admin_listener("envoy_metrics", address, {"prefix": "/stats"}, "/stats")
+    if ready:
+        address = resolved(ready, "the ready listener")
+        yield _admin_listener("envoy_ready", address, {"path": "/ready"}, "/ready")
+
+
+def _admin_listener(
+    name: str, address: tuple[str, int], match: dict[str, str], admin_path: str
+) -> dict[str, Any]:
+    """Returns a listener that publishes one path of Envoy's admin server, and nothing else of it."""
+    routes = [
+        {"match": match, "route": {"cluster": ADMIN_CLUSTER, "prefix_rewrite": admin_path}},
+        {"match": {"prefix": "/"}, "direct_response": {"status": 404}},
+    ]
+    host = {"name": ADMIN_CLUSTER, "domains": ["*"], "routes": routes}
+    config = {
+        "stat_prefix": name,
+        "codec_type": "HTTP1",
+        "normalize_path": True,  # the admin server would resolve `/stats/../config_dump`
+        "route_config": {"name": "self_admin_route", "virtual_hosts": [host]},
+        "http_filters": [translated({"name": "envoy.filters.http.router"})],
+    }
+    manager = {"name": "envoy.filters.network.http_connection_manager", "config": config}
+    return {
+        "name": f"{name}_listener",
+        "address": socket_address(*address),
+        "filter_chains": [{"filters": [translated(manager)]}],
+    }

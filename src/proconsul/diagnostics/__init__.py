@@ -1,0 +1,1 @@
+"""Reports about the whole federation: its inventory, probes of its routes, and explanations of calls."""

@@ -1,0 +1,60 @@
+"""Asks the servers what the judge needs, with the caller's token. An error or silence is a fact, too."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from proconsul.agent.cache import Rpc
+from proconsul.diagnostics.explanation.facts import Fact, Facts
+from proconsul.diagnostics.explanation.judge import judge
+from proconsul.diagnostics.explanation.report import Report
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scheduler import Turns
+from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import Steps
+
+T = TypeVar("T")
+
+ANSWER_TIMEOUT_S = 2.0
+ROUNDS_MAX = 7
+"""Each round needs the one before: source, listeners, chain, datacenters, targets, details, rights."""
+
+
+async def explain(facts: Facts, token: str, rpc: Rpc, turns: Turns) -> Report:
+    """Completes the facts and returns the report."""
+    return await collect(judge, facts, token, rpc, turns)
+
+
+async def collect(
+    decide: Callable[[Facts], Steps[T]], facts: Facts, token: str, rpc: Rpc, turns: Turns
+) -> T:
+    """Repeats `decide` until it lacks no facts. The questions of one round are asked together."""
+
+    async def ask(key: str, method: str, request: Any) -> None:
+        try:
+            async with asyncio.timeout(ANSWER_TIMEOUT_S):
+                # Proxies accept stale answers, too, and work without a leader.
+                fact = Fact(await rpc(method, replace(request, token=token, allow_stale=True)))
+        except TimeoutError:
+            fact = Fact(error=f"no answer within {ANSWER_TIMEOUT_S:g} s")
+        except (ProconsulError, OSError) as error:
+            fact = Fact(error=str(error) or type(error).__name__)
+        facts.known[key] = fact
+
+    report = await turns.run(decide(facts))
+    for _ in range(ROUNDS_MAX):
+        missing, facts.missing = facts.missing, {}
+        if not missing:
+            break
+        async with TaskScope("mesh why") as scope:
+            tasks = []
+            for key, (method, request) in missing.items():
+                tasks.append(scope.spawn(method, ask(key, method, request)))
+                await asyncio.sleep(0)  # a server answers its own agent without a pause
+            await asyncio.wait(tasks)
+        report = await turns.run(decide(facts))
+    return report

@@ -1,0 +1,97 @@
+"""The servers' answers from which a call is judged.
+
+The judge reads them here. A question without an answer is noted in `missing`, and the collector asks it
+before it runs the judge again. The requests are those that `agent/proxies/questions.py` makes for Envoy.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from proconsul.diagnostics.explanation.report import Hop, shortened
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
+from proconsul.domain.errors import ACL_NOT_FOUND, PERMISSION_DENIED
+from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
+
+CATALOG_RIGHTS = "service:read and node:read on all names"
+
+
+class Call(NamedTuple):
+    """The call to explain. `datacenter` is that of the source."""
+
+    source: str
+    destination: str
+    datacenter: str
+    upstream_datacenter: str = ""
+    """If it is set, only upstreams for this datacenter count."""
+
+
+class Fact(NamedTuple):
+    """An answer, or the error that came instead. `answer` is None exactly if there is an error."""
+
+    answer: Any = None
+    error: str = ""
+
+    def unanswered(self, hop: Hop, rights: str = CATALOG_RIGHTS) -> Hop:
+        """Returns the hop that cannot be judged without this answer, for which `rights` are needed."""
+        if PERMISSION_DENIED in self.error or ACL_NOT_FOUND in self.error:
+            return _denied(hop, f"The servers refuse the token: {shortened(self.error)}", rights)
+        return hop.unknown(
+            "no-answer",
+            f"The question to {hop.datacenter} failed: {shortened(self.error)}",
+            "`proconsul federation status` lists the datacenters, and explains connections that fail.",
+        )
+
+
+@dataclass(slots=True)
+class Facts:
+    """All that is known about one call."""
+
+    call: Call
+    authorizer: Authorizer
+    """The rights of the token in the datacenter of the agent that was asked."""
+    default_allows: bool
+    """The default policy of that agent."""
+    now: datetime
+    known: dict[str, Fact] = field(default_factory=dict)
+    missing: dict[str, tuple[str, Any]] = field(default_factory=dict)
+    """Methods and requests, by the key that their answer gets in `known`."""
+
+    def get(self, method: str, request: Any) -> Fact:
+        """Returns the answer to a read."""
+        key = f"{method} {request!r}"  # requests with lists have no hash
+        if key not in self.known:
+            self.missing[key] = (method, request)
+        return self.known.get(key, Fact(error="it has not been asked"))
+
+    def roots(self, datacenter: str) -> Fact:
+        """Returns the roots of the mesh. This needs no rights, so it shows whether servers answer."""
+        return self.get("ConnectCA.Roots", DCSpecificRequest(datacenter=datacenter))
+
+    def instances(self, service: str, datacenter: str, *, connect: bool, subset: str = "") -> Fact:
+        """Returns the instances that pass the filter `subset`, or with `connect` their proxies."""
+        request = ServiceSpecificRequest(
+            datacenter=datacenter, service_name=service, connect=connect, filter=subset
+        )
+        return self.get("Health.ServiceNodes", request)
+
+    def absent(self, hop: Hop, cause: str, reason: str, remedy: str) -> Hop:
+        """Returns a hop that fails for lack of something in the catalog, unless ACLs may be hiding it."""
+        if self.authorizer.is_unrestricted():
+            return hop.fails(cause, reason, remedy)
+        if self.authorizer.reads_whole_catalog():  # but policies may be limited to datacenters
+            wanted = [ACLAuthorizationRequest(kind, "", "read") for kind in ("service", "node")]
+            request = RemoteACLAuthorizationRequest(datacenter=hop.datacenter, requests=wanted)
+            rights = self.get("ACL.Authorize", request).answer
+            # If that datacenter is silent, the rows have come from another one.
+            if all(right.allow for right in rights or ()):
+                return hop.fails(cause, reason, remedy)
+        return _denied(hop, f"The token sees only a part of the catalog. In that part: {reason}")
+
+
+def _denied(hop: Hop, reason: str, rights: str = CATALOG_RIGHTS) -> Hop:
+    remedy = f"Ask again with a token that has {rights} in {hop.datacenter}."
+    return hop.unknown("missing-rights", reason, remedy)

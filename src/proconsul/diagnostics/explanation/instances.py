@@ -1,0 +1,195 @@
+"""Judges the instances on a call's route: mesh gateways, the destination's proxies, and external services."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from proconsul.diagnostics.explanation.facts import Fact, Facts
+from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, shortened
+from proconsul.domain import catalog
+from proconsul.domain.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.mesh_rules import first_gateways, health_of
+from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
+from proconsul.domain.row_bytes import checks_cost
+from proconsul.util.address import host_port
+from proconsul.util.steps import Steps, chosen_by_cost
+
+Rows = Sequence[catalog.CheckServiceNode]
+
+_REPAIR = "Repair what the checks report, or start another instance."
+
+
+def first_lines(rows: Rows, *, wan: bool = False) -> Steps[list[str]]:
+    """Returns a line for each of the first instances, as many as a hop shows."""
+    lines = []
+    for row in rows[:DETAILS_MAX]:
+        lines.append(_described(row, wan=wan))
+        yield
+    return lines
+
+
+def _described(row: catalog.CheckServiceNode, *, wan: bool) -> str:
+    """Returns one line about an instance, with the checks that do not pass."""
+    failing = [check for check in row.checks or () if check.status != catalog.PASSING]
+    checks = "; ".join(
+        f'"{check.name or check.check_id}" is {check.status} ({shortened(check.output) or "no output"})'
+        for check in failing[:DETAILS_MAX]
+    )
+    address = host_port(row.best_address(wan=wan))
+    return f"{row.service.id} on {row.node.node} at {address}: {checks or 'passing'}"
+
+
+def gateway_hops(facts: Facts, target: DiscoveryTarget) -> Steps[list[Hop]]:
+    """Returns the hops between the datacenters of the source and of the target."""
+    here, there = facts.call.datacenter, target.datacenter
+    if here == there:
+        return []
+    states = facts.get("FederationState.ListMeshGateways", DCSpecificRequest(datacenter=here))
+    if states.error:
+        return [states.unanswered(Hop("remote-gateway", here))]
+    rows = (states.answer.datacenter_nodes or {}).get(there) or ()
+    first, remote = first_gateways(target, here), Hop("remote-gateway", there)
+    if not first:
+        return [_direct(facts, target, rows)]
+    if first == here:  # gateways know each other only from the federation states
+        local = yield from _catalog_gateways(facts, Hop("local-gateway", here))
+        return [local, (yield from _gateways(facts, remote, rows, is_behind_gateway=True))]
+    if rows:
+        return [(yield from _gateways(facts, remote, rows))]
+    return [(yield from _catalog_gateways(facts, remote))]
+
+
+def _direct(facts: Facts, target: DiscoveryTarget, gateways: Rows) -> Hop:
+    hop = Hop("network", target.datacenter)
+    reason = (
+        f"The gateway mode is none, so the caller dials the instances in {hop.datacenter} itself."
+    )
+    if not gateways and facts.authorizer.reads_whole_catalog():
+        return hop.works(reason)
+    return hop.unknown(
+        "gateways-unused",
+        f"{reason} There may be no route to them.",
+        'Unless the networks are routed, set MeshGateway.Mode = "local" in proxy-defaults.',
+    )
+
+
+def _catalog_gateways(facts: Facts, hop: Hop) -> Steps[Hop]:
+    request = ServiceDumpRequest(
+        datacenter=hop.datacenter, service_kind=catalog.MESH_GATEWAY, use_service_kind=True
+    )
+    found = facts.get("Internal.ServiceDump", request)
+    if found.error:
+        return found.unanswered(hop)
+    return (yield from _gateways(facts, hop, found.answer.nodes or ()))
+
+
+def _gateways(facts: Facts, hop: Hop, rows: Rows, *, is_behind_gateway: bool = False) -> Steps[Hop]:
+    if not rows:
+        remedy = "Start one there with `proconsul connect envoy -gateway=mesh -register`."
+        return facts.absent(
+            hop, "no-gateway", f"No mesh gateway of {hop.datacenter} is known.", remedy
+        )
+    wan = hop.datacenter != facts.call.datacenter
+    hop, healthy = yield from _counted(hop, rows, "mesh gateways", wan=wan)
+    if healthy:
+        return hop
+    return (
+        _tried_anyway(hop)
+        if is_behind_gateway
+        else facts.absent(hop, "unhealthy", hop.reason, _REPAIR)
+    )
+
+
+def destination_hop(
+    facts: Facts, target: DiscoveryTarget, proxies: Fact
+) -> Steps[tuple[Hop, Rows]]:
+    """Judges the proxies that accept calls for a target. Also returns the healthy ones."""
+    hop, here = Hop("destination", target.datacenter), facts.call.datacenter
+    if proxies.error:
+        return proxies.unanswered(hop), ()
+    if not (rows := proxies.answer.nodes):
+        return _without_proxies(facts, hop, target), ()
+    names = {catalog.CONNECT_PROXY: "sidecars", catalog.TERMINATING_GATEWAY: "terminating gateways"}
+    kinds = sorted(
+        names.get(kind, "native instances") for kind in {row.service.kind for row in rows}
+    )
+    hop, healthy = yield from _counted(
+        hop,
+        rows,
+        " and ".join(kinds),
+        wan=target.datacenter != here and not first_gateways(target, here),
+        only_passing=target.subset.only_passing,
+    )
+    return (hop if healthy else facts.absent(hop, "unhealthy", hop.reason, _REPAIR)), healthy
+
+
+def _without_proxies(facts: Facts, hop: Hop, target: DiscoveryTarget) -> Hop:
+    name = target.service
+    proxies = facts.instances(name, hop.datacenter, connect=True)
+    plain = facts.instances(name, hop.datacenter, connect=False)
+    if proxies.error or plain.error:
+        return (proxies if proxies.error else plain).unanswered(hop)
+    if proxies.answer.nodes:
+        selector = shortened(target.subset.filter) or "the prepared query"
+        remedy = "Correct the selection or the registrations. The tags, meta and checks of the proxy count."
+        return facts.absent(hop, "empty-subset", f"No proxy of {name} matches {selector}.", remedy)
+    if plain.answer.nodes:
+        remedy = (
+            "Register it with connect.sidecar_service, or run a terminating gateway that names it."
+        )
+        return facts.absent(hop, "no-sidecar", f"{name} is registered, but has no proxy.", remedy)
+    remedy = "Register it, or name its datacenter in the upstream or in a service-resolver."
+    return facts.absent(
+        hop, "not-registered", f"{name} is not registered in {hop.datacenter}.", remedy
+    )
+
+
+def external_hop(facts: Facts, target: DiscoveryTarget) -> Steps[Hop]:
+    """Judges the instances behind a terminating gateway."""
+    hop, subset = Hop("external-service", target.datacenter), target.subset
+    found = facts.instances(target.service, hop.datacenter, connect=False, subset=subset.filter)
+    if found.error:
+        return found.unanswered(hop)
+    if not (rows := found.answer.nodes):
+        reason = f"The terminating gateway has no instance of {target.service} to call."
+        return facts.absent(
+            hop, "not-registered", reason, "Register one with PUT /v1/catalog/register."
+        )
+    hop, healthy = yield from _counted(hop, rows, "instances", only_passing=subset.only_passing)
+    return hop if healthy else _tried_anyway(hop)
+
+
+def instances_hop(facts: Facts, service: str, datacenter: str) -> Steps[Hop]:
+    """Judges what a lookup of a service finds, whether or not it is in the mesh."""
+    hop, found = Hop("instances", datacenter), facts.instances(service, datacenter, connect=False)
+    if found.error:
+        return found.unanswered(hop)
+    if not (rows := found.answer.nodes):
+        reason = f"{service} is not registered in {datacenter}."
+        return facts.absent(hop, "not-registered", reason, "Register it, or name its datacenter.")
+    hop, healthy = yield from _counted(hop, rows, f"instances of {service}")
+    return hop if healthy else facts.absent(hop, "unhealthy", hop.reason, _REPAIR)
+
+
+def _tried_anyway(hop: Hop) -> Hop:
+    """Unlike sidecars, gateways use unhealthy endpoints if they have no others (Envoy's panic mode)."""
+    return hop.unknown(
+        "unhealthy",
+        f"{hop.reason} Their terminating gateway still tries them if calls reach it.",
+        _REPAIR,
+    )
+
+
+def _counted(
+    hop: Hop, rows: Rows, kind: str, *, wan: bool = False, only_passing: bool = False
+) -> Steps[tuple[Hop, Rows]]:
+    """Returns the hop with its instances, failing ones first, and the healthy instances."""
+
+    def is_healthy(row: catalog.CheckServiceNode) -> bool:
+        return health_of(row, only_passing=only_passing)[0]
+
+    healthy = yield from chosen_by_cost(rows, is_healthy, checks_cost)
+    failing = yield from chosen_by_cost(rows, lambda row: not is_healthy(row), checks_cost)
+    lines = yield from first_lines([*failing[:DETAILS_MAX], *healthy[:DETAILS_MAX]], wan=wan)
+    hop = hop.works(f"{len(healthy)} of {len(rows)} {kind} are healthy.")
+    return hop.with_details(lines, len(rows)), healthy

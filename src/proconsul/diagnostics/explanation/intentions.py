@@ -1,0 +1,127 @@
+"""Judges whether the destination lets the source in, as the rules of `envoy/rbac.py` do."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from proconsul.diagnostics.explanation.conditions import conditions
+from proconsul.diagnostics.explanation.facts import Facts
+from proconsul.diagnostics.explanation.instances import Rows
+from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, mixed
+from proconsul.domain import intention as ixn
+from proconsul.domain import mesh_requests
+from proconsul.domain.catalog import CONNECT_PROXY, TERMINATING_GATEWAY, NodeService
+from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
+from proconsul.domain.mesh_rules import grant_of
+from proconsul.envoy.settings import Settings
+from proconsul.util.steps import Steps, chosen, mapped
+
+_NO_JWT = ", because proconsul cannot verify a JWT"
+_EVERY_REQUEST = (None, IntentionHTTPPermission(), IntentionHTTPPermission(path_prefix="/"))
+
+
+def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Rows) -> Steps[Hop]:
+    """Judges by the copy of the intentions in `datacenter`. `proxies` are those that enforce them."""
+    hop, source = Hop("intention", datacenter), facts.call.source
+    entry = mesh_requests.IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, service)
+    match = mesh_requests.IntentionQueryMatch(ixn.MATCH_DESTINATION, [entry])
+    found = facts.get(
+        "Intention.Match", mesh_requests.IntentionQueryRequest(datacenter=datacenter, match=match)
+    )
+    if found.error:
+        return found.unanswered(hop, f'intentions:read on the service "{service}"')
+    matching = yield from chosen(
+        found.answer.matches[0] or (),
+        lambda intention: ixn.decides(intention, ixn.DEFAULT_NAMESPACE, source) is not None,
+    )
+    remedy = f"Allow it with `proconsul intention create -replace -allow {source} {service}`."
+    if not matching:
+        return _by_default(facts, hop, service, remedy)
+    name = f"The intention {matching[0].source_name} => {matching[0].destination_name}"
+    if condition := matching[0].unsupported_condition:
+        reason = f"{name} denies the call, because proconsul cannot evaluate its {condition}."
+        return hop.fails("denied", reason, f"Remove {condition} from the service-intentions entry.")
+    grant = grant_of(matching[0], default_allows=facts.default_allows)
+    if grant is True:
+        return hop.works(f"{name} allows the call.")
+    if grant is False:
+        return hop.fails("denied", f"{name} denies the call.", remedy)
+    hop = yield from _by_permissions(hop, name, grant)
+    return (
+        hop if hop.verdict is Verdict.FAILS else (yield from _if_http(facts, hop, service, proxies))
+    )
+
+
+def _by_default(facts: Facts, hop: Hop, service: str, remedy: str) -> Hop:
+    """The policy of the destination's agent decides. It cannot be asked, so two others have to agree."""
+    check = mesh_requests.IntentionQueryCheck(
+        ixn.DEFAULT_NAMESPACE, facts.call.source, ixn.DEFAULT_NAMESPACE, service, ixn.SOURCE_CONSUL
+    )
+    found = facts.get(
+        "Intention.Check",
+        mesh_requests.IntentionQueryRequest(datacenter=hop.datacenter, check=check),
+    )
+    if found.error:
+        return found.unanswered(hop, f'service:read on "{service}"')
+    if found.answer.allowed != facts.default_allows:
+        reason = (
+            "No intention matches, and this agent and the servers have different default policies."
+        )
+        return hop.unknown(
+            "default-differs", reason, "Set the same acl.default_policy on all agents."
+        )
+    if facts.default_allows:
+        return hop.works("No intention matches, and the default policy allows the call.")
+    reason = "No intention matches, and the default policy denies the call."
+    return hop.fails("denied-by-default", reason, remedy)
+
+
+def _by_permissions(hop: Hop, name: str, grant: Sequence[IntentionPermission]) -> Steps[Hop]:
+    effective = []
+    for permission in (*grant, IntentionPermission(action=ixn.DENY)):
+        effective.append(permission)
+        if permission.http in _EVERY_REQUEST:
+            break
+        yield
+    lines = [
+        f"{rule.action} {conditions(rule.http)}" + (_NO_JWT if rule.jwt else "")
+        for rule in effective[:DETAILS_MAX]
+    ]
+    hop = hop.with_details(lines, len(effective))
+    remedy = "If a request gets 403 and should not, change the Permissions in the service-intentions entry."
+    match mixed(Verdict.WORKS if rule.action == ixn.ALLOW else Verdict.FAILS for rule in effective):
+        case Verdict.WORKS:
+            return hop.works(f"{name} and the default policy together deny no request.")
+        case Verdict.FAILS:
+            return hop.fails("denied", f"{name} allows no request.", remedy)
+        case _:
+            return hop.depends(
+                "permissions", f"{name} judges a request by the first rule that matches.", remedy
+            )
+
+
+def _if_http(facts: Facts, hop: Hop, service: str, proxies: Rows) -> Steps[Hop]:
+    """Permissions deny all connections to a proxy that does not see requests."""
+    request = mesh_requests.ServiceConfigRequest(name=service, datacenter=hop.datacenter)
+    found = facts.get("ConfigEntry.ResolveServiceConfig", request)
+    if found.error:
+        return found.unanswered(hop, f'service:read on "{service}"')
+    central = Settings(found.answer.proxy_config).text("protocol").lower()
+    protocols = set((yield from mapped(proxies, lambda row: _protocol(row.service, central)))) or {
+        central
+    }
+    if protocols.issubset(HTTP_PROTOCOLS):
+        return hop
+    judged = hop.fails if protocols.isdisjoint(HTTP_PROTOCOLS) else hop.depends
+    return judged(
+        "permissions-need-http",
+        f"The intention has permissions, which deny all calls where {service} is served as tcp.",
+        'Set Protocol = "http" in its service-defaults, and no other protocol in its sidecars.',
+    )
+
+
+def _protocol(proxy: NodeService, central: str) -> str:
+    if proxy.kind == CONNECT_PROXY:
+        return Settings(proxy.proxy.config).text("protocol").lower() or central
+    return central if proxy.kind == TERMINATING_GATEWAY else "tcp"

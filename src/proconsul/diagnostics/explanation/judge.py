@@ -1,0 +1,217 @@
+"""Follows a call through its discovery chain, and combines the hops into one verdict. It does no I/O.
+
+Failover is that of `envoy/upstreams.py`: Envoy moves on if it cannot connect to a target, but not if the
+target accepts the connection and then refuses the call. A terminating gateway of a failing service is
+used only if there is nothing else.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from proconsul.diagnostics.explanation.conditions import conditions
+from proconsul.diagnostics.explanation.facts import Fact, Facts
+from proconsul.diagnostics.explanation.instances import destination_hop, external_hop, gateway_hops
+from proconsul.diagnostics.explanation.intentions import intention_hop
+from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
+from proconsul.diagnostics.explanation.source import Entrance, entrances
+from proconsul.diagnostics.explanation.trust import certificates_hop, datacenter_hop
+from proconsul.domain.catalog import MeshGatewayConfig
+from proconsul.domain.config_entries.kinds import ServiceRouteHTTPMatch
+from proconsul.domain.discovery_chain import types as chains
+from proconsul.domain.errors import QUERY_NOT_FOUND
+from proconsul.domain.mesh_requests import ConfigEntryQuery, DiscoveryChainRequest
+from proconsul.domain.mesh_rules import (
+    failover_order,
+    gateway_mode_entries,
+    gateway_mode_of,
+    is_terminating,
+    without_ignored_checks,
+)
+from proconsul.domain.prepared_query import PreparedQueryExecuteRequest
+from proconsul.util.steps import Steps
+
+PATHS_MAX = 64
+"""Limits the questions to the servers, and the size of the report."""
+_EVERY_REQUEST = (None, ServiceRouteHTTPMatch(), ServiceRouteHTTPMatch(path_prefix="/"))
+
+
+class _Branch(NamedTuple):
+    """A share of the calls, with its first hops and its targets in the order of failover."""
+
+    hops: tuple[Hop, ...]
+    targets: Sequence[chains.DiscoveryTarget] = ()
+    query_result: Fact | None = None
+
+
+class _Leg(NamedTuple):
+    """The hops to one target up to the end of the TLS handshake, and those after it."""
+
+    connecting: list[Hop]
+    serving: list[Hop]
+    is_last_resort: bool = False
+
+
+def judge(facts: Facts) -> Steps[Report]:
+    """Returns the report. It is final if no question was added to `facts.missing`."""
+    call, paths, verdicts, problems = facts.call, list[Path](), [], list[Hop]()
+    found = yield from entrances(facts)
+    for branch in _limited(facts, found):
+        verdict, own = yield from _follow(facts, branch)
+        verdicts.append(verdict)
+        paths += own
+        if verdict is not Verdict.WORKS:
+            used = (hop for path in own if path.role == "used" for hop in path.hops)
+            problems += [hop for hop in used if hop.verdict is verdict]
+        yield
+    verdict = mixed(verdicts)
+    problem = min(problems, key=lambda hop: hop.verdict is not verdict, default=None)
+    return Report(call.source, call.destination, call.datacenter, verdict, problem, tuple(paths))
+
+
+def _limited(facts: Facts, found: Sequence[Entrance]) -> Iterator[_Branch]:
+    count = 0
+    for entrance in found:
+        for branch in _branches(facts, entrance):
+            count += len(branch.targets) or 1
+            if count > PATHS_MAX:
+                reason = f"There are more than {PATHS_MAX} paths, and the others were not followed."
+                remedy = (
+                    "Select one upstream with -upstream-datacenter, or read /v1/discovery-chain."
+                )
+                hop = Hop("chain", facts.call.datacenter).unknown("too-many-paths", reason, remedy)
+                yield _Branch((hop,))
+                return
+            yield branch
+
+
+def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
+    name, hop = facts.call.destination, Hop("chain", facts.call.datacenter)
+    if entrance.overrides is None:
+        yield _Branch((entrance.hop,))
+        return
+    if entrance.is_query:
+        yield _of_query(facts, entrance.hop, entrance.overrides)
+        return
+    found = facts.get(
+        "DiscoveryChain.Get", replace(entrance.overrides, name=name, datacenter=hop.datacenter)
+    )
+    if found.error:
+        yield _Branch((entrance.hop, found.unanswered(hop, f'service:read on "{name}"')))
+        return
+    chain = found.answer.chain
+    for share, resolver in _shares(chain):
+        targets = [chain.targets[key] for key in failover_order(resolver)]
+        order = ", or else to ".join(map(_name, targets[:PATHS_MAX]))
+        yield _Branch((entrance.hop, hop.works(f"It sends {share} to {order}.")), targets)
+
+
+def _shares(chain: chains.CompiledDiscoveryChain) -> Iterator[tuple[str, chains.DiscoveryResolver]]:
+    """Yields the resolvers that get calls, each with a description of these calls."""
+    nodes = chain.nodes or {}
+    routes = nodes[chain.start_node].routes or [chains.DiscoveryRoute(next_node=chain.start_node)]
+    for number, route in enumerate(routes):
+        match = route.definition.match.http if route.definition and route.definition.match else None
+        is_last = match in _EVERY_REQUEST
+        calls = f"requests with {conditions(match)}"
+        if is_last:
+            calls = "all other requests" if number else f"all {chain.protocol} calls"
+        for split in nodes[route.next_node].splits or [chains.DiscoverySplit(100, route.next_node)]:
+            if split.weight and (resolver := nodes[split.next_node].resolver):
+                yield (calls if split.weight == 100 else f"{split.weight:g}% of {calls}"), resolver
+        if is_last:
+            return
+
+
+def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _Branch:
+    name, hop = facts.call.destination, Hop("chain", overrides.evaluate_in_datacenter)
+    request = PreparedQueryExecuteRequest(
+        datacenter=hop.datacenter, query_id_or_name=name, connect=True
+    )
+    found = facts.get("PreparedQuery.Execute", request)
+    if QUERY_NOT_FOUND in found.error:
+        reason = f"There is no prepared query {name}."
+        return _Branch((source, hop.fails("no-query", reason, "Create it with POST /v1/query.")))
+    if found.error:
+        return _Branch((source, found.unanswered(hop)))
+    result, here = found.answer, facts.call.datacenter
+    mode = overrides.override_mesh_gateway.mode
+    for kind, key in gateway_mode_entries(result.service):
+        if not mode and result.datacenter != here:
+            entry = facts.get(
+                "ConfigEntry.Get", ConfigEntryQuery(datacenter=here, kind=kind, name=key)
+            )
+            if entry.error:
+                return _Branch((source, entry.unanswered(hop)))
+            mode = gateway_mode_of(entry.answer.entry)
+    target = chains.DiscoveryTarget(
+        service=result.service, datacenter=result.datacenter, mesh_gateway=MeshGatewayConfig(mode)
+    )
+    hop = hop.works(f"The prepared query selects {_name(target)}.")
+    result = replace(result, nodes=without_ignored_checks(result.nodes or ()))
+    return _Branch((source, hop), [target], Fact(result))
+
+
+def _follow(facts: Facts, branch: _Branch) -> Steps[tuple[Verdict, list[Path]]]:
+    """Returns the verdict of a branch, and a path for each of its targets."""
+    if not branch.targets:
+        return _all(branch.hops), [Path(facts.call.destination, _all(branch.hops), branch.hops)]
+    paths, outcomes, is_taken, legs = [], set(), False, []
+    for target in branch.targets:
+        leg = yield from _target_hops(facts, target, branch.query_result)
+        legs.append(leg)
+    has_healthy = any(
+        _all(leg.connecting) is not Verdict.FAILS and not leg.is_last_resort for leg in legs
+    )
+    for target, (connecting, serving, is_last_resort) in zip(branch.targets, legs, strict=True):
+        is_skipped = _all(connecting) is Verdict.FAILS or (is_last_resort and has_healthy)
+        role = "standby" if is_taken else "skipped" if is_skipped else "used"
+        if role == "used":  # or perhaps used, if it is unknown whether Envoy can connect
+            outcomes.add(_all(serving))
+            is_taken = _all(connecting) is Verdict.WORKS
+        hops = (*branch.hops, *connecting, *serving)
+        paths.append(Path(_name(target), _all(hops), hops, role))
+        yield
+    if not outcomes:
+        paths[0] = replace(paths[0], role="used")
+    if not is_taken:
+        outcomes.add(Verdict.FAILS)
+    outcome = outcomes.pop() if len(outcomes) == 1 else Verdict.UNKNOWN
+    return worst((_all(branch.hops), outcome)), paths
+
+
+def _target_hops(
+    facts: Facts, target: chains.DiscoveryTarget, query_result: Fact | None
+) -> Steps[_Leg]:
+    name, here, there = target.service, facts.call.datacenter, target.datacenter
+    connecting = yield from gateway_hops(facts, target)
+    if there != here:
+        answers = datacenter_hop(facts, there)
+        connecting = [answers] if answers.verdict is Verdict.FAILS else [*connecting, answers]
+        if answers.verdict is not Verdict.WORKS:  # intentions are replicated, so our copy will do
+            return _Leg(connecting, [(yield from intention_hop(facts, name, here, ()))])
+    proxies = query_result or facts.instances(
+        name, there, connect=True, subset=target.subset.filter
+    )
+    destination, healthy = yield from destination_hop(facts, target, proxies)
+    connecting += [destination, (yield from certificates_hop(facts, there))]
+    serving = [(yield from intention_hop(facts, name, there, healthy))]
+    if not any(map(is_terminating, healthy)):
+        return _Leg(connecting, serving)
+    behind = yield from external_hop(facts, target)
+    is_failing = behind.cause in ("not-registered", "unhealthy")
+    if is_failing and not all(map(is_terminating, healthy)):  # the other proxies get all calls
+        return _Leg(connecting, serving)
+    return _Leg(connecting, [*serving, behind], is_failing)
+
+
+def _all(hops: Sequence[Hop]) -> Verdict:
+    return worst(hop.verdict for hop in hops)
+
+
+def _name(target: chains.DiscoveryTarget) -> str:
+    subset = f" (subset {target.service_subset})" if target.service_subset else ""
+    return f"{target.service}{subset} in {target.datacenter}"

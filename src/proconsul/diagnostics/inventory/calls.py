@@ -1,0 +1,88 @@
+"""Lists who calls whom in all datacenters, and the intention that decides. There is no I/O here."""
+
+from __future__ import annotations
+
+from proconsul.diagnostics.inventory.facts import Estate
+from proconsul.diagnostics.inventory.inquiry import Gap
+from proconsul.diagnostics.inventory.routes import Route, Routes, source_of
+from proconsul.diagnostics.inventory.situation import Loss, Place, Situation
+from proconsul.domain.base import GoStruct
+from proconsul.util.gocase import go_lower
+from proconsul.util.steps import Steps, mapped, ordered
+
+
+class DecidingIntention(GoStruct, frozen=True):
+    id: str
+    source: str
+    destination: str
+
+
+class Target(Place, frozen=True):
+    """A place that a call may go to, and whether it is let in."""
+
+    role: str
+    decision: str
+    intention: DecidingIntention | None
+
+
+class Call(GoStruct, frozen=True):
+    """An upstream of the service `source` in `datacenter`."""
+
+    source: str
+    datacenter: str
+    destination: str
+    via: str
+    targets: tuple[Target, ...]
+
+
+class CallsReport(GoStruct, frozen=True):
+    calls: list[Call]
+    gaps: list[Gap]
+
+
+def calls(estate: Estate, service: str = "") -> Steps[CallsReport]:
+    """Returns all calls, or those from or to `service`."""
+    routes, now, found = Routes(estate.datacenters), Situation(estate, Loss()), dict[Call, None]()
+    for origin in estate.answered:
+        for route in (yield from routes.of_proxies(origin)):
+            roles = yield from _roles(now, route)
+            called = {go_lower(route.wanted.name), *(go_lower(place.service) for place in roles)}
+            for source in set((yield from mapped(route.callers, source_of))):
+                if not service or go_lower(service) in {go_lower(source), *called}:
+                    targets = yield from _judged(estate, source, roles)
+                    found[Call(source, origin.name, route.wanted.name, route.via, targets)] = None
+                yield
+    rows = yield from ordered(
+        [*found], lambda call: (call.source, call.datacenter, call.destination)
+    )
+    return CallsReport(rows, estate.gaps + routes.gaps)
+
+
+def _roles(now: Situation, route: Route) -> Steps[dict[Place, str]]:
+    roles: dict[Place, str] = {}
+    for branch in route.branches:
+        for target in branch:
+            place = yield from now.place(route, target)
+            roles.setdefault(place, "skipped" if place.healthy == 0 else "standby")
+        if used := (yield from now.arrival(route, branch)):
+            roles[used] = "used"
+    return roles
+
+
+def _judged(estate: Estate, source: str, roles: dict[Place, str]) -> Steps[tuple[Target, ...]]:
+    def target(place: Place) -> Target:
+        decision, rule = estate.decision(source, place.service, place.datacenter)
+        shown = (
+            DecidingIntention(rule.id, rule.source_name, rule.destination_name) if rule else None
+        )
+        return Target(
+            place.service,
+            place.subset,
+            place.datacenter,
+            place.healthy,
+            roles[place],
+            decision,
+            shown,
+        )
+
+    return tuple((yield from mapped(roles, target)))

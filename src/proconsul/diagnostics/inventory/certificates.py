@@ -1,0 +1,214 @@
+"""Lists everything that expires in all datacenters: the agents' certificates, the mesh's CAs, and tokens."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+from typing import NamedTuple
+
+from msgspec import Struct, field
+
+from proconsul.diagnostics.inventory.inquiry import Gap, Inquiry
+from proconsul.agent.mesh import certificates as watch
+from proconsul.domain import held_certificates as held
+from proconsul.domain.acl.requests import ACLTokenListRequest
+from proconsul.domain.acl.types import ACLTokenListStub
+from proconsul.domain.base import GoStruct, bytes_of, wire_name
+from proconsul.domain.connect import CARoot
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.pki.descriptions import described
+from proconsul.util.steps import Steps, chosen, ordered
+from proconsul.wire.gotime import ZERO_TIME_NS, decode_time
+
+HOLDERS_SHOWN_MAX = 16
+_RENEWS_ITSELF = "The agent should have renewed it. Its log says what fails."
+_REPLACE_FILES = "Replace cert_file and key_file, then run `proconsul reload`."
+_REMEDIES = {
+    held.AGENT_CA: "Add a new CA to ca_file on all agents, then replace their certificates.",
+    held.AUTO_ENCRYPT: _RENEWS_ITSELF,
+    held.LEAF: _RENEWS_ITSELF,
+    held.MESH_ROOT: "Rotate it with `proconsul connect ca set-config` in the primary datacenter.",
+    held.MESH_INTERMEDIATE: "The leader should have renewed it in the primary. Its log says what fails.",
+    held.TOKEN: "If the token is still needed, create a new one.",
+}
+
+
+class Inventory(NamedTuple):
+    """The answers of one datacenter."""
+
+    agents: Sequence[held.AgentCertificates] = ()
+    authorities: Sequence[held.HeldCertificate] = ()
+    """The mesh's roots and intermediates. The active root is first."""
+    signing_key: str = ""
+    tokens: Sequence[ACLTokenListStub] = ()
+    is_complete: bool = True
+    """False if an agent may hold leaves that are not listed."""
+
+
+class Expiring(Struct, rename=wire_name):
+    """A certificate or a token, with all places where it is used."""
+
+    id: str
+    kind: str
+    name: str
+    serial: str
+    issuer: str
+    valid_from: datetime
+    valid_until: datetime
+    signed_by: str = ""
+    status: str = "retired"
+    remedy: str = ""
+    datacenters: list[str] = field(default_factory=list)
+    holders: list[str] = field(default_factory=list)
+    holder_count: int = 0
+
+
+class Rotation(GoStruct, frozen=True):
+    """How far a datacenter has moved to the primary's active root."""
+
+    datacenter: str
+    active_root: str
+    follows_primary: bool | None
+    leaves: int
+    renewed: int
+    done: bool
+
+
+class CertificatesReport(GoStruct, frozen=True):
+    certificates: list[Expiring]
+    rotation: list[Rotation]
+    gaps: list[Gap]
+
+
+async def inventory(inquiry: Inquiry, datacenter: str, *, with_tokens: bool) -> Inventory:
+    """Asks one datacenter. Each part that fails leaves a gap in `inquiry`."""
+    request = DCSpecificRequest(datacenter=datacenter)
+    await inquiry.check_read_rights(datacenter, "node", "service")
+    census = await inquiry.optional("agents' certificates", "Internal.Certificates", request)
+    agents = (census and census.agents) or ()
+    inquiry.gaps += _gaps(datacenter, agents)
+    is_complete = all(gap.datacenter != datacenter for gap in inquiry.gaps)
+    mesh = await inquiry.optional("mesh's CAs", "ConnectCA.Roots", request)
+    roots = sorted((mesh and mesh.roots) or (), key=lambda root: not root.active)
+    tokens = None
+    if with_tokens:
+        listing = ACLTokenListRequest(
+            datacenter=datacenter, include_local=True, include_global=True
+        )
+        tokens = await inquiry.optional("tokens", "ACL.TokenList", listing)
+    return Inventory(
+        agents,
+        await asyncio.to_thread(_authorities, roots),
+        held.short_id(roots[0].signing_key_id) if roots else "",
+        (tokens and tokens.tokens) or (),
+        is_complete,
+    )
+
+
+def _gaps(datacenter: str, agents: Sequence[held.AgentCertificates]) -> list[Gap]:
+    gaps = []
+    for cause, problem, remedy in (
+        (held.UNSUPPORTED, "run Consul, which reports no certificates", "Look at their cert_file."),
+        (
+            held.INCOMPLETE,
+            "did not report all certificates",
+            "See whether `proconsul members` shows them alive.",
+        ),
+    ):
+        if nodes := [agent.node for agent in agents if agent.problem == cause]:
+            reason = f"{len(nodes)} of {len(agents)} agents {problem}: "
+            gaps.append(
+                Gap(datacenter, cause, reason + ", ".join(nodes[:HOLDERS_SHOWN_MAX]), remedy)
+            )
+    return gaps
+
+
+def _authorities(roots: Sequence[CARoot]) -> list[held.HeldCertificate]:
+    found = [row for root in roots for row in described(root.root_cert, held.MESH_ROOT)]
+    pems = [pem for root in roots for pem in root.intermediate_certs or ()]
+    return found + [row for pem in pems for row in described(pem, held.MESH_INTERMEDIATE)]
+
+
+def report(
+    inventories: Mapping[str, Inventory | None], primary: str, gaps: list[Gap], now: datetime
+) -> Steps[CertificatesReport]:
+    """Joins the inventories. A certificate that is used in several places gets one row."""
+    table, rotation = _Table(now), []
+    for name, found in inventories.items():
+        if found is not None:
+            yield from table.add_inventory(name, found)
+            if found.authorities:
+                progress = yield from _rotation(name, found, inventories.get(primary))
+                rotation.append(progress)
+    return CertificatesReport((yield from table.rows()), rotation, gaps)
+
+
+def _rotation(name: str, found: Inventory, primary: Inventory | None) -> Steps[Rotation]:
+    root = found.authorities[0].id
+    follows = primary.authorities[0].id == root if primary and primary.authorities else None
+    leaves = yield from chosen(
+        (row for agent in found.agents for row in agent.certificates),
+        lambda row: row.kind in {held.LEAF, held.AUTO_ENCRYPT},
+    )
+    renewed = yield from chosen(leaves, lambda row: row.signer_key == found.signing_key)
+    done = bool(follows) and found.is_complete and len(renewed) == len(leaves)
+    return Rotation(name, root, follows, len(leaves), len(renewed), done)
+
+
+class _Table:
+    """Collects the rows of a report."""
+
+    def __init__(self, now: datetime) -> None:
+        self._now = now
+        self._rows: dict[str, tuple[held.HeldCertificate, Expiring]] = {}
+        self._signers: dict[str, Expiring] = {}
+        """CAs by their key, and by their name for certificates that name no key."""
+
+    def add_inventory(self, datacenter: str, found: Inventory) -> Steps[None]:
+        signer = next((ca for ca in found.authorities if ca.key == found.signing_key), None)
+        for authority in found.authorities:
+            self._add(datacenter, authority, is_used=authority in (found.authorities[0], signer))
+        for agent in found.agents:
+            for certificate in agent.certificates:
+                row = self._add(datacenter, certificate)
+                row.holder_count += 1
+                if row.holder_count <= HOLDERS_SHOWN_MAX:
+                    row.holders.append(f"{datacenter}/{agent.node}")
+                yield
+        for token in found.tokens:
+            if (ends_ns := decode_time(bytes_of(token.raw_expiration_time))) != ZERO_TIME_NS:
+                life_s = decode_time(bytes_of(token.raw_create_time)) // 10**9, ends_ns // 10**9
+                self._add(
+                    datacenter,
+                    held.HeldCertificate(token.accessor_id, held.TOKEN, token.description, *life_s),
+                )
+            yield
+
+    def _add(
+        self, datacenter: str, found: held.HeldCertificate, *, is_used: bool = True
+    ) -> Expiring:
+        begins, ends = (datetime.fromtimestamp(at, UTC) for at in (found.begins_s, found.ends_s))
+        new = Expiring(found.id, found.kind, found.name, found.serial, found.issuer, begins, ends)
+        _, row = self._rows.setdefault(found.id, (found, new))
+        if datacenter not in row.datacenters:
+            row.datacenters.append(datacenter)
+        if found.kind in {held.AGENT_CA, held.MESH_ROOT, held.MESH_INTERMEDIATE}:
+            for key in filter(None, (found.key, found.name)):
+                self._signers.setdefault(key, row)
+        if is_used:
+            row.status = "ok"
+            if watch.Certificate("", found.name, begins, ends).ends_soon(self._now):
+                row.status = "expired" if ends <= self._now else "ends-soon"
+                row.remedy = _REMEDIES.get(found.kind, _REPLACE_FILES)
+        return row
+
+    def rows(self) -> Steps[list[Expiring]]:
+        rows = []
+        for found, row in self._rows.values():
+            signer = self._signers.get(found.signer_key or found.issuer)
+            if signer is not None and signer is not row:
+                row.signed_by, row.issuer = signer.id, signer.name
+            rows.append(row)
+            yield
+        return (yield from ordered(rows, lambda row: (row.valid_until, row.id)))

@@ -1,0 +1,60 @@
+"""Fetches the facts about all datacenters. It makes only calls that servers of Consul 1.8 answer, too."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from statistics import median
+
+from proconsul.diagnostics.inventory.facts import Datacenter
+from proconsul.diagnostics.inventory.inquiry import Inquiry
+from proconsul.gossip.core.serf.coordinate import Coordinate
+from proconsul.domain.coordinate import DatacenterMap
+from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
+from proconsul.runtime.scheduler import Turns
+from proconsul.rpc.methods import Empty
+from proconsul.util.steps import Steps
+
+
+async def collect(
+    inquiry: Inquiry, turns: Turns, *, with_servers: bool
+) -> dict[str, Datacenter | None]:
+    """Returns the facts by datacenter. `with_servers` adds Raft's members, which needs `operator:read`."""
+
+    async def fetch(name: str) -> Datacenter:
+        found, request = Datacenter(name), DCSpecificRequest(datacenter=name)
+        dump = await inquiry.ask("Internal.ServiceDump", ServiceDumpRequest(datacenter=name))
+        entries = (await inquiry.ask("ConfigEntry.ListAll", request)).entries
+        queries = (await inquiry.ask("PreparedQuery.List", request)).queries
+        intentions = (await inquiry.ask("Intention.List", request)).intentions
+        await inquiry.check_read_rights(name, "service", "node", "query")
+        if with_servers:
+            raft = await inquiry.optional("servers", "Operator.RaftGetConfiguration", request)
+            found.servers = (raft and raft.servers) or ()
+        await turns.run(found.fill(dump.nodes or (), entries, queries or (), intentions or ()))
+        return found
+
+    maps = await inquiry.ask("Coordinate.ListDatacenters", Empty())
+    datacenters = await inquiry.everywhere(fetch)
+    for found in filter(None, datacenters.values()):
+        found.nearest = await turns.run(_nearest(found.name, list(datacenters), maps or ()))
+    return datacenters
+
+
+def _nearest(origin: str, names: list[str], maps: Sequence[DatacenterMap]) -> Steps[list[str]]:
+    """Returns the other datacenters by the median distance between their servers and those of `origin`."""
+    positions = {
+        area.datacenter: [
+            Coordinate(tuple(coord.vec), coord.error, coord.adjustment, coord.height)
+            for server in area.coordinates or ()
+            if (coord := server.coord) is not None and coord.vec
+        ]
+        for area in maps
+    }
+    distances_s = {}
+    for name in names:
+        ours, theirs = positions.get(origin, ()), positions.get(name, ())
+        known = [here.distance_to(there) for here in ours for there in theirs]
+        distances_s[name] = median(known) if known else math.inf
+        yield
+    return sorted(set(names) - {origin}, key=lambda name: (distances_s[name], name))

@@ -1,0 +1,118 @@
+"""Says what a loss means for quorums and for the federation, apart from services. There is no I/O here."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from proconsul.diagnostics.inventory.facts import Datacenter, Estate
+from proconsul.diagnostics.inventory.situation import Situation
+from proconsul.domain.base import GoStruct
+from proconsul.util.steps import Steps
+
+_MORE_SERVERS = "Run three or five servers, on machines that do not fail together."
+_TEXTS = {
+    "servers-lost": (
+        "No server remains. Reads, writes and DNS fail. Running proxies keep their last settings"
+        " until their certificates expire.",
+        _MORE_SERVERS,
+    ),
+    "quorum-lost": (
+        "No leader can be elected. Writes, locks and new certificates fail, and the catalog no longer"
+        " follows checks. DNS, proxies and reads with ?stale go on with old data.",
+        _MORE_SERVERS,
+    ),
+    "election": (
+        "The remaining servers elect a new leader. Requests wait meanwhile.",
+        "Before planned work, run `proconsul operator raft transfer-leader`.",
+    ),
+    "no-tolerance": (
+        "The quorum holds, but it would not survive the loss of another server.",
+        "Bring the server back before you stop the next one.",
+    ),
+    "gateways-lost": (
+        "No mesh gateway remains, or none that exposes the servers. Calls, lookups and writes from "
+        "other datacenters fail if they need such a gateway.",
+        "Run two mesh gateways with -expose-servers, on different machines.",
+    ),
+    "fewer-gateways": (
+        "Connections through the lost gateway break. New ones use the remaining gateways.",
+        "Make sure that these can carry all traffic.",
+    ),
+    "primary-lost": (
+        "The primary datacenter takes no writes from here. Global tokens, policies, roles, intentions and"
+        " config entries cannot be changed, and new gateways do not become known. Replicated copies"
+        " keep working; other tokens depend on acl.down_policy. Leaves are signed until this"
+        " datacenter's intermediate certificate expires.",
+        "Set acl.enable_token_replication, and keep snapshots of the primary."
+        " `proconsul certificates` shows how long the intermediate lasts.",
+    ),
+}
+"""The reason and the remedy for each cause."""
+
+
+class Quorum(GoStruct, frozen=True):
+    """The voters of a datacenter. `before` and `after` count the living ones."""
+
+    datacenter: str
+    voters: int
+    needed: int
+    before: int
+    after: int
+    lost: bool
+    loses_leader: bool
+
+
+class Consequence(GoStruct, frozen=True):
+    datacenter: str
+    cause: str
+    reason: str
+    remedy: str
+
+
+def changed_quorum(datacenter: Datacenter, now: Situation, then: Situation) -> Quorum | None:
+    """Returns None if the datacenter loses no living voter."""
+    voters = [server for server in datacenter.servers if server.voter]
+    before = now.living_servers(datacenter) & {server.node for server in voters}
+    after = then.living_servers(datacenter) & before
+    if before == after:
+        return None
+    needed = len(voters) // 2 + 1
+    return Quorum(
+        datacenter.name,
+        len(voters),
+        needed,
+        len(before),
+        len(after),
+        lost=len(after) < needed,
+        loses_leader=any(server.leader and server.node not in after for server in voters),
+    )
+
+
+def consequences(estate: Estate, now: Situation, then: Situation) -> Steps[list[Consequence]]:
+    """Returns the consequences for the datacenters that remain."""
+    found = []
+    for datacenter in estate.answered:
+        if datacenter.name not in then.loss.datacenters:
+            causes = _causes(estate, datacenter, now, then)
+            found += [Consequence(datacenter.name, cause, *_TEXTS[cause]) for cause in causes]
+        yield
+    return found
+
+
+def _causes(estate: Estate, here: Datacenter, now: Situation, then: Situation) -> Iterator[str]:
+    if quorum := changed_quorum(here, now, then):
+        if not then.living_servers(here):
+            yield "servers-lost"
+        elif quorum.lost:
+            yield "quorum-lost"
+        elif quorum.loses_leader:
+            yield "election"
+        if quorum.after == quorum.needed:
+            yield "no-tolerance"
+    if len(gateways := then.gateways(here)) < len(now.gateways(here)):
+        yield "fewer-gateways" if gateways and then.is_exposed(here.name) else "gateways-lost"
+    if here.name != estate.primary and then.can_ask(here.name, here.name):
+        primary = estate.datacenters.get(estate.primary)
+        quorum = changed_quorum(primary, now, then) if primary else None
+        if (quorum and quorum.lost) or not then.can_ask(here.name, estate.primary):
+            yield "primary-lost"

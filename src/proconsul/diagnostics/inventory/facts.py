@@ -1,0 +1,141 @@
+"""The facts from which calls and losses are judged, arranged for lookups. `collector` fetches them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from proconsul.diagnostics.inventory.inquiry import Gap
+from proconsul.domain import catalog
+from proconsul.domain import intention as ixn
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.config_entries.kinds import WILDCARD, ConfigEntry, kind_of
+from proconsul.domain.gateways import services_behind
+from proconsul.domain.mesh_rules import grant_of
+from proconsul.domain.operator import RaftServer
+from proconsul.domain.prepared_query import PreparedQuery
+from proconsul.util.gocase import go_lower
+from proconsul.util.steps import Steps
+
+Instances = list[catalog.CheckServiceNode]
+
+_FAILING = (catalog.WARNING, catalog.CRITICAL)
+
+
+@dataclass(slots=True)
+class Datacenter:
+    """One datacenter, as the token sees it. Keys are in lower case, except the sources of intentions."""
+
+    name: str
+    servers: Sequence[RaftServer] = ()
+    nearest: Sequence[str] = ()
+    """The other datacenters, the nearest first."""
+    services: dict[str, Instances] = field(default_factory=dict)
+    proxies: dict[str, Instances] = field(default_factory=dict)
+    """Sidecars and native instances, by the service for which they accept calls."""
+    terminating: dict[str, Instances] = field(default_factory=dict)
+    """Terminating gateways, by the service behind them or by `*`."""
+    kinds: dict[str, Instances] = field(default_factory=dict)
+    gateways: Instances = field(default_factory=list)
+    """The mesh gateways, healthy or not, each with at most one warning and one critical check."""
+    failed_servers: set[str] = field(default_factory=set)
+    """The nodes of the `consul` service that gossip has declared failed."""
+    entries: dict[tuple[str, str], ConfigEntry] = field(default_factory=dict)
+    queries: dict[str, PreparedQuery] = field(default_factory=dict)
+    """By name, and also by ID."""
+    templates: dict[str, PreparedQuery] = field(default_factory=dict)
+    intentions: dict[tuple[str, str], list[ixn.Intention]] = field(default_factory=dict)
+
+    def fill(
+        self,
+        instances: Sequence[catalog.CheckServiceNode],
+        entries: Sequence[ConfigEntry],
+        queries: Sequence[PreparedQuery],
+        intentions: Sequence[ixn.Intention],
+    ) -> Steps[None]:
+        """Sorts the servers' answers into the tables."""
+        for row in instances:
+            self._add(row)
+            yield
+        for entry in entries:
+            self.entries[kind_of(entry), go_lower(entry.name)] = entry
+            for link in services_behind(entry):
+                if link.gateway_kind == catalog.TERMINATING_GATEWAY:
+                    gateways = self.services.get(go_lower(entry.name), ())
+                    self.terminating.setdefault(go_lower(link.service.name), []).extend(gateways)
+            yield
+        for query in queries:
+            if query.is_template:
+                self.templates[go_lower(query.name)] = query
+            else:
+                self.queries[query.id] = self.queries[go_lower(query.name) or query.id] = query
+            yield
+        for intention in intentions:
+            key = intention.source_name, go_lower(intention.destination_name)
+            self.intentions.setdefault(key, []).append(intention)
+            yield
+
+    def _add(self, row: catalog.CheckServiceNode) -> None:
+        """Gateways and servers are judged again for each route, so their checks are condensed here."""
+        name, checks = go_lower(row.service.service), row.checks or ()
+        self.services.setdefault(name, []).append(row)
+        self.kinds.setdefault(row.service.kind, []).append(row)
+        if target := catalog.connect_target(row.service):
+            self.proxies.setdefault(target, []).append(row)
+        if row.service.kind == catalog.MESH_GATEWAY:
+            failing = {check.status: check for check in checks if check.status in _FAILING}
+            self.gateways.append(replace(row, checks=list(failing.values())))
+        if name == catalog.CONSUL_SERVICE and any(
+            check.check_id == catalog.SERF_CHECK_ID and check.status == catalog.CRITICAL
+            for check in checks
+        ):
+            self.failed_servers.add(row.node.node)
+
+    def entry(self, kind: str, name: str) -> ConfigEntry | None:
+        """Returns a config entry, if it exists."""
+        return self.entries.get((kind, go_lower(name)))
+
+    def instances(self, service: str, *, connect: bool) -> Instances:
+        """Returns the instances of a service, or with `connect` those that accept its calls in the mesh."""
+        name = go_lower(service)
+        if not connect:
+            return self.services.get(name, [])
+        gateways = self.terminating.get(name) or self.terminating.get(WILDCARD, [])
+        return self.proxies.get(name, []) + (gateways if name in self.services else [])
+
+
+@dataclass(frozen=True, slots=True)
+class Estate:
+    """All datacenters by name. One that did not answer is None."""
+
+    datacenters: dict[str, Datacenter | None]
+    primary: str
+    authorizer: Authorizer
+    default_allows: bool
+    gaps: list[Gap]
+
+    @property
+    def answered(self) -> list[Datacenter]:
+        """The datacenters whose facts are known."""
+        return [found for found in self.datacenters.values() if found is not None]
+
+    def decision(self, source: str, service: str, where: str) -> tuple[str, ixn.Intention | None]:
+        """Returns `allow`, `deny`, `depends` or `unknown`, and the intention that decides there."""
+        datacenter = self.datacenters.get(where)
+        if datacenter is None or not self.authorizer.intention_read(service):
+            return "unknown", None
+        matching = [
+            intention
+            for caller in (source, WILDCARD)
+            for destination in (go_lower(service), WILDCARD)
+            for intention in datacenter.intentions.get((caller, destination), ())
+            if ixn.decides(intention, ixn.DEFAULT_NAMESPACE, source) is not None
+        ]
+        deciding = max(matching, key=ixn.precedence, default=None)
+        default = self.default_allows
+        grant = default if deciding is None else grant_of(deciding, default_allows=default)
+        if isinstance(grant, bool):
+            return ixn.ALLOW if grant else ixn.DENY, deciding
+        return "depends" if any(rule.action == ixn.ALLOW for rule in grant) else ixn.DENY, deciding

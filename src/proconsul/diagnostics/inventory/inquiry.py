@@ -1,0 +1,119 @@
+"""Asks the servers of all datacenters with the caller's token, and notes what could not be found out."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from proconsul.agent.cache import Rpc
+from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
+from proconsul.domain.base import GoStruct
+from proconsul.domain.errors import ACL_NOT_FOUND, is_permission_denied
+from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
+from proconsul.runtime.scope import TaskScope
+from proconsul.util.errors import ProconsulError
+
+T = TypeVar("T")
+
+PING_S = 2.0
+ANSWER_S = 15.0
+"""The time for a long answer, from a datacenter that has answered the ping."""
+FAILURES = (ProconsulError, OSError)
+_DISABLED = ("Connect must be enabled", "ACL support disabled")
+_REMEDIES = {
+    "denied": "Use a global token that has the rights in this datacenter.",
+    "unsupported": "This needs servers of proconsul. Those of Consul do not know the question.",
+    "unreachable": "`proconsul federation status` explains connections that fail.",
+}
+
+
+class Gap(GoStruct, frozen=True):
+    """Something that a report lacks."""
+
+    datacenter: str
+    cause: str
+    reason: str
+    remedy: str
+
+
+def cause_of(error: Exception) -> str:
+    """Returns `denied`, `unsupported` or `unreachable`."""
+    if is_permission_denied(error) or ACL_NOT_FOUND in str(error):
+        return "denied"
+    return "unsupported" if "rpc: can't find" in str(error) else "unreachable"
+
+
+class Inquiry:
+    """The questions for one report. They accept stale answers, so they work without leaders."""
+
+    def __init__(self, rpc: Rpc, token: str) -> None:
+        self._rpc, self._token = rpc, token
+        self.gaps: list[Gap] = []
+
+    async def ask(self, method: str, request: Any, timeout_s: float = ANSWER_S) -> Any:
+        """Returns the answer. Raises one of `FAILURES`."""
+        if hasattr(request, "token"):
+            request = replace(request, token=self._token, allow_stale=True)
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await self._rpc(method, request)
+        except TimeoutError:
+            raise TimeoutError(f"no answer within {timeout_s:g} s") from None
+
+    async def ping(self, datacenter: str) -> None:
+        """Raises one of `FAILURES` unless a server of the datacenter answers."""
+        await self.ask("Status.Leader", DCSpecificRequest(datacenter=datacenter), PING_S)
+
+    async def datacenters(self) -> list[str]:
+        """Returns the sorted names of all known datacenters. Raises one of `FAILURES`."""
+        return sorted(await self.ask("Catalog.ListDatacenters", DatacentersRequest()) or ())
+
+    async def optional(self, subject: str, method: str, request: Any) -> Any:
+        """Returns the answer, or None on failure. A failure adds a gap, unless the feature is disabled."""
+        try:
+            return await self.ask(method, request)
+        except FAILURES as error:
+            if not any(text in str(error) for text in _DISABLED):
+                self._failed(request.datacenter, f"The {subject} are unknown", error)
+            return None
+
+    async def check_read_rights(self, datacenter: str, *resources: str) -> None:
+        """Adds a gap for each resource whose empty prefix the token may not read there."""
+        wanted = [ACLAuthorizationRequest(resource, "", "read") for resource in resources]
+        request = RemoteACLAuthorizationRequest(datacenter=datacenter, requests=wanted)
+        for right in await self.optional("token's rights", "ACL.Authorize", request) or ():
+            if not right.allow:
+                self.note_missing_rule(
+                    datacenter, f'{right.resource}_prefix "" {{ policy = "read" }}'
+                )
+
+    def note_missing_rule(self, datacenter: str, rule: str) -> None:
+        """Adds a gap for a rule that the token does not have."""
+        reason = "The report has only the part that the token may see."
+        self.gaps.append(Gap(datacenter, "denied", reason, f"The token needs {rule}."))
+
+    async def everywhere(
+        self, collect: Callable[[str], Coroutine[Any, Any, T]]
+    ) -> dict[str, T | None]:
+        """Runs `collect` for all datacenters at once. A datacenter that fails gets None and a gap."""
+
+        async def attempt(datacenter: str) -> T | None:
+            try:
+                await self.ping(datacenter)
+                return await collect(datacenter)
+            except FAILURES as error:
+                self._failed(datacenter, "The servers did not answer", error)
+                return None
+
+        async with TaskScope("all datacenters") as scope:
+            tasks = {name: scope.spawn(name, attempt(name)) for name in await self.datacenters()}
+            found = {name: await task for name, task in tasks.items()}
+        self.gaps.sort(key=lambda gap: gap.datacenter)
+        return found
+
+    def _failed(self, datacenter: str, what: str, error: Exception) -> None:
+        cause = cause_of(error)
+        self.gaps.append(Gap(datacenter, cause, f"{what}: {error}", _REMEDIES[cause]))

@@ -1,0 +1,184 @@
+"""Finds the routes that begin in a datacenter: upstreams, listeners of ingress gateways, prepared queries.
+
+A route says where calls may go. `situation` decides which of these places they reach. There is no I/O here.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from proconsul.diagnostics.inventory.facts import Datacenter, Instances
+from proconsul.diagnostics.inventory.inquiry import Gap
+from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
+from proconsul.domain import catalog
+from proconsul.domain.config_entries.kinds import WILDCARD
+from proconsul.domain.discovery_chain.compile import compile_chain
+from proconsul.domain.discovery_chain.types import ChainEntries, CompileRequest, DiscoveryTarget
+from proconsul.domain.gateways import services_behind
+from proconsul.domain.mesh_rules import failover_order, gateway_mode_entries, gateway_mode_of
+from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
+from proconsul.domain.query_template import CompiledTemplate, compile_template
+from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import go_lower
+from proconsul.util.steps import Steps, mapped
+
+GAPS_MAX = 64
+
+
+class Wanted(NamedTuple):
+    """The parts of an upstream that decide its route."""
+
+    name: str
+    datacenter: str
+    is_query: bool = False
+    gateway_mode: str = ""
+    protocol: str = ""
+
+
+class Route(NamedTuple):
+    """Where calls from `origin` may go."""
+
+    origin: str
+    wanted: Wanted
+    callers: Instances
+    branches: list[list[DiscoveryTarget]]
+    """Routers and splitters make several branches. Each has its targets in the order of failover."""
+    query: ServiceQuery | None = None
+    protocol: str = ""
+
+    @property
+    def via(self) -> str:
+        return "query" if self.wanted.is_query else "chain"
+
+
+def source_of(proxy: catalog.CheckServiceNode) -> str:
+    """Returns the name under which a sidecar or an ingress gateway calls."""
+    return proxy.service.proxy.destination_service_name or proxy.service.service
+
+
+class Routes:
+    """Finds routes. `gaps` gets those that cannot be followed."""
+
+    def __init__(self, datacenters: dict[str, Datacenter | None]) -> None:
+        self._datacenters = datacenters
+        self._templates: dict[tuple[str, str], CompiledTemplate] = {}
+        self.gaps: list[Gap] = []
+
+    def of_proxies(self, origin: Datacenter) -> Steps[list[Route]]:
+        """Returns the routes of all sidecars and ingress gateways. Equal upstreams share one."""
+        callers: dict[Wanted, Instances] = {}
+        for row in origin.kinds.get(catalog.CONNECT_PROXY, ()):
+            for upstream in row.service.proxy.upstreams or ():
+                overrides = overrides_of(upstream, origin.name, row.service.proxy.mesh_gateway.mode)
+                wanted = Wanted(
+                    upstream.destination_name,
+                    overrides.evaluate_in_datacenter,
+                    upstream.destination_type == PREPARED_QUERY,
+                    overrides.override_mesh_gateway.mode,
+                    overrides.override_protocol,
+                )
+                callers.setdefault(wanted, []).append(row)
+                yield
+            yield
+        routes = yield from self._of_ingress(origin)
+        for wanted, rows in callers.items():
+            route = yield from self.follow(origin, wanted, rows)
+            routes.append(route)
+        return routes
+
+    def _of_ingress(self, origin: Datacenter) -> Steps[list[Route]]:
+        routes = {}
+        gateways = {row.service.service for row in origin.kinds.get(catalog.INGRESS_GATEWAY, ())}
+        for gateway in sorted(gateways):
+            entry = origin.entry(catalog.INGRESS_GATEWAY, gateway)
+            rows = origin.instances(gateway, connect=False)
+            for link in services_behind(entry) if entry else ():
+                is_wildcard = link.service.name == WILDCARD
+                names = (
+                    {*origin.proxies, *origin.terminating} if is_wildcard else {link.service.name}
+                )
+                for name in names - {WILDCARD}:
+                    route = yield from self.follow(origin, Wanted(name, origin.name), rows)
+                    if not is_wildcard or route.protocol == link.protocol:
+                        routes[gateway, name] = route
+        return list(routes.values())
+
+    def of_queries(self, origin: Datacenter, services: set[str]) -> Steps[list[Route]]:
+        """Returns the routes of prepared queries over DNS or HTTP. Templates are tried for `services`."""
+        routes = []
+        names = yield from mapped(origin.queries.values(), lambda query: query.name or query.id)
+        for name in dict.fromkeys(names):
+            route = yield from self.follow(origin, Wanted(name, origin.name, is_query=True), [])
+            routes.append(route)
+        for prefix in origin.templates:
+            for service in services:
+                wanted = Wanted(prefix + service, origin.name, is_query=True)
+                route = yield from self.follow(origin, wanted, [])
+                if route.query is not None and go_lower(route.query.service) == service:
+                    routes.append(route)
+        return routes
+
+    def follow(self, origin: Datacenter, wanted: Wanted, callers: Instances) -> Steps[Route]:
+        """Returns one route. It has no branches if it cannot be followed."""
+        yield
+        route = Route(origin.name, wanted, callers, [])
+        try:
+            return (
+                yield from self._by_query(origin, route)
+                if wanted.is_query
+                else _by_chain(origin, route)
+            )
+        except ProconsulError as error:
+            if len(self.gaps) < GAPS_MAX:
+                reason = f"The route to {wanted.name} is unknown: {error}"
+                remedy = "`proconsul mesh why` explains a single call."
+                self.gaps.append(Gap(origin.name, "incomplete", reason, remedy))
+            return route
+
+    def _by_query(self, origin: Datacenter, route: Route) -> Steps[Route]:
+        home = self._datacenters.get(route.wanted.datacenter)
+        query = (yield from self._resolved(home, route.wanted.name)) if home else None
+        if home is None or query is None:
+            raise ProconsulError(f"no such prepared query was seen in {route.wanted.datacenter}")
+        entries = (origin.entry(*key) for key in gateway_mode_entries(query.service.service))
+        modes = (route.wanted.gateway_mode, *map(gateway_mode_of, entries))
+        # Lookups by DNS or HTTP have no callers, and never use gateways.
+        mode = catalog.MeshGatewayConfig(next(filter(None, modes), "") if route.callers else "")
+        targets = [
+            DiscoveryTarget(service=query.service.service, datacenter=name, mesh_gateway=mode)
+            for name in (home.name, *query.service.failover.among(home.nearest))
+        ]
+        return route._replace(branches=[targets], query=query.service)
+
+    def _resolved(self, home: Datacenter, name: str) -> Steps[PreparedQuery | None]:
+        if query := home.queries.get(go_lower(name)):
+            return query
+        prefix = max(filter(go_lower(name).startswith, home.templates), key=len, default=None)
+        if prefix is None:
+            return None
+        if (home.name, prefix) not in self._templates:
+            self._templates[home.name, prefix] = yield from compile_template(home.templates[prefix])
+        return (yield from self._templates[home.name, prefix].render(name, ""))
+
+
+def _by_chain(origin: Datacenter, route: Route) -> Steps[Route]:
+    request = CompileRequest(
+        service=route.wanted.name,
+        datacenter=route.wanted.datacenter,
+        trust_domain="",
+        use_datacenter=origin.name,
+        override_mesh_gateway=route.wanted.gateway_mode,
+        override_protocol=route.wanted.protocol,
+    )
+    chain = yield from compile_chain(request, ChainEntries.of(origin.entry))
+    nodes, targets = chain.nodes or {}, chain.targets or {}
+    reached = {chain.start_node}
+    for node in nodes.values():
+        reached.update(step.next_node for step in node.routes or ())
+        reached.update(split.next_node for split in node.splits or () if split.weight)
+        yield
+    resolvers = [node.resolver for key, node in nodes.items() if node.resolver and key in reached]
+    branches = yield from mapped(
+        resolvers, lambda resolver: [targets[key] for key in failover_order(resolver)]
+    )
+    return route._replace(branches=branches, protocol=chain.protocol)

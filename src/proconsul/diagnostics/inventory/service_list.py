@@ -1,0 +1,191 @@
+"""Keeps the list of all datacenters' services current, so that one blocking query can wait for all of them.
+
+Each token has a list of its own, because only a datacenter's servers know what the token may see there.
+The agent's cache is not used: it would keep whole catalogs, and fetch them again after every change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import NamedTuple
+
+from proconsul.agent.cache import Rpc
+from proconsul.diagnostics.inventory.inquiry import ANSWER_S, FAILURES, PING_S, Inquiry, cause_of
+from proconsul.diagnostics.inventory.service_rows import ServiceRow, differ, merged, summarised
+from proconsul.cluster.rate import Signal
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import GoStruct
+from proconsul.domain.catalog import ServiceDump
+from proconsul.domain.errors import RETRY_ELSEWHERE, DomainError
+from proconsul.domain.options import ServiceDumpRequest
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scheduler import Turns
+
+FIRST_ANSWER_S = 0.5
+PAUSE_S = 1.0
+"""The pause between two reads of a catalog. It grows by as much for each `INSTANCES_PER_PAUSE`."""
+INSTANCES_PER_PAUSE = 5000
+BLOCK_S = 60
+IDLE_S = 30.0
+LISTS_MAX = 32
+LISTS_WITHOUT_RIGHTS_MAX = 8
+"""The limit for tokens that may read no service. While ACLs cannot be resolved, any text is such a token."""
+
+
+class Contact(GoStruct, frozen=True):
+    """Whether a datacenter answers. `last_contact` is set only while it does not."""
+
+    name: str
+    status: str = "loading"
+    error: str = ""
+    last_contact: datetime | None = None
+
+
+class Listing(NamedTuple):
+    """The answer to one request."""
+
+    version: int
+    datacenters: list[Contact]
+    services: list[ServiceRow]
+
+
+class ServiceLists:
+    """The lists of all tokens that have asked recently."""
+
+    def __init__(self, datacenter: str, rpc: Rpc, turns: Turns, scope: TaskScope) -> None:
+        self._datacenter, self._rpc, self._turns, self._scope = datacenter, rpc, turns, scope
+        self._lists: dict[tuple[str, Authorizer], _List] = {}
+
+    async def get(self, token: str, authorizer: Authorizer, seen: int, wait_s: float) -> Listing:
+        """Waits up to `wait_s` for a version other than `seen`. Raises `DomainError` if there is no room.
+
+        A token whose rights have changed has another `authorizer`, and therefore gets a new list.
+        """
+        key = token, authorizer
+        if key not in self._lists:
+            self._require_room(authorizer)
+            self._lists[key] = _List(self._datacenter, Inquiry(self._rpc, token), self._turns)
+            _ = self._scope.spawn("service-list", self._keep(key))
+        return await self._lists[key].get(seen, wait_s)
+
+    def _require_room(self, authorizer: Authorizer) -> None:
+        refusal = f"{RETRY_ELSEWHERE}: this agent follows the services for"
+        if len(self._lists) >= LISTS_MAX:
+            raise DomainError(f"{refusal} {LISTS_MAX} tokens")
+        without_rights = sum(not other.service_read_any() for _, other in self._lists)
+        if without_rights >= LISTS_WITHOUT_RIGHTS_MAX and not authorizer.service_read_any():
+            raise DomainError(f"{refusal} {without_rights} tokens without service:read")
+
+    async def _keep(self, key: tuple[str, Authorizer]) -> None:
+        async with TaskScope("service list") as scope:
+            try:
+                await self._lists[key].follow_while_used(scope)
+            finally:
+                del self._lists[key]
+
+
+class _List:
+    """The services that one token sees."""
+
+    def __init__(self, datacenter: str, inquiry: Inquiry, turns: Turns) -> None:
+        self._inquiry, self._turns = inquiry, turns
+        self._contacts = {datacenter: Contact(datacenter)}
+        self._rows: dict[str, dict[str, ServiceRow]] = {}
+        self._heard: dict[str, datetime] = {}
+        # Starting from the clock keeps the versions of an earlier list from being used again.
+        self._version = time.time_ns() // 1000
+        self._changed = Signal()
+        self._clock = asyncio.get_running_loop().time
+        self._began_at = self._used_at = self._clock()
+        self._waiting = 0
+
+    async def get(self, seen: int, wait_s: float) -> Listing:
+        self._waiting += 1
+        try:
+            if seen == self._version:
+                await self._changed.wait(wait_s)
+            while any(contact.status == "loading" for contact in self._contacts.values()):
+                if not await self._changed.wait(self._began_at + FIRST_ANSWER_S - self._clock()):
+                    break
+        finally:
+            self._waiting -= 1
+            self._used_at = self._clock()
+        names = sorted(self._contacts)
+        version, contacts = self._version, [self._contacts[name] for name in names]
+        rows = await self._turns.run(merged([self._rows.get(name, {}) for name in names]))
+        return Listing(version, contacts, rows)
+
+    async def follow_while_used(self, scope: TaskScope) -> None:
+        """Keeps one task in `scope` for each datacenter, as they join and leave."""
+        tasks: dict[str, asyncio.Task[None]] = {}
+        names = set(self._contacts)
+        while self._waiting or self._clock() - self._used_at < IDLE_S:
+            with suppress(*FAILURES):  # the tasks of the known datacenters report the same failure
+                names = set(await self._inquiry.datacenters()) or names
+            for name in names - tasks.keys():
+                self._contacts[name] = Contact(name)
+                tasks[name] = scope.spawn(name, self._follow(name))
+            for name in tasks.keys() - names:
+                tasks.pop(name).cancel()
+                del self._contacts[name]
+                self._rows.pop(name, None)
+                self._announce()
+            await asyncio.sleep(PING_S)
+
+    async def _follow(self, name: str) -> None:
+        index = size = 0
+        while True:
+            try:
+                index, size = await self._refresh(name, index)
+            except FAILURES as error:
+                index, cause = 0, cause_of(error)
+                if cause == "denied":
+                    self._rows.pop(name, None)
+                if self._contacts[name].status != cause:
+                    self._contacts[name] = Contact(name, cause, str(error), self._heard.get(name))
+                    self._announce()
+            await asyncio.sleep(PAUSE_S * (1 + size / INSTANCES_PER_PAUSE))
+
+    async def _refresh(self, name: str, index: int) -> tuple[int, int]:
+        """Reads the next catalog after `index`. Returns its index and its number of instances."""
+        dump = await self._next_dump(name, index)
+        self._heard[name] = datetime.now(UTC).replace(microsecond=0)
+        rows = await self._turns.run(summarised(name, dump.nodes or ()))
+        is_new = await self._turns.run(differ(self._rows.get(name, {}), rows))
+        if is_new or self._contacts[name].status != "ok":
+            self._rows[name], self._contacts[name] = rows, Contact(name, "ok")
+            self._announce()
+        return dump.index, len(dump.nodes or ())
+
+    async def _next_dump(self, name: str, index: int) -> ServiceDump:
+        """Pings while it waits, because a blocking query does not notice that a datacenter is silent."""
+        request = ServiceDumpRequest(
+            datacenter=name, min_query_index=index, max_query_time_ns=BLOCK_S * 10**9
+        )
+
+        async def read() -> ServiceDump | Exception:
+            try:
+                dump: ServiceDump = await self._inquiry.ask(
+                    "Internal.ServiceDump", request, BLOCK_S + ANSWER_S
+                )
+            except FAILURES as error:
+                return error  # the scope would log it if it were raised
+            return dump
+
+        async with TaskScope(name) as scope:
+            reading: asyncio.Task[ServiceDump | Exception] = scope.spawn("catalog", read())
+            await scope.ended(PING_S)
+            while not reading.done():
+                await self._inquiry.ping(name)
+                self._heard[name] = datetime.now(UTC).replace(microsecond=0)
+                await scope.ended(PING_S)
+        if isinstance(result := reading.result(), Exception):
+            raise result
+        return result
+
+    def _announce(self) -> None:
+        self._version += 1
+        self._changed.fire()

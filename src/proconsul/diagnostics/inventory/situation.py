@@ -1,0 +1,156 @@
+"""Decides where calls arrive, now or after a loss. There is no I/O here."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from proconsul.diagnostics.inventory.facts import Datacenter, Estate, Instances
+from proconsul.diagnostics.inventory.routes import Route
+from proconsul.domain import catalog
+from proconsul.domain.base import GoStruct
+from proconsul.domain.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.filters.filter import filter_in_steps
+from proconsul.domain.mesh_rules import first_gateways, health_of, is_terminating
+from proconsul.domain.row_bytes import checks_cost
+from proconsul.server.queries.selection import selector_for
+from proconsul.state.catalog_results import tags_cost
+from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import Steps, chosen, chosen_by_cost
+
+
+class Loss(NamedTuple):
+    """The parts that are gone. Servers are `dc/node`, and gateways are `dc/node` or `dc/node/id`."""
+
+    datacenters: frozenset[str] = frozenset()
+    servers: frozenset[str] = frozenset()
+    gateways: frozenset[str] = frozenset()
+
+    def takes_node(self, datacenter: str, node: str) -> bool:
+        """Returns True if the whole machine is gone."""
+        return datacenter in self.datacenters or f"{datacenter}/{node}" in self.servers
+
+    def takes(self, datacenter: str, row: catalog.CheckServiceNode) -> bool:
+        """Returns True if the instance is gone."""
+        return self.takes_node(datacenter, row.node.node) or (
+            row.service.is_gateway and not self.gateways.isdisjoint(gateway_names(datacenter, row))
+        )
+
+
+def gateway_names(datacenter: str, row: catalog.CheckServiceNode) -> tuple[str, str]:
+    """Returns both names by which a loss may refer to a gateway."""
+    return f"{datacenter}/{row.node.node}", f"{datacenter}/{row.node.node}/{row.service.id}"
+
+
+class Place(GoStruct, frozen=True):
+    """A target, and how many of its instances a caller can use. None means that this is unknown."""
+
+    service: str
+    subset: str
+    datacenter: str
+    healthy: int | None
+
+
+class Situation:
+    """The estate without the parts that are lost."""
+
+    def __init__(self, estate: Estate, loss: Loss) -> None:
+        self._estate, self.loss = estate, loss
+
+    def is_healthy(self, datacenter: str, row: catalog.CheckServiceNode) -> bool:
+        """Returns True if the instance remains and gets calls."""
+        return not self.loss.takes(datacenter, row) and health_of(row)[0]
+
+    def gateways(self, datacenter: Datacenter) -> Instances:
+        """Returns the mesh gateways that work."""
+        return [row for row in datacenter.gateways if self.is_healthy(datacenter.name, row)]
+
+    def living_servers(self, datacenter: Datacenter) -> set[str]:
+        """Returns the names of Raft's members that remain and have not already failed."""
+        names = (
+            {server.node for server in datacenter.servers}
+            - datacenter.failed_servers
+            - {"(unknown)"}
+        )
+        return {name for name in names if not self.loss.takes_node(datacenter.name, name)}
+
+    def is_exposed(self, name: str) -> bool:
+        """Returns False if the datacenter's servers federate through gateways, and none of these works."""
+        datacenter = self._estate.datacenters.get(name)
+        exposing = [
+            row
+            for row in (datacenter.gateways if datacenter else ())
+            if (row.service.meta or {}).get(catalog.META_WAN_FEDERATION) == "1"
+        ]
+        return not exposing or any(self.is_healthy(name, row) for row in exposing)
+
+    def can_ask(self, origin: str, other: str) -> bool:
+        """Returns True if agents in `origin` get at least stale answers from the servers of `other`."""
+        for name in {origin, other}:
+            datacenter = self._estate.datacenters.get(name)
+            if name in self.loss.datacenters:
+                return False
+            if datacenter and datacenter.servers and not self.living_servers(datacenter):
+                return False
+        # Servers without gateways of their own still dial those of the primary.
+        can_leave = self.is_exposed(origin) or other == self._estate.primary
+        return origin == other or (can_leave and self.is_exposed(other))
+
+    def arrival(self, route: Route, branch: Sequence[DiscoveryTarget]) -> Steps[Place | None]:
+        """Returns the place that gets the calls of one branch, or None if they fail."""
+        if route.query is not None and not self.can_ask(route.origin, route.wanted.datacenter):
+            return None
+        for target in branch:
+            place = yield from self.place(route, target)
+            if place.healthy != 0:
+                return place
+            # Servers choose the datacenter for a query, whether or not the caller can reach it.
+            if route.query is not None and (yield from self._healthy(route, target)):
+                break
+        return None
+
+    def place(self, route: Route, target: DiscoveryTarget) -> Steps[Place]:
+        """Counts the instances of a target that the route can use."""
+        healthy = yield from self._healthy(route, target)
+        if first := first_gateways(target, route.origin):
+            passed = map(self._estate.datacenters.get, (first, target.datacenter))
+            if not all(self.gateways(datacenter) for datacenter in passed if datacenter):
+                healthy = 0
+        return Place(target.service, target.service_subset, target.datacenter, healthy)
+
+    def _healthy(self, route: Route, target: DiscoveryTarget) -> Steps[int | None]:
+        yield
+        name, query = target.datacenter, route.query
+        if name in self.loss.datacenters or name not in self._estate.datacenters:
+            return 0
+        if query is not None and not self.can_ask(route.wanted.datacenter, name):
+            return 0
+        if (datacenter := self._estate.datacenters[name]) is None:
+            return None
+        connect = query is None or query.connect or bool(route.callers)
+        rows = datacenter.instances(target.service, connect=connect)
+        rows = yield from chosen(rows, lambda row: not self.loss.takes(name, row))
+        is_terminated = connect and any(map(is_terminating, rows))
+        behind = datacenter.instances(target.service, connect=False) if is_terminated else []
+        behind = [row for row in behind if not self.loss.takes(name, row)]
+        if query is not None:
+            selector = yield from selector_for(query)
+            rows = yield from chosen_by_cost(rows, selector.selects, _selecting_cost)
+            return len(selector.without_failing_gateways(rows, behind) if is_terminated else rows)
+        try:
+            subset = yield from filter_in_steps(target.subset.filter, catalog.CheckServiceNode)
+            rows = yield from subset.rows_in_steps(rows)
+            behind = yield from subset.rows_in_steps(behind)
+        except ProconsulError:  # Consul stores subsets without checking their filters
+            return None
+        strict = target.subset.only_passing
+        if is_terminated and not any(health_of(row, only_passing=strict)[0] for row in behind):
+            rows = [row for row in rows if not is_terminating(row)]
+        healthy = yield from chosen_by_cost(
+            rows, lambda row: health_of(row, only_passing=strict)[0], checks_cost
+        )
+        return len(healthy)
+
+
+def _selecting_cost(row: catalog.CheckServiceNode) -> int:
+    return checks_cost(row) + tags_cost(row.service.tags)

@@ -1,0 +1,239 @@
+"""Predicts the effects of a loss by following every route twice: now, and without the lost parts.
+
+This is a pure function of the collected facts. It uses the compiler and the rules that configure proxies.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from proconsul.diagnostics.inventory.consequences import Consequence, Quorum, changed_quorum, consequences
+from proconsul.diagnostics.inventory.facts import Datacenter, Estate, Instances
+from proconsul.diagnostics.inventory.inquiry import Gap
+from proconsul.diagnostics.inventory.routes import Route, Routes, Wanted, source_of
+from proconsul.diagnostics.inventory.situation import Loss, Place, Situation, gateway_names
+from proconsul.domain import catalog
+from proconsul.domain.base import GoStruct
+from proconsul.domain.config_entries.kinds import SERVICE_RESOLVER
+from proconsul.domain.errors import DomainError
+from proconsul.domain.intention import DENY
+from proconsul.domain.row_bytes import checks_cost
+from proconsul.util.gocase import go_lower
+from proconsul.util.steps import Steps, chosen_by_cost, mapped, ordered
+
+OUTCOMES = NOWHERE, UNKNOWN, FAILS_OVER, REDUCED = "nowhere", "unknown", "fails-over", "reduced"
+NAMES_SHOWN_MAX = 20
+
+
+class UnknownPartError(DomainError):
+    """The loss names something that does not exist."""
+
+
+class ChangedRoute(GoStruct, frozen=True):
+    """Calls from `datacenter` that arrive elsewhere, at fewer instances, or not at all."""
+
+    datacenter: str
+    destination: str
+    via: str
+    callers: tuple[str, ...]
+    outcome: str
+    before: Place
+    after: Place | None
+
+
+class ChangedService(GoStruct, frozen=True):
+    """A service that loses healthy instances in `datacenter`."""
+
+    name: str
+    datacenter: str
+    outcome: str
+    before: int
+    after: int
+    fails_over_to: list[Place]
+    remains_in: list[str]
+
+
+class Prediction(GoStruct, frozen=True):
+    verdict: str
+    quorums: list[Quorum]
+    consequences: list[Consequence]
+    services: list[ChangedService]
+    routes: list[ChangedRoute]
+    gaps: list[Gap]
+
+
+def what_if(estate: Estate, loss: Loss) -> Steps[Prediction]:
+    """Returns the effects of the loss. Raises `UnknownPartError`."""
+    _check_names(estate, loss)
+    comparison = _Comparison(estate, loss)
+    now, then = comparison.now, comparison.then
+    routes = yield from comparison.changed_routes()
+    services = yield from comparison.changed_services(routes)
+    quorums = [found for facts in estate.answered if (found := changed_quorum(facts, now, then))]
+    effects = yield from consequences(estate, now, then)
+    gaps = estate.gaps + comparison.routes.gaps
+    worst = {rows[0].outcome for rows in (routes, services) if rows}
+    remaining = estate.datacenters.keys() - loss.datacenters
+    loses_quorum = any(quorum.lost and quorum.datacenter in remaining for quorum in quorums)
+    if NOWHERE in worst or loses_quorum or not remaining:
+        verdict = "outage"
+    elif gaps or UNKNOWN in worst:
+        verdict = UNKNOWN
+    else:
+        verdict = "degraded" if worst or quorums or effects else "unaffected"
+    return Prediction(verdict, quorums, effects, services, routes, gaps)
+
+
+def _check_names(estate: Estate, loss: Loss) -> None:
+    servers = {
+        f"{facts.name}/{server.node}" for facts in estate.answered for server in facts.servers
+    }
+    gateways = {
+        name
+        for facts in estate.answered
+        for kind in catalog.GATEWAY_KINDS
+        for row in facts.kinds.get(kind, ())
+        for name in gateway_names(facts.name, row)
+    }
+    silent = tuple(f"{name}/" for name, facts in estate.datacenters.items() if facts is None)
+    for noun, named, known in (
+        ("datacenter", loss.datacenters, set(estate.datacenters)),
+        ("server", loss.servers, servers),
+        ("gateway", loss.gateways, gateways),
+    ):
+        for name in sorted(named - known):
+            if not name.startswith(silent):
+                choice = ", ".join(sorted(known)[:NAMES_SHOWN_MAX]) or "none"
+                raise UnknownPartError(f'the {noun} "{name}" is unknown; the token sees {choice}')
+
+
+def _outcome(before: Place, after: Place | None) -> str:
+    if after is None:
+        return NOWHERE
+    if after.healthy is None:
+        return UNKNOWN
+    return REDUCED if replace(before, healthy=after.healthy) == after else FAILS_OVER
+
+
+class _Comparison:
+    """Compares the estate now with the estate after the loss. The worst outcomes come first."""
+
+    def __init__(self, estate: Estate, loss: Loss) -> None:
+        self._estate, self._loss = estate, loss
+        self._remaining = [facts for facts in estate.answered if facts.name not in loss.datacenters]
+        self.now, self.then = Situation(estate, Loss()), Situation(estate, loss)
+        self.routes = Routes(estate.datacenters)
+
+    def changed_routes(self) -> Steps[list[ChangedRoute]]:
+        names = set[str]()
+        for datacenter in self._estate.answered:
+            typical = datacenter.kinds.get(catalog.TYPICAL, ())
+            names.update((yield from mapped(typical, lambda row: go_lower(row.service.service))))
+        names.discard(catalog.CONSUL_SERVICE)
+        changed: dict[ChangedRoute, None] = {}
+        for origin in self._remaining:
+            routes = yield from self.routes.of_proxies(origin)
+            routes += yield from self.routes.of_queries(origin, names)
+            for route in routes:
+                for branch in route.branches:
+                    before = yield from self.now.arrival(route, branch)
+                    after = yield from self.then.arrival(route, branch)
+                    if before is not None and before != after:
+                        changed |= dict.fromkeys((yield from self._affected(route, before, after)))
+        return (
+            yield from ordered(
+                [*changed],
+                lambda row: (OUTCOMES.index(row.outcome), row.destination, row.datacenter),
+            )
+        )
+
+    def _affected(
+        self, route: Route, before: Place, after: Place | None
+    ) -> Steps[list[ChangedRoute]]:
+        """Groups the callers by where they arrive. Those that are lost or already denied are left out."""
+
+        def admits(place: Place, source: str) -> bool:
+            return self._estate.decision(source, place.service, place.datacenter)[0] != DENY
+
+        groups: dict[Place | None, set[str]] = {} if route.callers else {after: set()}
+        for row in route.callers:
+            source = source_of(row)
+            if not self._loss.takes(route.origin, row) and admits(before, source):
+                arrival = after if after and admits(after, source) else None
+                groups.setdefault(arrival, set()).add(source)
+            yield
+        name = route.wanted.name
+        return [
+            ChangedRoute(
+                route.origin,
+                name,
+                route.via,
+                (*sorted(callers),),
+                _outcome(before, place),
+                before,
+                place,
+            )
+            for place, callers in groups.items()
+        ]
+
+    def changed_services(self, routes: list[ChangedRoute]) -> Steps[list[ChangedService]]:
+        failovers: dict[tuple[str, str], list[Place]] = {}
+        for route in routes:
+            if route.after is not None:
+                key = route.before.datacenter, go_lower(route.before.service)
+                failovers.setdefault(key, []).append(route.after)
+            yield
+        changed = []
+        for home in self._estate.answered:
+            for name, rows in home.services.items():
+                is_proxy = rows[0].service.kind in {catalog.CONNECT_PROXY, catalog.MESH_GATEWAY}
+                if not is_proxy and name != catalog.CONSUL_SERVICE:
+                    changed += yield from self._service(
+                        home, rows, failovers.get((home.name, name), [])
+                    )
+                yield
+        return (yield from ordered(changed, lambda row: (OUTCOMES.index(row.outcome), row.name)))
+
+    def _service(
+        self, home: Datacenter, rows: Instances, failovers: list[Place]
+    ) -> Steps[list[ChangedService]]:
+        """Returns one row if the service loses instances. `failovers` are those of the routes to it."""
+        name = rows[0].service.service
+        before = yield from _count(self.now, home, name)
+        after = yield from _count(self.then, home, name)
+        if before == after:
+            return []
+        remains_in = []
+        for datacenter in self._remaining:
+            count = yield from _count(self.then, datacenter, name)
+            if count:
+                remains_in.append(datacenter.name)
+        if after:
+            return [ChangedService(name, home.name, REDUCED, before, after, [], remains_in)]
+        places = [*dict.fromkeys(failovers + (yield from self._configured_failovers(home, name)))]
+        outcome = UNKNOWN if places else NOWHERE
+        if any(place.healthy for place in places):
+            outcome = FAILS_OVER
+        return [ChangedService(name, home.name, outcome, before, 0, places, remains_in)]
+
+    def _configured_failovers(self, home: Datacenter, name: str) -> Steps[list[Place]]:
+        """Returns where the service's resolver leads, whether or not a remaining service calls it."""
+        if home.entry(SERVICE_RESOLVER, name) is None:
+            return []
+        route = yield from self.routes.follow(
+            home, Wanted(name, home.name, gateway_mode="none"), []
+        )
+        places = []
+        for branch in route.branches:
+            place = yield from self.then.arrival(route, branch)
+            if place is not None and go_lower(branch[0].service) == go_lower(name):
+                places.append(place)
+        return places
+
+
+def _count(situation: Situation, datacenter: Datacenter, service: str) -> Steps[int]:
+    rows = datacenter.instances(service, connect=False)
+    is_healthy = partial(situation.is_healthy, datacenter.name)
+    return len((yield from chosen_by_cost(rows, is_healthy, checks_cost)))

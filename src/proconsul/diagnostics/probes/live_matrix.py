@@ -1,0 +1,113 @@
+"""Keeps the matrix of one token current for as long as requests wait for it.
+
+There is no loop in the background: the waiting requests start the questions that are due. Each datacenter
+is asked on its own, so that a silent one does not delay the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from functools import partial
+
+from msgspec.structs import replace
+
+from proconsul.diagnostics.probes.findings import View
+from proconsul.diagnostics.probes.matrix import PENDING, Matrix, Sighting, compose
+from proconsul.diagnostics.probes.questions import Questions
+from proconsul.runtime.shared_result import SharedResult, Spawn
+from proconsul.runtime.scheduler import Turns
+
+DATACENTERS_MAX = 64
+REFRESH_S = 2.0
+"""The pause between the answer of a datacenter and the next question."""
+TICK_S = 0.25
+"""How long a new matrix waits for answers, and how long it is reused."""
+COMPLETE_S = 20.0
+WAIT_S_MAX = 60.0
+
+
+class LiveMatrix:
+    """`omitted` counts the datacenters above the limit. `wall` returns Unix seconds."""
+
+    def __init__(
+        self,
+        questions: Questions,
+        spawn: Spawn,
+        turns: Turns,
+        wall: Callable[[], float] = time.time,
+    ) -> None:
+        self._questions, self._spawn, self._turns, self._wall = questions, spawn, turns, wall
+        self._sightings: dict[str, Sighting] = {}
+        self._polls: dict[str, SharedResult[None]] = {}
+        """Has the same keys as `_sightings`, and always the agent's own datacenter."""
+        self._listing = SharedResult("matrix-datacenters", self._list, spawn, REFRESH_S)
+        self._listed: list[str] = []
+        self._matrix = SharedResult("matrix", self._compose, spawn, TICK_S)
+        self._composed_at = 0.0
+        self._index = self._fingerprint = self.omitted = 0
+
+    async def get(self, seen_index: int, wait_s: float) -> tuple[int, Matrix]:
+        """Returns index and matrix once the index differs from `seen_index`.
+
+        If `seen_index` is 0, it waits until no view is pending instead.
+        """
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + (min(wait_s or WAIT_S_MAX, WAIT_S_MAX) if seen_index else COMPLETE_S)
+        while True:
+            index, matrix = await self._matrix.get()
+            is_complete = all(row.view is not View.PENDING for row in matrix.datacenters)
+            if (index != seen_index if seen_index else is_complete) or clock() >= deadline:
+                return index, matrix
+            await asyncio.sleep(min(TICK_S, deadline - clock()))
+
+    async def _compose(self) -> tuple[int, Matrix]:
+        clock = asyncio.get_running_loop().time
+        if clock() - self._composed_at > REFRESH_S:  # nobody has looked, so all data are old
+            for name, last in self._sightings.items():
+                if self._wall() - last.seen_at > REFRESH_S:
+                    self._sightings[name] = replace(last, view=View.PENDING, problem=PENDING)
+        await asyncio.wait([self._listing.start()], timeout=TICK_S)
+        self._follow_datacenters()
+        await asyncio.wait([poll.start() for poll in self._polls.values()], timeout=TICK_S)
+        self._follow_datacenters()  # our own survey may have named more of them
+        steps = compose(self._questions.home, dict(self._sightings), self._wall())
+        matrix = await self._turns.run(steps)
+        if matrix.fingerprint != self._fingerprint:
+            # With the time as its base, the index still grows after the agent has restarted.
+            self._index = max(self._index + 1, int(self._wall() * 1000))
+        self._fingerprint, self._composed_at = matrix.fingerprint, clock()
+        return self._index, matrix
+
+    async def _list(self) -> None:
+        self._listed = (await self._questions.datacenters()).value or self._listed
+
+    def _follow_datacenters(self) -> None:
+        """Adds and removes datacenters. Our own survey also knows those without a living server."""
+        home = self._questions.home
+        survey = self._sightings.get(home, Sighting()).survey
+        surveyed = [row.datacenter for row in survey.status.datacenters] if survey else []
+        names = [home, *sorted({*self._listed, *surveyed} - {home})]
+        self.omitted = len(names[DATACENTERS_MAX:])
+        wanted = set(names[:DATACENTERS_MAX])
+        for name in self._polls.keys() - wanted:
+            del self._polls[name], self._sightings[name]
+        for name in wanted - self._polls.keys():
+            self._sightings[name] = Sighting()
+            poll = partial(self._poll, name)
+            self._polls[name] = SharedResult(f"matrix-{name}", poll, self._spawn, REFRESH_S)
+
+    async def _poll(self, name: str) -> None:
+        peers = await self._questions.peers(name)
+        survey = await self._questions.best_survey(name, peers)
+        if name not in self._sightings:
+            return
+        view = survey.problem.view if survey.problem else View.LIVE
+        if view is View.UNREACHABLE:
+            sighting = replace(self._sightings[name], view=view, problem=survey.problem)
+        elif view is View.DENIED:
+            sighting = Sighting(view, survey.problem)
+        else:
+            sighting = Sighting(view, survey.problem, survey.value, peers.value or [], self._wall())
+        self._sightings[name] = sighting

@@ -1,0 +1,163 @@
+"""The path test. It selects from the survey of the source's server, and asks `diagnostics/explanation` about services."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from msgspec.structs import replace
+
+from proconsul.diagnostics.probes import findings
+from proconsul.diagnostics.probes.findings import Problem
+from proconsul.diagnostics.probes.matrix import not_known
+from proconsul.diagnostics.probes.path_ends import End
+from proconsul.diagnostics.probes.path_hops import connection_hops, failed
+from proconsul.diagnostics.probes.questions import Questions
+from proconsul.diagnostics.explanation.collector import collect, explain
+from proconsul.diagnostics.explanation.facts import Call, Facts
+from proconsul.diagnostics.explanation.instances import instances_hop
+from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
+from proconsul.domain.errors import ACL_NOT_FOUND
+from proconsul.runtime.scheduler import Turns
+from proconsul.federation.reports import DatacenterProbe, ServerProbe
+from proconsul.federation.status_causes import Cause
+
+
+class PathTest:
+    """One test. `facts(call)` returns empty facts with the caller's rights."""
+
+    def __init__(
+        self,
+        source: End,
+        to: End,
+        questions: Questions,
+        facts: Callable[[Call], Facts],
+        turns: Turns,
+    ) -> None:
+        self._source, self._to, self._questions, self._turns = source, to, questions, turns
+        self._here = source.datacenter or questions.home
+        self._facts = facts(Call(source.service, to.service, self._here, to.datacenter))
+
+    async def run(self) -> Report:
+        """Returns the report. Errors of servers are a part of it."""
+        source, to = self._source, self._to
+        if source.service and to.service:
+            return replace(await self._between_services(), source=source.text, destination=to.text)
+        there = to.datacenter or self._questions.home
+        first = [await self._instances(source.service, self._here)] if source.service else []
+        paths = await self._between_servers(there)
+        last = [await self._instances(to.service, there)] if to.service else []
+        used = [_path(p.target, [*first, *p.hops, *last]) for p in paths if p.role == "used"]
+        verdict = mixed(path.verdict for path in used)
+        problems = [hop for path in used for hop in path.hops if hop.cause]
+        problem = min(problems, key=lambda hop: hop.verdict is not verdict, default=None)
+        extra = [path for path in paths if path.role != "used"]
+        return Report(source.text, to.text, self._here, verdict, problem, (*used, *extra))
+
+    async def _between_services(self) -> Report:
+        facts, wanted = self._facts, self._to.datacenter
+        asking = (self._questions.token, self._questions.rpc, self._turns)
+        report = await explain(facts, *asking)
+        if wanted and report.problem and report.problem.cause == "no-upstream":
+            # No upstream names that datacenter, but a redirect or a failover may lead there.
+            facts.call = facts.call._replace(upstream_datacenter="")
+            other = await explain(facts, *asking)
+            if any(path.target.endswith(f" in {wanted}") for path in other.paths):
+                report = other
+        passed = (hop.datacenter for path in report.paths for hop in path.hops)
+        there = wanted or next((name for name in passed if name != self._here), self._here)
+        if there == self._here or not facts.authorizer.operator_read():
+            return report
+        extra = [replace(path, role="extra") for path in await self._between_servers(there)]
+        return replace(report, paths=(*report.paths, *extra))
+
+    async def _instances(self, service: str, datacenter: str) -> Hop:
+        return await collect(
+            lambda facts: instances_hop(facts, service, datacenter),
+            self._facts,
+            self._questions.token,
+            self._questions.rpc,
+            self._turns,
+        )
+
+    async def _between_servers(self, there: str) -> list[Path]:
+        """Returns at least one used path."""
+        here, questions = self._here, self._questions
+        if self._source.server:
+            reply = await questions.survey(here, self._source.server)
+        else:
+            reply = await questions.best_survey(here, await questions.peers(here))
+        if reply.value is None:
+            assert reply.problem is not None
+            return [_path(there, [_unanswered(Hop("source", here), reply.problem)])]
+        status = reply.value.status
+        source = Hop("source", here).works(f"The server {status.node} makes the connection.")
+        if (probe := status.towards(there)) is None:
+            return [_path(there, [source, failed(Hop("route", here), not_known(here, there))])]
+        paths = await self._to_servers(source, probe)
+        if there != here and not probe.is_direct:
+            # The primary's gateways matter only if our own are missing or broken.
+            local = probe.local_gateways()
+            for gateway in local if any(row.reachable for row in local) else probe.gateways:
+                hops = [source, *connection_hops(gateway, gateway.address, here, there)]
+                paths.append(_path(f"{there} through gateway {gateway.address}", hops, "extra"))
+        return paths
+
+    async def _to_servers(self, source: Hop, probe: DatacenterProbe) -> list[Path]:
+        here, there, node = self._here, probe.datacenter, self._to.server
+        servers = [server for server in probe.servers if node in {"", server.node}]
+        if not servers:
+            reason = f"{here} knows no such server in {there}."
+            remedy = "`proconsul members -wan` lists the servers."
+            problem = Problem(findings.NO_SUCH_SERVER, reason, remedy)
+            if not probe.servers and not probe.reachable:
+                problem = Problem.of(probe)
+            return [_path(there, [source, failed(Hop("route", here), problem)])]
+        last = [await self._accepted(probe)] if any(row.reachable for row in servers) else []
+        return [
+            _path(
+                f"server {server.node} in {there}",
+                [source, *connection_hops(server, _gateway(server, probe), here, there), *last],
+            )
+            for server in servers
+        ]
+
+    async def _accepted(self, probe: DatacenterProbe) -> Hop:
+        """Judges whether the destination serves a call that has arrived."""
+        there = probe.datacenter
+        hop = Hop("rights", there)
+        if probe.cause == Cause.ACL.value:
+            return failed(hop, Problem.of(probe))
+        if probe.cause == Cause.NO_LEADER.value and not self._to.server:
+            return failed(Hop("leader", there), Problem.of(probe))
+        problem = (await self._questions.peers(there)).problem
+        if problem is None:
+            return hop.works(f"{there} accepts the token of this request.")
+        if problem.cause != findings.DENIED:
+            return hop.unknown(problem.cause, problem.reason, problem.remedy)
+        judged = hop.fails if ACL_NOT_FOUND in problem.reason else hop.depends
+        return judged(problem.cause, problem.reason, problem.remedy)
+
+
+def _gateway(server: ServerProbe, probe: DatacenterProbe) -> str:
+    """Returns the gateway of the call to a server, as it is registered; "" for a direct call."""
+    if (peer := server.peer) is None:
+        # The explanation may have been taken from the probe of a gateway.
+        same = (row.address for row in probe.gateways if row.reason and row.reason in server.reason)
+        return server.gateway or next(same, "")
+    same = (row.address for row in probe.gateways if row.peer and row.peer.address == peer.address)
+    return next(same, peer.address) if peer.alpn else ""
+
+
+def _unanswered(hop: Hop, problem: Problem) -> Hop:
+    if problem.cause in {findings.NO_SUCH_SERVER, findings.NO_SUCH_DATACENTER}:
+        return failed(hop, problem)
+    remedy = problem.remedy
+    if problem.cause == findings.SILENT:
+        remedy = f"Test the opposite direction, or run this test on a server of {hop.datacenter}."
+    return hop.unknown(problem.cause, problem.reason, remedy)
+
+
+def _path(target: str, hops: Sequence[Hop], role: str = "used") -> Path:
+    """Returns the path up to the first hop that fails."""
+    end = next((at for at, hop in enumerate(hops, 1) if hop.verdict is Verdict.FAILS), len(hops))
+    return Path(target, worst(hop.verdict for hop in hops), tuple(hops[:end]), role)

@@ -1,0 +1,127 @@
+"""Asks the servers of any datacenter with the caller's token. Errors and silence become problems."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar
+
+import msgspec
+
+from proconsul.agent.cache import Rpc
+from proconsul.diagnostics.probes import findings
+from proconsul.diagnostics.probes.findings import Problem
+from proconsul.domain.errors import NO_PATH_TO_DATACENTER
+from proconsul.domain.federation import CANNOT_REPORT, UNKNOWN_SERVER, ServerReportRequest
+from proconsul.domain.operator import RaftServer
+from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
+from proconsul.federation.reports import ServerDetails, Survey
+from proconsul.federation.status import SERVERS_MAX
+from proconsul.federation.status_causes import is_denial
+from proconsul.util.defaults import STATUS_S
+from proconsul.util.errors import ProconsulError
+
+T = TypeVar("T")
+
+ANSWER_S = 3.0
+SURVEY_S = STATUS_S + 2
+
+
+@dataclass(frozen=True, slots=True)
+class Reply(Generic[T]):
+    """An answer, or the problem that came instead."""
+
+    value: T | None = None
+    problem: Problem | None = None
+
+    @property
+    def cause(self) -> str:
+        return self.problem.cause if self.problem else ""
+
+
+class Questions:
+    """The questions of one token. `home` is the datacenter of this agent."""
+
+    def __init__(self, rpc: Rpc, token: str, home: str) -> None:
+        self.rpc, self.token, self.home = rpc, token, home
+
+    async def datacenters(self) -> Reply[list[str]]:
+        """Returns the datacenters that have a server in the WAN pool."""
+        return await self._ask("Catalog.ListDatacenters", DatacentersRequest(), self.home, ANSWER_S)
+
+    async def read(self, method: str, datacenter: str) -> Reply[Any]:
+        """Makes a call without arguments. It allows a stale answer, since there may be no leader."""
+        request = DCSpecificRequest(datacenter=datacenter, token=self.token, allow_stale=True)
+        return await self._ask(method, request, datacenter, ANSWER_S)
+
+    async def peers(self, datacenter: str) -> Reply[list[RaftServer]]:
+        """Returns the members of Raft. Servers of Consul answer this, too."""
+        reply = await self.read("Operator.RaftGetConfiguration", datacenter)
+        return Reply((reply.value.servers or [])[:SERVERS_MAX]) if reply.value else reply
+
+    async def survey(self, datacenter: str, node: str) -> Reply[Survey]:
+        """Returns the probes of one server, or of any if `node` is empty."""
+        return await self._report("Internal.FederationSurvey", datacenter, node, Survey, SURVEY_S)
+
+    async def best_survey(self, datacenter: str, peers: Reply[list[RaftServer]]) -> Reply[Survey]:
+        """Prefers the leader, because only it replicates, and all agents then share its probes."""
+        leader = leader_of(peers.value or [])
+        reply = await self.survey(datacenter, leader)
+        if leader and reply.problem and reply.cause != findings.DENIED:
+            reply = await self.survey(datacenter, "")
+        return Reply(problem=peers.problem) if reply.problem and peers.problem else reply
+
+    async def details(self, datacenter: str, node: str) -> Reply[ServerDetails]:
+        """Returns the details of one server, or of any if `node` is empty."""
+        method = "Internal.ServerDetails"
+        return await self._report(method, datacenter, node, ServerDetails, ANSWER_S)
+
+    async def _report(
+        self, method: str, datacenter: str, node: str, kind: type[T], timeout_s: float
+    ) -> Reply[T]:
+        request = ServerReportRequest(datacenter=datacenter, node=node, token=self.token)
+        asked = f"{node} in {datacenter}" if node else datacenter
+        reply = await self._ask(method, request, asked, timeout_s)
+        try:
+            return (
+                Reply(msgspec.json.decode(reply.value.document, type=kind))
+                if reply.value
+                else reply
+            )
+        except msgspec.DecodeError as error:
+            reason = f"The report of {asked} cannot be read: {error}"
+            remedy = "Run the same version of proconsul there and on this agent."
+            return Reply(problem=Problem(findings.CANNOT_PROBE, reason, remedy))
+
+    async def _ask(self, method: str, request: Any, asked: str, timeout_s: float) -> Reply[Any]:
+        try:
+            async with asyncio.timeout(timeout_s):
+                return Reply(await self.rpc(method, request))
+        except (ProconsulError, OSError) as error:  # a timeout is an OSError without a text
+            return Reply(problem=_problem(asked, str(error) or f"silent for {timeout_s:g} s"))
+
+
+def leader_of(peers: list[RaftServer]) -> str:
+    """Returns the node name of the leader, or "" if there is none."""
+    return next((peer.node for peer in peers if peer.leader), "")
+
+
+def _problem(asked: str, error: str) -> Problem:
+    if is_denial(error):
+        remedy = 'Use a global token that has operator = "read" there.'
+        return Problem(findings.DENIED, f"{asked} refuses the token: {error}", remedy)
+    if CANNOT_REPORT in error:
+        remedy = "Look at it from a server of proconsul, or migrate it."
+        return Problem(findings.CANNOT_PROBE, f"{asked} cannot report: {error}", remedy)
+    if "rpc: can't find" in error:
+        reason = f"The question for {asked} reached a server of Consul or of an older proconsul."
+        remedy = "Ask a server of proconsul directly, or upgrade the servers."
+        return Problem(findings.CANNOT_PROBE, reason, remedy)
+    reason = f"{asked} does not answer: {error}"
+    remedy = "Compare the name with `proconsul members -wan`, and start servers that have failed."
+    if UNKNOWN_SERVER in error:
+        return Problem(findings.NO_SUCH_SERVER, reason, remedy)
+    if NO_PATH_TO_DATACENTER in error:
+        return Problem(findings.NO_SUCH_DATACENTER, reason, remedy)
+    remedy = "`proconsul federation test` shows the hop that fails on the route there."
+    return Problem(findings.SILENT, reason, remedy)

@@ -1,0 +1,118 @@
+"""Collects the overview of a datacenter's servers.
+
+Members and autopilot come from calls that Consul answers, too. Each server of proconsul adds its details.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import partial
+
+from msgspec.structs import replace
+
+from proconsul.diagnostics.probes.advice import advise
+from proconsul.diagnostics.probes.findings import Problem, State, View, worst
+from proconsul.diagnostics.probes.questions import Questions, Reply, leader_of
+from proconsul.diagnostics.probes.server_rows import Advice, Autopilot, Health, Overview, Server, Severity
+from proconsul.domain.autopilot import SERF_ALIVE, ServerHealth
+from proconsul.domain.federation import CANNOT_REPORT
+from proconsul.domain.operator import RaftServer
+from proconsul.federation.reports import ServerDetails
+from proconsul.federation.status import SERVERS_MAX, concurrently
+from proconsul.federation.status_rows import rfc3339
+
+_STATES = {
+    Severity.CRITICAL: State.FAILS,
+    Severity.WARNING: State.DEGRADED,
+    Severity.NOTE: State.WORKS,
+}
+
+
+class ServerOverviews:
+    """The overviews for one token. `wall` returns Unix seconds."""
+
+    def __init__(self, questions: Questions, wall: Callable[[], float] = time.time) -> None:
+        self._questions, self._wall = questions, wall
+        self._last: dict[str, tuple[float, Overview]] = {}
+        """Has only datacenters that have answered, so invented names cannot fill it."""
+
+    async def get(self, datacenter: str) -> Overview:
+        """Returns the present overview, or the last one with its age if the datacenter is silent."""
+        peers = await self._questions.peers(datacenter)
+        if peers.problem:
+            # A server that has seen no leader since its start refuses even stale reads.
+            details = (await self._questions.details(datacenter, "")).value
+            if details is None:
+                return self._last_known(datacenter, peers.problem)
+            peers = Reply(details.peers[:SERVERS_MAX])
+        overview = await self._collect(datacenter, peers.value or [])
+        advice = advise(overview)
+        state = worst(_STATES[item.severity] for item in advice)
+        overview = replace(overview, state=state, advice=advice)
+        self._last[datacenter] = self._wall(), overview
+        return overview
+
+    async def _collect(self, datacenter: str, peers: list[RaftServer]) -> Overview:
+        health, settings, *details = await concurrently(
+            [
+                partial(self._questions.read, "Operator.ServerHealth", datacenter),
+                partial(self._questions.read, "Operator.AutopilotGetConfiguration", datacenter),
+                *(partial(self._questions.details, datacenter, peer.node) for peer in peers),
+            ]
+        )
+        voters = sum(peer.voter for peer in peers)
+        is_judged = health.value and health.value.servers  # a new leader needs a moment
+        return Overview(
+            datacenter,
+            seen_at=rfc3339(self._wall()),
+            age_seconds=0,
+            leader=leader_of(peers),
+            voters=voters,
+            quorum=voters // 2 + 1,
+            failure_tolerance=health.value.failure_tolerance if is_judged else None,
+            autopilot=Autopilot.of(settings.value) if settings.value else None,
+            servers=[
+                _server(peer, health.value.of(peer.id) if is_judged else None, own)
+                for peer, own in sorted(
+                    zip(peers, details, strict=True), key=lambda pair: pair[0].node
+                )
+            ],
+        )
+
+    def _last_known(self, datacenter: str, problem: Problem) -> Overview:
+        if problem.view is View.DENIED:
+            self._last.pop(datacenter, None)
+        seen_at, last = self._last.get(datacenter, (0.0, Overview(datacenter)))
+        return replace(
+            last,
+            state=State.UNKNOWN,
+            view=problem.view,
+            age_seconds=max(0, int(self._wall() - seen_at)) if seen_at else None,
+            advice=[Advice(Severity.CRITICAL, problem.cause, problem.reason, problem.remedy)],
+            servers=[replace(server, state=State.UNKNOWN) for server in last.servers],
+        )
+
+
+def _server(peer: RaftServer, health: ServerHealth | None, reply: Reply[ServerDetails]) -> Server:
+    state, problem = _state(health, reply.problem), reply.problem
+    row = Server(peer.node, peer.id, peer.address, peer.leader, peer.voter, state, problem=problem)
+    if health:
+        # proconsul announces a version of Consul in gossip, so that number alone would mislead.
+        is_consul = problem is not None and CANNOT_REPORT in problem.reason
+        version = f"Consul {health.version}" if is_consul else ""
+        row = replace(row, health=Health.of(health), version=version)
+    if own := reply.value:
+        version = f"proconsul {own.version}"
+        row = replace(row, version=version, raft=own.raft, disk=own.disk, metrics=own.metrics)
+    return row
+
+
+def _state(health: ServerHealth | None, problem: Problem | None) -> State:
+    if problem and problem.view is View.UNREACHABLE:  # but the leader may still reach it
+        return State.DEGRADED if health and health.healthy else State.FAILS
+    if health is None:
+        return State.UNKNOWN if problem else State.WORKS
+    if problem and health.serf_status != SERF_ALIVE:
+        return State.FAILS
+    return State.WORKS if health.healthy else State.DEGRADED

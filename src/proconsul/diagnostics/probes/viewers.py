@@ -1,0 +1,58 @@
+"""Keeps what each token has seen of the federation.
+
+Nothing is shared between tokens here, because only a datacenter knows what a token may see of it. The
+expensive part, the probes, is shared on the servers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from proconsul.agent.cache import Rpc
+from proconsul.diagnostics.probes.live_matrix import LiveMatrix
+from proconsul.diagnostics.probes.questions import Questions
+from proconsul.diagnostics.probes.servers import ServerOverviews
+from proconsul.domain.errors import RETRY_ELSEWHERE, DomainError
+from proconsul.runtime.shared_result import Spawn
+from proconsul.runtime.scheduler import Turns
+
+TOKENS_MAX = 32
+
+
+@dataclass(slots=True)
+class Viewer:
+    """The reports of one token, and the number of its requests that are under way."""
+
+    matrix: LiveMatrix
+    servers: ServerOverviews
+    requests: int = 0
+
+
+class Viewers:
+    """At most `TOKENS_MAX` viewers. The one that has been idle for longest makes room for a new one."""
+
+    def __init__(self, home: str, rpc: Rpc, spawn: Spawn, turns: Turns) -> None:
+        self._home, self._rpc, self._spawn, self._turns = home, rpc, spawn, turns
+        self._viewers: dict[str, Viewer] = {}
+
+    @contextmanager
+    def of(self, token: str) -> Iterator[Viewer]:
+        """Yields the token's viewer for one request. Raises `DomainError` if there is no room."""
+        viewer = self._viewers.pop(token) if token in self._viewers else self._new(token)
+        self._viewers[token] = viewer  # the most recent one comes last
+        viewer.requests += 1
+        try:
+            yield viewer
+        finally:
+            viewer.requests -= 1
+
+    def _new(self, token: str) -> Viewer:
+        if len(self._viewers) >= TOKENS_MAX:
+            idle = [key for key, viewer in self._viewers.items() if not viewer.requests]
+            if not idle:
+                raise DomainError(f"{TOKENS_MAX} tokens follow the federation: {RETRY_ELSEWHERE}")
+            del self._viewers[idle[0]]
+        questions = Questions(self._rpc, token, self._home)
+        return Viewer(LiveMatrix(questions, self._spawn, self._turns), ServerOverviews(questions))

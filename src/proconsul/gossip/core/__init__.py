@@ -1,0 +1,1 @@
+"""The protocols of memberlist and Serf, without I/O."""

@@ -1,0 +1,506 @@
+"""One gossip pool (LAN or WAN) of this agent. It runs Serf's machine with sockets, real time and a file.
+
+The rest of the system uses only `GossipPool`. The machine and its sockets may run on their own event loop, so
+that no request delays the answer to a probe. Calls are passed to that loop, and events come back. Nothing is
+polled: the machine runs when a packet, bytes of a stream or a request arrive, or when its timer is due.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import random
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from proconsul.gossip.core.memberlist import JoinDone, Keyring, LeaveDone
+from proconsul.gossip.core.serf import (
+    Coordinate,
+    Member,
+    MemberEvent,
+    MemberEventKind,
+    MemberStatus,
+    QueryDone,
+    QueryEvent,
+    QueryParams,
+    QueryReply,
+    Serf,
+    SerfConfig,
+    SerfError,
+    SnapshotAppend,
+    UserEvent,
+)
+from proconsul.gossip.core.serf.events import KeysChanged, SerfOutput
+from proconsul.gossip.key_saver import KeySaver
+from proconsul.gossip.pump import Pump
+from proconsul.gossip.relay import EventRelay
+from proconsul.gossip.relay import PoolEvent as PoolEvent  # noqa: PLC0414 - users of the pool need it
+from proconsul.gossip.snapshot_file import SnapshotFile
+from proconsul.gossip.targets import (
+    JoinError,
+    TargetError,
+    is_of_other_keys,
+    parse_target,
+    resolve,
+)
+from proconsul.gossip.transport import GossipTransport
+from proconsul.runtime.loops import EventLoop
+from proconsul.runtime.scope import TaskScope
+from proconsul.net.stream import Stream
+from proconsul.util.address import Address, host_port
+from proconsul.util.clock import Rng
+from proconsul.telemetry.metrics import Labels, Metrics
+
+JOINS_AT_ONCE = 8
+
+
+class QueryResult(Struct):
+    """The nodes that acknowledged a query, and the answers by node."""
+
+    acks: list[str] = field(default_factory=list)
+    responses: dict[str, bytes] = field(default_factory=dict)
+
+
+class GossipPool:
+    """Start it once. After `shutdown`, create a new one. Use it on the event loop that created it."""
+
+    def __init__(
+        self,
+        config: SerfConfig,
+        transport: GossipTransport,
+        *,
+        on_event: Callable[[PoolEvent], None] | None = None,
+        snapshot_path: Path | None = None,
+        default_port: int | None = None,
+        rng: Rng | None = None,
+        metrics: Metrics | None = None,
+        own: EventLoop | None = None,
+        keep_keyring: Callable[[Sequence[bytes]], None] | None = None,
+        newer_key: bytes | None = None,
+    ) -> None:
+        """`own` is the event loop of the machine and the transport. The default is the running loop.
+
+        `keep_keyring` is called once, on a thread, when another member has accepted the keys. A mistyped key
+        must not be saved, because it would have priority over the corrected one. `newer_key` replaces all
+        keys if members refuse them, but accept the newer one.
+
+        `default_port` is for join targets without a port; by default, it is the bound port. An advertised
+        port of 0 becomes the bound port. Metrics have the pool's name (`lan`, `wan`) as the label `network`.
+        """
+        self._home = EventLoop()
+        self._own = own if own is not None else self._home
+        self._metrics = metrics if metrics is not None else Metrics()
+        self._labels: Labels = (("network", config.log_name.rpartition(".")[2]),)
+        self._config, self._transport = config, transport
+        self._default_port = default_port
+        self._rng: Rng = rng if rng is not None else random.Random()
+        self._log = logging.getLogger(f"proconsul.{config.log_name}")
+        self._relay = EventRelay(on_event, self._log) if on_event is not None else None
+        self._file: SnapshotFile | None = None
+        if snapshot_path is not None:
+            self._file = SnapshotFile(snapshot_path, rejoin_after_leave=config.rejoin_after_leave)
+        self._pump: Pump | None = None
+        self._scope = TaskScope(config.log_name)
+        self._joins: dict[int, asyncio.Future[str | None]] = {}
+        self._join_slots = asyncio.Semaphore(JOINS_AT_ONCE)
+        self._leaving: asyncio.Future[None] | None = None
+        self._queries: dict[int, tuple[asyncio.Future[None], Callable[[QueryReply], None]]] = {}
+        self._keep_keyring, self._newer_key = keep_keyring, newer_key
+        self._keys = KeySaver(self._scope, self._respond)
+        self._newer_key_turn = asyncio.Lock()
+        self.left = False
+
+    # --- start and end ------------------------------------------------------------------------
+
+    async def start(self) -> None:
+        """Opens the sockets, reads the snapshot, and begins to rejoin the known members.
+
+        Raises `TransportError`, `ConfigError` or `SerfError`.
+        """
+        await self._own.run(self._start())
+        await self._caught_up()
+
+    async def _start(self) -> None:
+        previous = await self._file.load() if self._file is not None else None
+        await self._transport.start(self._packet, self._accept)
+        memberlist = self._config.memberlist
+        host, port = memberlist.advertise
+        memberlist = replace(
+            memberlist,
+            advertise=(host, port or self._transport.address[1]),
+            random_bytes=memberlist.random_bytes or os.urandom,
+        )
+        config = replace(self._config, memberlist=memberlist, snapshot=self._file is not None)
+        self._pump = Pump(
+            Serf(config, self._rng, previous),
+            self._transport,
+            self._scope,
+            self._said,
+            self._metrics,
+            self._labels,
+        )
+        self._pump.start()
+
+    def _packet(self, data: bytes, source: Address) -> None:
+        if self._pump is not None:
+            self._pump.packet(data, source)
+
+    async def _accept(self, stream: Stream) -> None:
+        if self._pump is not None:
+            await self._pump.accept(stream)
+
+    async def leave(self) -> None:
+        """Announces that this node leaves, and waits for a limited time until that has spread. Idempotent."""
+        if not self.left and self._pump is not None and not self._pump.closed:
+            await self._own.run(self._leave())
+
+    async def _leave(self) -> None:
+        if self._leaving is None:
+            self._leaving = asyncio.get_running_loop().create_future()
+            self._machine().leave(self._now())
+            self._run()
+        config = self._config
+        limit_s = (
+            config.broadcast_timeout_s
+            + config.memberlist.leave_timeout_s
+            + config.leave_propagate_delay_s
+            + 1.0
+        )
+        try:
+            async with asyncio.timeout(limit_s):
+                await asyncio.shield(self._leaving)
+        except TimeoutError:
+            self._log.warning("leave did not finish within %.0f s", limit_s)
+        self.left = True
+        if self._file is not None:
+            await self._file.flush(durable=True)
+
+    async def shutdown(self) -> None:
+        """Stops at once. Without a previous `leave`, other members report a failure. Idempotent."""
+        await self._own.run(self._shutdown())
+
+    async def _shutdown(self) -> None:
+        if self._pump is not None:
+            self._pump.close()
+        for join in self._joins.values():
+            if not join.done():
+                join.set_result("the gossip pool was shut down")
+        for done, _ in self._queries.values():
+            if not done.done():
+                done.set_result(None)
+        await self._transport.aclose()
+        await self._keys.saved()
+        await self._scope.aclose()
+        if self._file is not None:
+            file, self._file = self._file, None
+            await file.aclose()
+
+    # --- requests -----------------------------------------------------------------------------
+
+    async def join(self, targets: Sequence[str], *, ignore_old: bool = False) -> int:
+        """Joins through each target. Returns the number of addresses through which it succeeded.
+
+        Targets are `host`, `host:port`, `name/host:port` or `[v6]:port`. With `ignore_old`, earlier user
+        events are not delivered. Raises `JoinError` if there were targets and none could be joined.
+        """
+        joined = await self._own.run(self._join(targets, ignore_old))
+        await self._caught_up()
+        return joined
+
+    async def _join(self, targets: Sequence[str], ignore_old: bool) -> int:
+        failures: list[tuple[str, str]] = []
+        places: list[tuple[str, Address]] = []
+        default_port = self._default_port or self._transport.address[1]
+        for text in targets:
+            try:
+                target = parse_target(text, default_port)
+                places += [(target.node, address) for address in await resolve(target)]
+            except TargetError as wrong:
+                failures.append((text, str(wrong)))
+        joined, refusals = await self._join_all(places, ignore_old)
+        if not joined and any(is_of_other_keys(reason) for _, reason in refusals):
+            joined, refusals = await self._join_by_newer_key(places, ignore_old, refusals)
+        await self._keys.saved()
+        failures += refusals
+        if joined == 0 and failures:
+            raise JoinError(failures)
+        for place, reason in failures:
+            self._log.warning("failed to join %s: %s", place, reason)
+        return joined
+
+    async def _join_all(
+        self, places: Sequence[tuple[str, Address]], ignore_old: bool
+    ) -> tuple[int, list[tuple[str, str]]]:
+        """Returns how many nodes were joined, and the others with the reasons."""
+        failures: list[tuple[str, str]] = []
+        attempts = [
+            self._scope.spawn("join", self._join_one(node, address, ignore_old))
+            for node, address in places
+        ]
+        joined = 0
+        for (node, address), attempt in zip(places, attempts, strict=True):
+            error = await attempt
+            if error is None:
+                joined += 1
+            else:
+                place = host_port(address)
+                failures.append((f"{node}/{place}" if node else place, error))
+        return joined, failures
+
+    async def _join_by_newer_key(
+        self,
+        places: Sequence[tuple[str, Address]],
+        ignore_old: bool,
+        refusals: list[tuple[str, str]],
+    ) -> tuple[int, list[tuple[str, str]]]:
+        """Tries only the newer key. If it is not accepted either, all keys stay as they were."""
+        async with self._newer_key_turn:
+            key, keyring = self._newer_key, self.keyring
+            if key is None or keyring is None:
+                return 0, refusals
+            known = keyring.keys
+            keyring.replace([key])
+            joined = 0
+            try:
+                joined, _ = await self._join_all(places, ignore_old)
+            finally:
+                if not joined:
+                    keyring.replace(known)
+            if not joined:
+                return 0, refusals
+            self._newer_key = None
+            self._log.warning(
+                "the gossip keys were rotated in the meantime: using the key in encrypt"
+            )
+            self._save_keys()
+            return joined, []
+
+    async def _join_one(self, node: str, address: Address, ignore_old: bool) -> str | None:
+        async with self._join_slots:
+            try:
+                sid = self._machine().join(node, address, self._now(), ignore_old=ignore_old)
+            except SerfError as error:
+                return str(error)
+            done: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
+            self._joins[sid] = done
+            try:
+                self._run()
+                return await done
+            finally:
+                del self._joins[sid]
+
+    async def force_leave(self, name: str, *, prune: bool = False) -> None:
+        """Marks a failed member as left. `prune` also forgets it. Raises `SerfError`."""
+        await self._ask(lambda serf, now: serf.force_leave(name, now, prune=prune))
+
+    async def set_tags(self, tags: Mapping[str, str]) -> None:
+        """Replaces this node's tags. Raises `SerfError` if they are too long."""
+        await self._ask(lambda serf, now: serf.set_tags(tags, now))
+
+    async def user_event(self, name: str, payload: bytes, *, coalesce: bool = False) -> None:
+        """Sends an event to all nodes, including this one. Raises `SerfError` if it is too large."""
+        await self._ask(lambda serf, now: serf.user_event(name, payload, now, coalesce=coalesce))
+
+    async def query(
+        self,
+        name: str,
+        payload: bytes = b"",
+        params: QueryParams | None = None,
+        on_reply: Callable[[QueryReply], None] | None = None,
+        *,
+        enough: int | None = None,
+    ) -> QueryResult:
+        """Sends a query to all nodes, and waits until its time is over. Raises `SerfError`.
+
+        It ends earlier after `enough` answers.
+        """
+        return await self._own.run(self._query(name, payload, params, on_reply, enough))
+
+    async def _query(
+        self,
+        name: str,
+        payload: bytes,
+        params: QueryParams | None,
+        on_reply: Callable[[QueryReply], None] | None,
+        enough: int | None,
+    ) -> QueryResult:
+        result = QueryResult()
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+        def collect(reply: QueryReply) -> None:
+            if reply.ack:
+                result.acks.append(reply.sender)
+            else:
+                result.responses[reply.sender] = reply.payload
+            if on_reply is not None:
+                self._home.post(on_reply, reply)
+            if len(result.responses) == enough and not done.done():
+                done.set_result(None)
+
+        query_id, _ = self._machine().query(name, payload, self._now(), params)
+        self._queries[query_id] = (done, collect)
+        try:
+            self._run()
+            await done
+        finally:
+            del self._queries[query_id]
+        return result
+
+    def respond(self, event: QueryEvent, payload: bytes) -> None:
+        """Answers a query from `on_event`. Logs a warning if it is too late or the answer is too large."""
+        self._own.post(self._respond, event, payload)
+
+    def _respond(self, event: QueryEvent, payload: bytes) -> None:
+        try:
+            self._machine().respond(event, payload, self._now())
+        except SerfError as error:
+            self._log.warning("query %s is not answered: %s", event.name, error)
+        self._run()
+
+    async def _ask(self, request: Callable[[Serf, float], object]) -> None:
+        """Runs a request on the machine's loop, and executes its outputs."""
+
+        async def asked() -> None:  # noqa: ASYNC124 - what runs on another loop is a coroutine
+            request(self._machine(), self._now())
+            self._run()
+
+        await self._own.run(asked())
+        await self._caught_up()
+
+    async def _caught_up(self) -> None:
+        """Lets `on_event` get the events of a request before its caller continues."""
+        if self._relay is not None:
+            await self._relay.caught_up()
+
+    # --- state, which the machine's loop replaces as a whole --------------------------------------
+
+    def members(self) -> list[Member]:
+        """Returns all known members with any status, including this node."""
+        return self._machine().roster.members()
+
+    def member_count(self) -> int:
+        """Returns the number of `members`, without listing them."""
+        return len(self._machine().roster)
+
+    def alive_count(self) -> int:
+        """Returns how many nodes memberlist considers alive, including this one."""
+        return self._machine().node.alive_count()
+
+    def is_rejoining(self) -> bool:
+        """Returns True while the members that were known before the start are being tried."""
+        return self._machine().rejoiner.is_trying
+
+    def local(self) -> Member:
+        """Returns this node."""
+        member = self._machine().roster.get(self._config.node_name)
+        if member is None:
+            raise SerfError("the gossip pool is not started")
+        return member
+
+    def member(self, name: str) -> Member | None:
+        """Returns the member with that name, or None."""
+        return self._machine().roster.get(name)
+
+    def coordinate(self) -> Coordinate | None:
+        """Returns this node's network coordinate; None if coordinates are off."""
+        client = self._machine().node.coordinates
+        return client.coordinate if client is not None else None
+
+    def coordinates(self) -> dict[str, Coordinate]:
+        """Returns the last known coordinates by node name."""
+        return dict(self._machine().node.positions)
+
+    def stats(self) -> dict[str, str]:
+        """Returns Serf's statistics, as `consul info` prints them."""
+        return self._machine().stats()
+
+    @property
+    def keyring(self) -> Keyring | None:
+        """The gossip keys; None without encryption. Key queries of other nodes change them."""
+        return self._config.memberlist.keyring
+
+    # --- the machine's outputs ----------------------------------------------------------------
+
+    def _machine(self) -> Serf:
+        if self._pump is None or self._pump.closed:
+            raise SerfError("the gossip pool is not running")
+        return self._pump.serf
+
+    def _run(self) -> None:
+        """Executes the machine's outputs after a request."""
+        if self._pump is not None:
+            self._pump.run()
+
+    @staticmethod
+    def _now() -> float:
+        return asyncio.get_running_loop().time()
+
+    def _said(self, output: SerfOutput | JoinDone | LeaveDone) -> None:
+        match output:
+            case JoinDone(sid, error):
+                if (join := self._joins.get(sid)) is not None and not join.done():
+                    join.set_result(error)
+            case LeaveDone():
+                if self._leaving is not None and not self._leaving.done():
+                    self._leaving.set_result(None)
+            case SnapshotAppend(lines):
+                if self._file is not None:
+                    self._file.append(lines)
+            case QueryReply():
+                if (query := self._queries.get(output.id)) is not None:
+                    query[1](output)
+            case QueryDone(query_id):
+                if (query := self._queries.get(query_id)) is not None and not query[0].done():
+                    query[0].set_result(None)
+            case KeysChanged(key_query):
+                self._save_keys(key_query)
+            case MemberEvent() | UserEvent() | QueryEvent():
+                if self._keep_keyring is not None and isinstance(output, MemberEvent):
+                    self._keep_keys(output)
+                self._tell(output)
+
+    def _keep_keys(self, event: MemberEvent) -> None:
+        own, keyring, keep = self._config.node_name, self.keyring, self._keep_keyring
+        joined = event.kind is MemberEventKind.JOIN and any(m.name != own for m in event.members)
+        if joined and keyring is not None and keep is not None:
+            self._keep_keyring = self._newer_key = None
+            self._keys.save(keep, keyring)
+
+    def _save_keys(self, query: QueryEvent | None = None) -> None:
+        if (save := self._config.save_keyring) is not None and self.keyring is not None:
+            self._keys.save(save, self.keyring, query)
+
+    def measure(self) -> None:
+        """Updates the metrics that describe a state. Call it every few seconds."""
+        if self._pump is None or self._pump.closed:
+            return
+        stats, metrics, labels = self._pump.serf.stats(), self._metrics, self._labels
+        for queue, name in (("event", "Event"), ("intent", "Intent"), ("query", "Query")):
+            metrics.sample(f"consul.serf.queue.{name}", int(stats[f"{queue}_queue"]), labels)
+        metrics.gauge("consul.memberlist.health.score", int(stats["health_score"]), labels)
+        dropped = getattr(self._transport, "dropped", 0)
+        metrics.gauge("consul.memberlist.udp.dropped", dropped, labels)
+        counts = Counter(member.status for member in self.members())
+        for status in MemberStatus:
+            labelled = (*labels, ("status", status.name.lower()))
+            metrics.gauge("consul.serf.members", counts[status], labelled)
+
+    def _count(self, event: PoolEvent) -> None:
+        match event:
+            case MemberEvent(kind, members):
+                name = f"consul.serf.member.{kind.name.lower()}"
+                self._metrics.incr(name, len(members), self._labels)
+            case UserEvent():
+                self._metrics.incr("consul.serf.events", 1, self._labels)
+            case QueryEvent():
+                self._metrics.incr("consul.serf.queries", 1, self._labels)
+
+    def _tell(self, event: PoolEvent) -> None:
+        self._count(event)
+        if self._relay is not None:
+            self._relay.put(event)

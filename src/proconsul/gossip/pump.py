@@ -1,0 +1,241 @@
+"""Connects Serf's machine with a transport and real time.
+
+Nothing is polled: the machine runs when a packet, bytes of a stream or a request arrive, or when its timer is
+due.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from proconsul.gossip.core.memberlist import (
+    CloseStream,
+    JoinDone,
+    LeaveDone,
+    OpenStream,
+    SendPacket,
+    WriteStream,
+)
+from proconsul.gossip.core.serf import Serf
+from proconsul.gossip.core.serf.events import SerfOutput
+from proconsul.gossip.core.serf.machine import Output
+from proconsul.gossip.streams import GossipStream
+from proconsul.gossip.transport import GossipTransport
+from proconsul.runtime.scope import TaskScope
+from proconsul.net.stream import Stream, StreamError
+from proconsul.runtime.scheduler import BusyError, Turns, client
+from proconsul.runtime.unsent import Unsent
+from proconsul.util.address import Address, host_port
+from proconsul.util.errors import ProconsulError
+from proconsul.telemetry.metrics import Labels, Metrics
+from proconsul.util.steps import Steps
+
+log = logging.getLogger("proconsul.memberlist")
+
+STREAM_GRACE_S = 5.0
+"""The machine has time limits for its streams. This much later, the driver closes those that did not end."""
+REST_S_MAX = 0.01
+"""After its timer, the machine rests for as long as it has worked, up to this time. Timers drive the merging
+of large tables, and a thread that never rests delays every system call of the main thread."""
+WAITING_PACKET_BYTES_MAX = 2048
+"""Members send at most 1,400 bytes. Larger datagrams are dropped while others wait for their turn."""
+UNREAD_BYTES_MAX = 64 << 20
+"""The limit for the answers on all accepted streams together. A request of 30 bytes gets our whole state."""
+
+
+class Pump:
+    """Runs one machine on one transport. `on_output` gets the outputs that are not for the transport."""
+
+    def __init__(
+        self,
+        serf: Serf,
+        transport: GossipTransport,
+        scope: TaskScope,
+        on_output: Callable[[SerfOutput | JoinDone | LeaveDone], None],
+        metrics: Metrics,
+        labels: Labels,
+    ) -> None:
+        self.serf = serf
+        self.closed = False
+        self._metrics, self._labels = metrics, labels
+        self._transport, self._scope, self._on_output = transport, scope, on_output
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = 0.0
+        """Kept here, because uvloop returns no `when()` for a timer that is already due."""
+        self._resting_until = 0.0
+        self._streams: dict[int, GossipStream] = {}
+        self._accepted: dict[int, Stream] = {}
+        self._unread: Unsent[Stream] = Unsent()
+        self._accepted_sid = 1
+        self._turns = Turns()
+
+    def start(self) -> None:
+        """Runs the machine's first step."""
+        self.serf.start(self._loop.time())
+        self.run()
+
+    def close(self) -> None:
+        """Ends the machine. The owner closes the transport and the scope."""
+        self.closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def run(self) -> None:
+        """Executes the machine's outputs and sets its timer."""
+        if self.closed:
+            return
+        for output in self.serf.take_outputs():
+            try:
+                self._do(output)
+            except Exception:
+                log.exception("gossip failed to execute %s", type(output).__name__)
+        at = self.serf.get_timer()
+        if at is None or self.closed:
+            return
+        at, timer = max(at, self._resting_until), self._timer
+        if timer is not None and self._timer_at == at:
+            return
+        if timer is not None:
+            timer.cancel()
+        self._timer_at = at
+        self._timer = self._loop.call_at(at, self._time_is_up)
+
+    def _time_is_up(self) -> None:
+        self._timer = None
+        if self.closed:
+            return
+        began = self._loop.time()
+        try:
+            self.serf.handle_timer(began)  # does nothing if its timer is now later
+        except Exception:
+            log.exception("a timer of gossip failed")
+        ended = self._loop.time()
+        self._resting_until = ended + min(ended - began, REST_S_MAX)
+        self.run()  # also after an error, because gossip would stop without its timer
+
+    def _do(self, output: Output) -> None:
+        match output:
+            case SendPacket(node, address, data):
+                self._metrics.incr("consul.memberlist.udp.sent", len(data), self._labels)
+                self._transport.send_packet(node, address, data)
+            case WriteStream(sid, data):
+                if (stream := self._streams.get(sid)) is not None:
+                    self._metrics.incr("consul.memberlist.tcp.sent", len(data), self._labels)
+                    stream.write(data)
+                    if (accepted := self._accepted.get(sid)) is not None:
+                        self._count_answer(accepted, data)
+            case CloseStream(sid):
+                if (stream := self._streams.pop(sid, None)) is not None:
+                    stream.close()
+            case OpenStream():
+                work = self._run_opened(output, self._gossip_stream(output.sid))
+                _ = self._scope.spawn(f"stream/{output.sid}", work)
+            case _:
+                self._on_output(output)
+
+    def _count_answer(self, stream: Stream, answer: bytes) -> None:
+        """Counts an answer until its stream ends. Beyond the limit, the slowest streams are closed."""
+        unread = self._unread
+        unread.release(stream)
+        unread.hold(stream, answer, len(answer))
+        for slowest in unread.evict(UNREAD_BYTES_MAX):
+            log.warning(
+                "closing the slowest gossip stream, because answers are not read: from=%s",
+                host_port(slowest.peer.address),
+            )
+            slowest.abort()
+
+    def packet(self, data: bytes, source: Address) -> None:
+        """Handles a datagram. If there is too much work for one turn of the loop, the senders take turns."""
+        if self.closed:
+            return
+        self._metrics.incr("consul.memberlist.udp.received", len(data), self._labels)
+        if len(self._turns) and len(data) > WAITING_PACKET_BYTES_MAX:
+            return
+        previous_client = client.set(source[0])
+        try:
+            _ = self._turns.begin(self._handled(data, source))
+        except BusyError:
+            return  # It is lost, as it would be in a full socket buffer.
+        finally:
+            client.reset(previous_client)
+
+    def _handled(self, data: bytes, source: Address) -> Steps[None]:
+        try:
+            for _ in self.serf.packet_steps(data, source, self._loop.time()):
+                yield
+                if self.closed:
+                    return
+        except Exception:
+            log.exception("gossip failed to handle a packet: from=%s", host_port(source))
+        previous_client = client.set("")  # Tasks that the outputs start are the agent's own work.
+        self.run()
+        client.reset(previous_client)
+
+    async def accept(self, stream: Stream) -> None:
+        """Serves a stream that a peer opened, until it ends."""
+        if self.closed:
+            return
+        self._metrics.incr("consul.memberlist.tcp.accept", 1, self._labels)
+        sid, self._accepted_sid = self._accepted_sid, self._accepted_sid + 2
+        gossip = self._gossip_stream(sid)
+        now = self._loop.time()
+        self.serf.stream_accepted(sid, stream.peer.address, now)
+        self.run()
+        deadline = now + self.serf.config.memberlist.tcp_timeout_s
+        self._accepted[sid] = stream
+        try:
+            await self._run_stream(sid, gossip, stream, deadline)
+        finally:
+            del self._accepted[sid]
+            self._unread.release(stream)
+            stream.abort()
+
+    async def _run_opened(self, order: OpenStream, gossip: GossipStream) -> None:
+        self._metrics.incr("consul.memberlist.tcp.connect", 1, self._labels)
+        try:
+            stream = await self._transport.open_stream(order.node, order.address, order.deadline)
+        except (ProconsulError, OSError, TimeoutError) as error:
+            self._stream_failed(order.sid, str(error))
+            return
+        try:
+            if order.sid in self._streams and not self.closed:
+                self.serf.stream_connected(order.sid, self._loop.time())
+                self.run()
+            await self._run_stream(order.sid, gossip, stream, order.deadline)
+        finally:
+            stream.abort()
+
+    async def _run_stream(
+        self, sid: int, gossip: GossipStream, stream: Stream, deadline: float
+    ) -> None:
+        try:
+            async with asyncio.timeout_at(deadline + STREAM_GRACE_S):
+                await gossip.run(stream)
+        except TimeoutError:
+            self._stream_failed(sid, "i/o timeout")
+        except StreamError as error:
+            self._stream_failed(sid, str(error))
+
+    def _gossip_stream(self, sid: int) -> GossipStream:
+        def data(chunk: bytes) -> None:
+            if not self.closed:
+                self.serf.stream_data(sid, chunk, self._loop.time())
+                self.run()
+
+        def eof() -> None:
+            if not self.closed:
+                self.serf.stream_eof(sid, self._loop.time())
+                self.run()
+
+        stream = self._streams[sid] = GossipStream(data, eof, self._turns.one_by_one)
+        return stream
+
+    def _stream_failed(self, sid: int, reason: str) -> None:
+        if self._streams.pop(sid, None) is not None and not self.closed:
+            self.serf.stream_failed(sid, reason, self._loop.time())
+            self.run()

@@ -1,0 +1,97 @@
+"""`/v1/internal/acl/rights`, which Consul does not have. docs/all-datacenters.md describes it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from proconsul.domain.acl import identities
+from proconsul.domain.acl import requests as r
+from proconsul.domain.acl import types as t
+from proconsul.domain.acl.effective import effective_rights
+from proconsul.domain.acl.enforce import ACLAuthorizationRequest
+from proconsul.domain.errors import (
+    AclNotFoundError,
+    DomainError,
+    PermissionDeniedError,
+    is_permission_denied,
+)
+from proconsul.domain.validate import is_uuid
+from proconsul.net.http import Response
+from proconsul.interfaces.http.acl.endpoints import refused
+from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.errors import HttpError
+from proconsul.interfaces.http.long_json import Rows
+from proconsul.interfaces.http.query import Ask
+from proconsul.util.defaults import ANONYMOUS_SECRET
+from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import emptied
+
+
+async def rights(api: HttpApi, ask: Ask) -> Response:
+    """GET /v1/internal/acl/rights[?accessor=][&dc=][&resource=&name=&access=]"""
+    datacenter, accessor = ask.first("dc") or api.config.datacenter, ask.first("accessor")
+    options = {
+        "datacenter": datacenter,
+        "token": api.token(ask) or ANONYMOUS_SECRET,
+        "allow_stale": True,
+    }
+    token = await (_other_token(api, accessor, options) if accessor else _own_token(api, options))
+    policies = await _policies(api, token, options, is_own=not accessor)
+    tried = ACLAuthorizationRequest(ask.first("resource"), ask.first("name"), ask.first("access"))
+    allows = api.config.default_policy_allows
+    try:
+        rules, trial = await api.agent.turns.run(
+            effective_rights(policies, tried, default_allow=allows)
+        )
+    except DomainError as error:
+        raise refused(str(error)) from None
+    view = {
+        "AccessorID": token.accessor_id,
+        "Description": token.description,
+        "Datacenter": datacenter,
+        "DefaultPolicy": "allow" if allows else "deny",
+        "Rules": Rows(rules, list),
+        "Trial": trial,
+    }
+    response = await api.long_json(ask, view)
+    await api.agent.turns.run(emptied(rules))
+    return response
+
+
+async def _own_token(api: HttpApi, options: dict[str, Any]) -> t.ACLToken:
+    request = r.ACLTokenGetRequest(token_id=options["token"], token_id_type=t.ID_SECRET, **options)
+    out: r.ACLTokenResponse = await api.agent.rpc("ACL.TokenRead", request)
+    if out.token is None:
+        raise AclNotFoundError
+    return out.token
+
+
+async def _other_token(api: HttpApi, accessor: str, options: dict[str, Any]) -> t.ACLToken:
+    if not is_uuid(accessor):
+        raise refused("the accessor is not a UUID; `proconsul acl token list` shows all accessors")
+    request = r.ACLTokenGetRequest(token_id=accessor, token_id_type=t.ID_ACCESSOR, **options)
+    try:
+        out: r.ACLTokenResponse = await api.agent.rpc("ACL.TokenRead", request)
+    except ProconsulError as error:
+        if is_permission_denied(error):
+            raise PermissionDeniedError('the token needs acl = "read"') from None
+        raise
+    if out.token is None:
+        raise HttpError(404, f"No token in {request.datacenter} has this accessor")
+    return out.token
+
+
+async def _policies(
+    api: HttpApi, token: t.ACLToken, options: dict[str, Any], *, is_own: bool
+) -> list[t.ACLPolicy]:
+    """Returns the policies that are valid in the datacenter. A token needs no rights to resolve its own."""
+    if not identities.has_links(token):
+        return [embedded] if (embedded := identities.embedded_policy(token)) else []
+    rpc, verb = api.agent.rpc, "Resolve" if is_own else "BatchRead"
+    ids = [link.id for link in token.roles or ()]
+    out = await rpc(f"ACL.Role{verb}", r.ACLRoleBatchGetRequest(role_ids=ids, **options))
+    roles = out.roles or ()
+    ids = await api.agent.turns.run(identities.linked_policies(token, roles))
+    out = await rpc(f"ACL.Policy{verb}", r.ACLPolicyBatchGetRequest(policy_ids=ids, **options))
+    valid = identities.valid_policies(token, roles, out.policies or (), options["datacenter"])
+    return await api.agent.turns.run(valid)

@@ -1,0 +1,1 @@
+"""The endpoints of `diagnostics`, which Consul does not have."""

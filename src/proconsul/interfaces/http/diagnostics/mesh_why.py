@@ -1,0 +1,47 @@
+"""`/v1/internal/mesh/why`, which Consul does not have. docs/mesh-why.md describes it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
+
+from proconsul.net.http import Response
+from proconsul.runtime.loading import load
+from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.query import Ask
+
+if TYPE_CHECKING:
+    from proconsul.diagnostics.explanation.facts import Call, Facts
+
+NAME_CHARS_MAX = 256
+"""The report repeats the names in every path."""
+
+
+async def why(api: HttpApi, ask: Ask) -> Response:
+    """GET /v1/internal/mesh/why?source=&destination=[&dc=][&upstream-dc=]"""
+    await load("proconsul.diagnostics.explanation.collector")
+    from proconsul.diagnostics.explanation.collector import explain
+    from proconsul.diagnostics.explanation.facts import Call
+
+    datacenter = ask.first("dc") or api.config.datacenter
+    call = Call(ask.first("source"), ask.first("destination"), datacenter, ask.first("upstream-dc"))
+    if not call.source or not call.destination:
+        raise bad_request("Bad request: name two services with ?source= and ?destination=")
+    if max(map(len, call)) > NAME_CHARS_MAX:
+        raise bad_request(f"Bad request: a name has more than {NAME_CHARS_MAX} characters")
+    token = api.token(ask)
+    facts = await facts_of(api, token)
+    return api.json(ask, await explain(facts(call), token, api.agent.rpc, api.agent.turns))
+
+
+async def facts_of(api: HttpApi, token: str) -> Callable[[Call], Facts]:
+    """Returns a function that makes the first facts about a call: rights, default policy and time."""
+    from proconsul.diagnostics.explanation.facts import Facts
+
+    authorizer = await api.agent.access.authorizer(token)
+    default_allows = (
+        not api.agent.settings.identity.acls_enabled or api.config.default_policy_allows
+    )
+    return lambda call: Facts(call, authorizer, default_allows, datetime.now(UTC))

@@ -1,0 +1,68 @@
+"""The matrix, the path test and the overview of servers. docs/federation-api.md describes them."""
+
+from __future__ import annotations
+
+from proconsul.net.http import Response
+from proconsul.runtime.loading import load
+from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.long_json import Rows
+from proconsul.interfaces.http.diagnostics.mesh_why import NAME_CHARS_MAX, facts_of
+from proconsul.interfaces.http.options import wait_options
+from proconsul.interfaces.http.query import Ask
+
+
+async def matrix(api: HttpApi, ask: Ask) -> Response:
+    """GET /v1/internal/federation/matrix[?index=][&wait=]"""
+    wait_ns, seen_index = wait_options(ask)
+    token = await _operator_token(api, ask)
+    await load("proconsul.diagnostics.probes.viewers")
+    with api.agent.viewers.of(token) as viewer:
+        index, found = await viewer.matrix.get(seen_index, wait_ns / 1e9)
+    await _operator_token(api, ask)  # it may have lost its rights during the wait
+    tree = {
+        "Datacenter": api.config.datacenter,
+        "PrimaryDatacenter": found.primary,
+        "State": found.state,
+        "Omitted": viewer.matrix.omitted,
+        "Datacenters": Rows(found.datacenters, list),
+        "Links": Rows(found.links, list),
+    }
+    return await api.long_json(ask, tree, b"X-Consul-Index: %d\r\n" % index)
+
+
+async def servers(api: HttpApi, ask: Ask) -> Response:
+    """GET /v1/internal/federation/servers[?dc=]"""
+    token = await _operator_token(api, ask)
+    await load("proconsul.diagnostics.probes.viewers")
+    with api.agent.viewers.of(token) as viewer:
+        return api.json(ask, await viewer.servers.get(_name(ask, "dc") or api.config.datacenter))
+
+
+async def path(api: HttpApi, ask: Ask) -> Response:
+    """GET /v1/internal/federation/test?from=&to="""
+    await load("proconsul.diagnostics.probes.paths")
+    from proconsul.diagnostics.probes.path_ends import End
+    from proconsul.diagnostics.probes.paths import PathTest
+    from proconsul.diagnostics.probes.questions import Questions
+
+    try:
+        source, to = End.parse(_name(ask, "from")), End.parse(_name(ask, "to"))
+    except ValueError as error:
+        raise bad_request(f"Bad request: name two ends with ?from= and ?to=; {error}") from None
+    token = api.token(ask) if source.service and to.service else await _operator_token(api, ask)
+    questions = Questions(api.agent.rpc, token, api.config.datacenter)
+    test = PathTest(source, to, questions, await facts_of(api, token), api.agent.turns)
+    return api.json(ask, await test.run())
+
+
+async def _operator_token(api: HttpApi, ask: Ask) -> str:
+    token = api.token(ask)
+    await api.agent.access.require_operator_read(token)
+    return token
+
+
+def _name(ask: Ask, parameter: str) -> str:
+    if len(name := ask.first(parameter)) > NAME_CHARS_MAX:
+        raise bad_request(f"Bad request: ?{parameter}= has more than {NAME_CHARS_MAX} characters")
+    return name

@@ -1,0 +1,223 @@
+"""Gives an answer again to a request that consists of the same bytes, without parsing or evaluating it.
+
+Clients with kept-alive connections send the same bytes again and again. The invariant: **a stored answer is
+given only if the ordinary way would give the same one at this moment.** An answer is therefore stored with
+its grounds, and each time they are compared with the present: the state, leadership, and the rights of the
+token. The headers about the contact to the leader are written anew. Everything else that an answer depends
+on is part of the request's bytes, or needs a restart to change. Metrics count a repeated answer like any
+other.
+
+An answer is stored only if it comes from this server's own state, without waiting, and from a single query.
+Blocking and `consistent` reads never are. A request is stored when it comes for the second time, so that a
+client that sends ever new requests drives out no others.
+"""
+
+from __future__ import annotations
+
+import mmap
+import re
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Coroutine, Hashable, Mapping, Sized
+from typing import Any
+from weakref import WeakValueDictionary
+
+from msgspec import Struct
+
+from proconsul.agent.agent import Agent
+from proconsul.net.http import Handler, Request, Response
+from proconsul.net.http.repeats import REQUEST_BYTES_MAX
+from proconsul.interfaces.http.responses import contact_head, without_contact
+from proconsul.rpc.grounds import Grounds, collecting
+from proconsul.state.watch import Watch
+from proconsul.telemetry.counted import Counted, noting
+
+BYTES_MAX = 32 << 20
+"""The memory of all stored answers."""
+ENTRY_FRACTION = 32
+"""An entry may need this part of the memory. A larger one would drive out too many others."""
+ENTRY_COST_BYTES = 2048
+"""The memory of an entry in addition to its request and its answer."""
+SLOTS = 1 << 20
+"""How many recent requests are recognised when they come again. Two in one slot drive each other out."""
+_STORED = frozenset({200, 404})
+"""Other answers are errors, and are logged each time."""
+_SHARED = re.compile(
+    rb"GET /v1/(?:kv|health|catalog)/[^ ?]*(?:\?(?![^ ]*(?:index|near|cached))[^ %]*)? "
+)
+"""Reads that neither wait nor depend on the client's address. Escapes could hide such a parameter."""
+_WAITING = re.compile(
+    rb"GET /v1/(?:kv|health|catalog)/[^ ?]*\?(?![^ ]*(?:near|cached|%))(?:[^ ]*&)?index=[1-9]"
+)
+"""Blocking queries whose answers do not depend on the client's address or on the cache."""
+_OF_REQUESTS = tuple(f"consul.{part}." for part in ("http", "client.api"))
+"""The metrics that count requests. Others count work, which shared requests cause only once."""
+
+
+class _Family(Struct, eq=False, weakref=True):
+    """Answers that depend on the same leadership and rights, and count in the same metrics.
+
+    Reads of different keys with one token are an example. They are checked and counted together.
+    """
+
+    grounds: Grounds
+    """The grounds of the first member."""
+    counted: Counted
+    default_token: str
+
+
+class _Entry(Struct):
+    """An answer with everything that it depends on."""
+
+    family: _Family
+    watch: Watch
+    index: int | None
+    response: Response
+    head: tuple[bytes, bytes]
+    """The headers before and after those about the contact to the leader."""
+    size: int
+    contact: tuple[bool, int] | None = None
+    """The contact that the headers of `response` tell; None if they do not have it yet."""
+
+
+class RememberedAnswers:
+    """The handler of an `HttpServer`, in front of the API. The server calls `recall` before it parses."""
+
+    def __init__(
+        self,
+        handler: Handler,
+        agent: Agent,
+        default_token: Callable[[], str],
+        bytes_max: int = BYTES_MAX,
+    ) -> None:
+        """`default_token()` returns the token of requests that have none."""
+        self._handler, self._default_token = handler, default_token
+        self._contact_if_unchanged = agent.contact_if_unchanged
+        self._counts_calls = agent.counts_calls
+        self._entries: OrderedDict[bytes, _Entry] = OrderedDict()
+        """Answers by request. The one that was not used for the longest time is first."""
+        self._families: WeakValueDictionary[Hashable, _Family] = WeakValueDictionary()
+        self._bytes, self._bytes_max = 0, bytes_max
+        self._seen = mmap.mmap(-1, SLOTS, mmap.MAP_PRIVATE)
+        """A part of the hash of the last request in each slot. Pages take memory only once they are used."""
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def may_share(self, data: bytes) -> bool:
+        """Returns True if one evaluation may answer all such requests that have arrived before it."""
+        return not self._counts_calls() and _SHARED.match(data) is not None
+
+    def may_wait_together(self, data: bytes) -> bool:
+        """Returns True for a blocking query whose evaluation may answer all that have arrived before it."""
+        return _WAITING.match(data) is not None and not self._counts_calls()
+
+    def recall(self, requests: Mapping[bytes, Sized]) -> dict[bytes, Response]:
+        """Returns the answers that are known. Each request comes with the connections that have sent it."""
+        started, answers = time.perf_counter(), {}
+        contacts: dict[_Family, tuple[bool, int] | None] = {}
+        counts: dict[_Family, int] = {}
+        for data, connections in requests.items():
+            if (entry := self._entries.get(data)) is None:
+                continue
+            family = entry.family
+            contact = contacts[family] = contacts.get(family) or self._contact(family)
+            if contact is None or not entry.watch.is_current(entry.index):
+                self._forget(data)
+                continue
+            if contact != entry.contact:
+                if 0 < family.grounds.request.max_stale_duration_ns < contact[1]:
+                    continue
+                entry.contact = contact
+                entry.response.head = contact_head(*contact).join(entry.head)
+            self._entries.move_to_end(data)
+            answers[data] = entry.response
+            counts[family] = counts.get(family, 0) + len(connections)
+        for family, count in counts.items():
+            family.counted.repeat((time.perf_counter() - started) * 1000, count)
+        return answers
+
+    def _contact(self, family: _Family) -> tuple[bool, int] | None:
+        """Returns the contact to the leader, or None if the family's answers may not be given any more."""
+        if family.default_token != self._default_token():
+            return None
+        return self._contact_if_unchanged(family.grounds)
+
+    def __call__(self, request: Request) -> Response | Coroutine[Any, Any, Response]:
+        """Answers a request in the ordinary way, and stores the answer if it may be repeated."""
+        data = request.received
+        if request.method != "GET" or not request.keep_alive:
+            return self._handler(request)
+        if not self._came_before(data) and not request.copies:
+            return self._handler(request)
+        started, default_token = time.perf_counter(), self._default_token()
+        with collecting() as grounds, noting() as counted:
+            answer = self._handler(request)
+        if not grounds.are_complete and not request.copies:
+            return answer
+        family = _Family(grounds, counted, default_token)
+        if not isinstance(answer, Response):
+            return self._store_later(request, family, answer, started)
+        _count_copies(request, counted, started)
+        self._store(data, family, answer)
+        return answer
+
+    async def _store_later(
+        self,
+        request: Request,
+        family: _Family,
+        coming: Coroutine[Any, Any, Response],
+        started: float,
+    ) -> Response:
+        """Waits for an answer that is encoded in steps or comes from another server."""
+        with noting(family.counted):
+            answer = await coming
+        _count_copies(request, family.counted, started)
+        # With `max_stale`, the leader may have been asked.
+        if family.grounds.are_complete and not family.grounds.request.max_stale_duration_ns:
+            self._store(request.received, family, answer)
+        return answer
+
+    def _came_before(self, data: bytes) -> bool:
+        """Returns True if this request has probably come before, and not too long ago."""
+        if not 0 < len(data) <= REQUEST_BYTES_MAX:
+            return False
+        rest, slot = divmod(hash(data), SLOTS)
+        mark = rest & 0xFF
+        came_before = self._seen[slot] == mark
+        self._seen[slot] = mark
+        return came_before
+
+    def _store(self, data: bytes, family: _Family, answer: Response) -> None:
+        if answer.status not in _STORED or answer.close or answer.stream is not None:
+            return
+        grounds, counted, head = family.grounds, family.counted, without_contact(answer.head)
+        size = ENTRY_COST_BYTES + len(data) + len(answer.body) + sum(map(len, answer.portions))
+        if head is None or not grounds.are_complete or size * ENTRY_FRACTION > self._bytes_max:
+            return
+        if self._contact(family) is None or not grounds.watch.is_current(grounds.index):
+            return
+        age_max = grounds.request.max_stale_duration_ns
+        key = (
+            grounds.circumstances,
+            age_max,
+            family.default_token,
+            *counted.counters,
+            *counted.timers,
+        )
+        family = self._families.setdefault(key, family)
+        response = Response(answer.status, answer.body, portions=answer.portions)
+        self._forget(data)
+        self._entries[data] = _Entry(family, grounds.watch, grounds.index, response, head, size)
+        self._bytes += size
+        while self._bytes > self._bytes_max:
+            self._forget(next(iter(self._entries)))
+
+    def _forget(self, data: bytes) -> None:
+        if (entry := self._entries.pop(data, None)) is not None:
+            self._bytes -= entry.size
+
+
+def _count_copies(request: Request, counted: Counted, started: float) -> None:
+    if request.copies:
+        counted.only(_OF_REQUESTS).repeat((time.perf_counter() - started) * 1000, request.copies)

@@ -1,0 +1,116 @@
+"""Responses in Consul's form: JSON as Go encodes it, and blocks of headers."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+
+import msgspec
+
+from proconsul.domain.options import QueryMeta
+from proconsul.net.http import Request, Response
+from proconsul.interfaces.http.query import LIST_CHARS_MAX, Ask
+
+JSON_HEAD = b"Content-Type: application/json\r\n"
+TEXT_HEAD = b"Content-Type: text/plain; charset=utf-8\r\n"
+VARY_HEAD = b"Vary: Accept-Encoding\r\n"
+
+_QUESTION_BYTES_MAX = 512
+"""The key of a longer question is a digest, because keys are stored and their size is not counted."""
+_SAME_QUESTION = frozenset({"index", "wait", "token", "pretty"})
+
+
+_CONTACT = re.compile(rb"X-Consul-Knownleader: \w+\r\nX-Consul-Lastcontact: \d+\r\n")
+_META_HEAD = (
+    b"%bX-Consul-Index: %d\r\nX-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n"
+    b"X-Consul-Query-Backend: blocking-query\r\n"
+)
+"""Later versions of Consul may also answer from a stream, and tell which of the two they used."""
+
+
+def indented(body: bytes) -> bytes:
+    """Formats JSON for `?pretty`: four spaces for each level, and a newline at the end."""
+    return msgspec.json.format(body, indent=4) + b"\n"
+
+
+def meta_head(meta: QueryMeta, consistency: str = "") -> bytes:
+    """Returns the X-Consul headers of a query's answer.
+
+    An index of 0 becomes 1, since clients that wait for "newer than 0" would never wait.
+    """
+    last_contact_ms = max(meta.last_contact_ns, 0) // 1_000_000
+    effective = (
+        b"X-Consul-Effective-Consistency: %b\r\n" % consistency.encode() if consistency else b""
+    )
+    return _META_HEAD % (
+        effective,
+        meta.index or 1,
+        b"true" if meta.known_leader else b"false",
+        last_contact_ms,
+    )
+
+
+def contact_head(known_leader: bool, last_contact_ns: int) -> bytes:
+    """Returns those of the X-Consul headers that tell how current the answer is."""
+    return b"X-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n" % (
+        b"true" if known_leader else b"false",
+        max(last_contact_ns, 0) // 1_000_000,
+    )
+
+
+def without_contact(head: bytes) -> tuple[bytes, bytes] | None:
+    """Returns the headers before and after those of `contact_head`; None if `head` has none of these."""
+    found = _CONTACT.search(head)
+    return None if found is None else (head[: found.start()], head[found.end() :])
+
+
+NO_ANSWER_HEAD = meta_head(QueryMeta())
+"""The headers of a query that failed."""
+
+
+def text_answer(status: int, text: str, head: bytes = b"") -> Response:
+    """Returns a plain text answer. Without text it has no content type either, as in Go."""
+    if not text:
+        return Response(status, b"", head)
+    return Response(status, text.encode("utf-8", "surrogateescape"), head + TEXT_HEAD)
+
+
+def accepts_gzip(value: str) -> bool:
+    """Returns True if an Accept-Encoding header allows gzip (a weight of 0 forbids it)."""
+    for part in value[:LIST_CHARS_MAX].split(","):
+        coding, _, weight = part.partition(";")
+        if coding.strip().lower() == "gzip":
+            q = weight.strip().lower().removeprefix("q=").strip()
+            return q not in {"0", "0.0", "0.00", "0.000"}
+    return False
+
+
+def question(ask: Ask) -> object:
+    """Returns a key that is the same for all requests that ask for the same thing.
+
+    It consists of the path and the parameters, without the token and those about waiting.
+    """
+    key: object = ask.path
+    if ask.params:
+        asked = tuple((k, tuple(v)) for k, v in ask.params.items() if k not in _SAME_QUESTION)
+        key = (ask.path, asked) if asked else ask.path
+    if len(ask.request.target) > _QUESTION_BYTES_MAX:
+        return hashlib.sha256(repr(key).encode()).digest()
+    return key
+
+
+def redirect(path: str, query: bytes, request: Request) -> Response:
+    """Returns a 301 to another path of this agent, in the form of Go's ServeMux."""
+    from html import escape
+    from urllib.parse import quote
+
+    location = quote(path.encode("utf-8", "surrogateescape"), safe="/$&+,:;=@!'()*~")
+    if query:
+        location += "?" + query.decode("latin-1")
+    head = f"Location: {location}\r\n".encode("latin-1")
+    if request.method in {"GET", "HEAD"}:
+        head += b"Content-Type: text/html; charset=utf-8\r\n"
+        if request.method == "GET":
+            body = f'<a href="{escape(location)}">Moved Permanently</a>.\n\n'
+            return Response(301, body.encode("latin-1"), head)
+    return Response(301, b"", head)

@@ -1,0 +1,1 @@
+"""TCP, TLS, the HTTP server and DNS sockets, without any knowledge of the API."""

@@ -1,0 +1,8 @@
+"""An HTTP/1.1 server on httptools and uvloop: connections, limits and keep-alive, but no routes."""
+
+from proconsul.net.http.limits import HttpLimits
+from proconsul.net.http.message import Request, Response
+from proconsul.net.http.protocol import Admit, Handler
+from proconsul.net.http.server import HttpServer
+
+__all__ = ["Admit", "Handler", "HttpLimits", "HttpServer", "Request", "Response"]

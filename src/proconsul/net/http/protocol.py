@@ -1,0 +1,530 @@
+"""One HTTP/1.1 connection. It receives a request, lets the handler answer it, and sends the answer.
+
+If a handler returns a `Response`, it is sent within the same callback, without a task. If it returns a
+coroutine, that runs as a task in the server's scope. As pipelining requires, the requests of one connection
+are answered in order, and at most one in each turn of the event loop. Bytes that arrive in the meantime are
+kept up to a limit, and then the client has to wait. Large answers are written in portions, as fast as the
+client receives them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable, Coroutine, Sequence
+from typing import TYPE_CHECKING, Any, TypeAlias, cast
+
+from typing_extensions import override
+
+from proconsul.net.http.incoming import BODY, HEADERS, IDLE, Incoming, forget, not_kept
+from proconsul.net.http.message import Request, Response, plain_error
+from proconsul.net.http.outgoing import Outgoing
+from proconsul.net.http.repeats import REQUEST_BYTES_MAX
+
+if TYPE_CHECKING:
+    from proconsul.net.http.server import HttpServer
+
+log = logging.getLogger("proconsul.http")
+
+Handler: TypeAlias = Callable[[Request], Response | Coroutine[Any, Any, Response]]
+Admit: TypeAlias = Callable[[Request], Response | None]
+"""Called after the headers of a request with a body. If it returns a response, the body is refused."""
+
+CHUNK_COST_BYTES = 64
+"""The memory of a received chunk in addition to its content."""
+_RECALLED = Request("GET", b"", ("", 0))
+"""Stands for all requests that are answered without parsing them."""
+_SHUTTING_DOWN = "agent is shutting down"
+TASK_S, LARGE_READ_S = 0.0001, 0.0005
+"""The estimated costs of a request's task, and of reading up to 256 KiB from a connection that was paused.
+Both happen in the next turn of the loop."""
+COUNTED_BYTES_MIN = 4096
+"""Smaller amounts are not counted."""
+
+
+class HttpConnection(asyncio.Protocol):
+    """The server's side of one connection."""
+
+    __slots__ = (
+        "_answerer", "_at", "_chunks", "_closing", "_companions", "_counted", "_eof", "_gathered",
+        "_incoming", "_last", "_outgoing", "_paused_reading", "_phase", "_server", "_task", "_unread",
+        "deadline",
+    )  # fmt: skip
+
+    def __init__(self, server: HttpServer) -> None:
+        self._server = server
+        self._incoming: Incoming
+        """Made in `connection_made`, because only `connection_lost` breaks its cycles."""
+        self._outgoing = Outgoing(server)
+        self._phase = IDLE
+        """The phase for which `deadline` was set."""
+        self._chunks: list[bytes] = []
+        self._at = 0
+        """Where the next request begins in the first chunk."""
+        self._unread = 0
+        """The memory of all chunks."""
+        self._counted = False
+        self._task: asyncio.Task[Response] | None = None
+        self._gathered = b""
+        """The request that waits in `Repeats`, or for the answer to an equal one."""
+        self._companions: dict[HttpConnection, None] = {}
+        """Connections that wait for the answer in progress, too."""
+        self._answerer: HttpConnection | None = None
+        """The connection that has this one among its companions."""
+        self._paused_reading = False
+        self._last = False
+        """True if the answer in progress is the last."""
+        self._eof = False
+        self._closing = False
+        self.deadline = 0.0
+
+    @property
+    def client(self) -> str:
+        """The address for connection limits; "" for Unix sockets."""
+        return self._incoming.peer[0]
+
+    @property
+    def is_open(self) -> bool:
+        """True if an answer can still be sent."""
+        return self._outgoing.transport is not None
+
+    @property
+    def _busy(self) -> bool:
+        """True while an answer is being computed or sent."""
+        return self._task is not None or self._outgoing.busy or bool(self._gathered)
+
+    # -- transport callbacks
+
+    @override
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._incoming = Incoming(self._server, self._kept)
+        # uvloop's transports are not subclasses of asyncio's.
+        self._outgoing.opened(cast(asyncio.Transport, transport))
+        name = transport.get_extra_info("peername")
+        if isinstance(name, tuple):
+            self._incoming.peer = (name[0], name[1])
+        self.deadline = self._server.now() + self._server.limits.idle_timeout_s
+        if (refusal := self._server.connection_opened(self)) is not None:
+            self._send(refusal, None)
+
+    @override
+    def connection_lost(self, error: Exception | None) -> None:
+        self._closing = True
+        self._drop_received()
+        self._incoming.close()
+        self._outgoing.lost()
+        self._server.connection_closed(self)
+        (self._answerer or self).forget_asker(self)
+
+    def forget_asker(self, lost: HttpConnection) -> None:
+        """Reports that this connection or a companion is lost. The request ends with the last of them."""
+        self._companions.pop(lost, None)
+        if self.is_open:
+            return
+        if self._task is None:
+            self._release_companions()
+        elif not self._companions:
+            # After its first step: before it, Python would warn that inner coroutines were never awaited.
+            asyncio.get_running_loop().call_soon(self._task.cancel)
+
+    @override
+    def eof_received(self) -> bool:
+        self._eof = True
+        if self._task is not None or self._gathered:
+            self.deadline = self._server.now() + self._server.limits.half_close_grace_s
+        elif not self._busy and not self._chunks and not self._incoming.requests:
+            self._closing = True
+            return False
+        return True
+
+    @override
+    def pause_writing(self) -> None:
+        self._outgoing.pause()
+        self.deadline = self._server.now() + self._server.limits.write_timeout_s
+
+    @override
+    def resume_writing(self) -> None:
+        self._outgoing.resume()
+        if self._outgoing.unfinished:
+            self._send_more()
+        elif self._task is None:
+            self._answered()
+        elif not self._eof:
+            self.deadline = float("inf")
+
+    @override
+    def data_received(self, data: bytes) -> None:
+        if self._closing:
+            self._discard(data)
+            return
+        if not (self._task or self._chunks or self._gathered or self._outgoing.busy):
+            repeats, incoming = self._server.repeats, self._incoming
+            is_read = data.startswith(b"GET ") and len(data) <= REQUEST_BYTES_MAX
+            if is_read and repeats and incoming.phase is IDLE and not incoming.requests:
+                self._gathered, self.deadline = data, math.inf
+                repeats.add(self, data)
+                return
+            if len(data) < self._server.limits.read_ahead_bytes_max and self._server.has_time():
+                self._receive(data, 0)
+                return
+            self._server.continue_later(self)
+        self._chunks.append(data)
+        self._unread += len(data) + CHUNK_COST_BYTES
+        self._count()
+        if self._unread >= self._server.limits.read_ahead_bytes_max:
+            self._pause_reading()
+
+    # -- equal requests on several connections
+
+    def send_shared(self, response: Response, encoded: bytes) -> None:
+        """Answers the gathered request. `encoded` is the whole response, or empty if it is not small."""
+        self._gathered, self._answerer = b"", None
+        outgoing = self._outgoing
+        if not encoded or self._chunks or self._last or self._eof:
+            self._send(response, _RECALLED)
+        elif outgoing.transport is not None:
+            self.deadline = self._server.now() + self._server.limits.idle_timeout_s
+            outgoing.transport.write(encoded)
+
+    def parse_gathered(
+        self, companions: Sequence[HttpConnection] = ()
+    ) -> asyncio.Task[Response] | None:
+        """Answers the gathered request in the ordinary way, and if possible that of `companions` with it.
+
+        Returns the task that waits for the answer, if there is one.
+        """
+        data, self._gathered, self._answerer = self._gathered, b"", None
+        for companion in companions:
+            if companion.is_open:
+                self._companions[companion] = None
+                companion._answerer = self  # noqa: SLF001 - of the same class
+        if self._server.closing:
+            self._send(plain_error(503, _SHUTTING_DOWN), None)
+        elif not self._closing:
+            self._limit_time()
+            if self._server.has_time():
+                self._receive(data, 0)
+            else:
+                self._put_back(data, 0)
+                self._server.continue_later(self)
+                return None
+        if self._task is None:
+            self._release_companions()
+        return self._task
+
+    def _release_companions(self) -> None:
+        companions, self._companions = self._companions, {}
+        for connection in companions:
+            connection.parse_gathered()
+
+    # -- one request after the other
+
+    def continue_work(self) -> None:
+        """Sends more of an answer or receives the next request. Called once in a turn of the loop."""
+        if self._outgoing.unfinished:
+            self._send_more()
+        elif self._closing:
+            self._discard_more()
+        elif self._busy:
+            return
+        elif self._chunks and not self._incoming.requests:
+            chunk, start = self._chunks.pop(0), self._at
+            self._unread -= len(chunk) + CHUNK_COST_BYTES
+            self._at = 0
+            self._receive(chunk, start)
+            if self._paused_reading:
+                self._resume_reading()
+        else:
+            self._proceed()
+
+    def _receive(self, data: bytes, start: int) -> None:
+        """Parses up to one request, and begins to answer it if it is complete."""
+        incoming = self._incoming
+        is_alone = not start and not self._chunks and incoming.phase is IDLE
+        end = incoming.feed(data, start)
+        if end < len(data):
+            self._put_back(data, end)
+        is_whole = end == len(data) and len(incoming.requests) == 1 and incoming.phase is IDLE
+        if is_alone and is_whole and (request := incoming.requests[0]).keep_alive:
+            request.received, request.copies = data, len(self._companions)
+        else:
+            self._release_companions()
+        self._proceed()
+        if self._chunks or self._counted:
+            self._count()
+
+    def _put_back(self, data: bytes, start: int) -> None:
+        self._at = start
+        self._chunks.insert(0, data)
+        self._unread += len(data) + CHUNK_COST_BYTES
+
+    def _proceed(self) -> None:
+        """Answers the next request if it is complete; otherwise waits for the rest."""
+        incoming = self._incoming
+        if incoming.requests:
+            self._dispatch(incoming.requests.pop(0))
+        elif incoming.refusal is not None:
+            self._send(incoming.refusal, None)
+        elif self._chunks:
+            self._continue_later()
+        elif self._eof:
+            self._close()
+        else:
+            if incoming.phase is not self._phase:
+                self._limit_time()
+            self._count()
+
+    def _continue_later(self) -> None:
+        if not self._busy and not self._closing and not self._incoming.stalled:
+            self._server.continue_later(self)
+
+    def _limit_time(self) -> None:
+        """Sets the time limit for the present phase."""
+        incoming, limits = self._incoming, self._server.limits
+        self._phase = incoming.phase
+        if self._phase is IDLE:
+            self.deadline = self._server.now() + limits.idle_timeout_s
+        elif self._phase is HEADERS:
+            self.deadline = self._server.now() + limits.header_timeout_s
+        else:
+            self.deadline = self._server.now() + limits.body_timeout_s
+            if incoming.expects and not incoming.held:
+                incoming.expects = False
+                self._outgoing.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+
+    def _kept(self, error: OSError | None) -> None:
+        """Continues after a part of a body was written to its file, or could not be."""
+        if self._closing:
+            return
+        if self._incoming.phase is BODY:
+            if error is not None:
+                self._incoming.refuse(not_kept(error))
+            # A large body may take long in total, as long as it makes progress.
+            self.deadline = self._server.now() + self._server.limits.body_timeout_s
+        self._resume_reading()
+        self._continue_later()
+
+    def _pause_reading(self) -> None:
+        transport = self._outgoing.transport
+        if transport is not None and not self._paused_reading and not self._closing:
+            self._paused_reading = True
+            transport.pause_reading()
+
+    def _resume_reading(self) -> None:
+        """Continues reading unless there is still a reason to wait."""
+        transport = self._outgoing.transport
+        if (
+            self._paused_reading
+            and transport is not None
+            and not self._closing
+            and self._unread < self._server.limits.read_ahead_bytes_max
+            and not self._incoming.stalled
+        ):
+            self._paused_reading = False
+            transport.resume_reading()
+            self._server.spend(LARGE_READ_S)
+
+    # -- answers
+
+    def _dispatch(self, request: Request) -> None:
+        try:
+            answer = self._server.handler(request)
+        except Exception:
+            log.exception("handler of %s failed", request.method)
+            forget(request)
+            self._send(plain_error(500), request)
+            return
+        if isinstance(answer, Response) and answer.stream is None:
+            forget(request)
+            self._send(answer, request)
+            return
+        grace_s = self._server.limits.half_close_grace_s
+        self.deadline = self._server.now() + grace_s if self._eof else math.inf
+        work = self._finish(answer, request)
+        if request.method != "PUT" or len(request.body) >= COUNTED_BYTES_MIN:
+            work = self._server.pace.run(work)
+        elif not request.target.startswith(self._server.cheap_writes):
+            work = self._server.write_pace.run(work)
+        self._task = self._server.scope.spawn("request", work)
+        self._server.spend(TASK_S)
+        if request.spool is not None:
+            self._task.add_done_callback(lambda _: forget(request))
+        self._task.add_done_callback(self._task_done)
+        if len(request.body) >= COUNTED_BYTES_MIN:
+            self._server.answering(self, len(request.body))
+
+    async def _finish(
+        self, answer: Response | Coroutine[Any, Any, Response], request: Request
+    ) -> Response:
+        """Waits for the answer and sends it. `_task_done` continues with the next request."""
+        try:
+            response = answer if isinstance(answer, Response) else await answer
+        except asyncio.CancelledError:
+            if self._server.closing:
+                self._send(plain_error(503, _SHUTTING_DOWN), request)
+            raise
+        except Exception:
+            log.exception("handler of %s failed", request.method)
+            response = plain_error(500)
+        if response.stream is None:
+            # Not in `_task_done`, which runs one turn of the loop later, perhaps after the next request.
+            if self._task is not None:
+                self._task.remove_done_callback(self._task_done)
+            self._task = None
+            if len(request.body) >= COUNTED_BYTES_MIN:
+                self._server.answering(self, 0)
+            self._send(response, request)
+        else:
+            await self._outgoing.send_stream(response, request)
+            self._closing = self._last or response.close or not request.keep_alive
+        return response
+
+    def _task_done(self, task: asyncio.Task[Response]) -> None:
+        self._task = None
+        self._server.answering(self, 0)
+        self._release_companions()
+        if task.cancelled() or task.exception() is not None:
+            self._close()
+        elif not self._busy:
+            self._answered()
+
+    def _answered(self) -> None:
+        """Closes the connection or continues with the next request, after the client has the answer."""
+        if self._closing or self._last:
+            self._close()
+            return
+        self._limit_time()
+        if self._chunks or self._incoming.requests or self._incoming.refusal is not None:
+            self._continue_later()
+        elif self._eof:
+            self._close()
+
+    def _send(self, response: Response, request: Request | None) -> None:
+        if self._companions and self._server.repeats is not None:
+            self._server.repeats.answer(self._companions, response)
+            self._companions = {}
+        if self._outgoing.transport is None:
+            return
+        close = response.close or request is None or not request.keep_alive or self._last
+        if close:
+            self._closing = True
+            self._drop_received()
+        outgoing = self._outgoing
+        silent = request is not None and request.method == "HEAD"
+        outgoing.send(response, silent=silent, close=close)
+        if not outgoing.busy:
+            self._answered()
+        elif outgoing.unfinished:
+            self._server.sending(self, response)
+            # Hundreds of tasks may get this answer in one turn. `Repeats` limits its time itself.
+            if request is _RECALLED or self._server.has_time():
+                self._send_more()
+            else:
+                self._server.continue_later(self)
+
+    def _send_more(self) -> None:
+        if not self._outgoing.send_more():
+            self._server.continue_later(self)
+        elif not self._outgoing.unfinished:
+            self._server.sent(self)
+            if not self._outgoing.busy:
+                self._answered()
+
+    # -- memory
+
+    def _count(self) -> None:
+        """Tells the server how much memory this client's requests use."""
+        size = self._unread + self._incoming.held
+        if size >= COUNTED_BYTES_MIN or self._counted:
+            self._counted = size >= COUNTED_BYTES_MIN
+            self._server.receiving(self, size if self._counted else 0)
+
+    def _drop_received(self) -> None:
+        """Forgets requests that will not be answered."""
+        incoming = self._incoming
+        for request in incoming.requests:
+            forget(request)
+        incoming.requests.clear()
+        incoming.drop()
+        self._chunks.clear()
+        self._at = self._unread = 0
+        if self._counted:
+            self._counted = False
+            self._server.receiving(self, 0)
+
+    def give_way(self) -> None:
+        """Drops this client's unanswered requests, because the server uses too much memory."""
+        self._drop_received()
+        if self._busy:
+            self._last = True
+        else:
+            self._send(plain_error(503, "too much is being received, try again later"), None)
+
+    # -- ends
+
+    def _close(self) -> None:
+        self._closing = True
+        transport = self._outgoing.transport
+        if transport is None:
+            return
+        # A client that does not receive the rest must not keep the connection open.
+        self.deadline = self._server.now() + self._server.limits.write_timeout_s
+        if self._incoming.phase is BODY and not self._eof:
+            self._close_later(transport)
+        else:
+            transport.close()
+
+    def _close_later(self, transport: asyncio.Transport) -> None:
+        """Closes after a refusal while the client still sends its body, as Go's server does.
+
+        The body is thrown away. Otherwise, the operating system would answer it with a reset, which can
+        destroy the refusal before the client has read it.
+        """
+        self._incoming.phase = IDLE
+        self._server.continue_later(self)
+        if transport.can_write_eof():
+            transport.write_eof()
+        asyncio.get_running_loop().call_later(self._server.limits.linger_s, transport.close)
+
+    def _discard(self, data: bytes) -> None:
+        """Ignores bytes of a refused body, and pauses, because uvloop would read 8 MB in one turn."""
+        transport = self._outgoing.transport
+        is_large = len(data) >= self._server.limits.read_ahead_bytes_max
+        if is_large and transport is not None and not transport.is_closing():
+            self._paused_reading = True
+            transport.pause_reading()
+            self._server.continue_later(self)
+
+    def _discard_more(self) -> None:
+        transport = self._outgoing.transport
+        if self._paused_reading and transport is not None and not transport.is_closing():
+            self._paused_reading = False
+            transport.resume_reading()
+            self._server.spend(LARGE_READ_S)
+
+    def abort(self) -> None:
+        """Ends the connection at once, and its request unless companions wait for it."""
+        if self._task is not None and not self._companions:
+            self._task.cancel()
+        if self._outgoing.transport is not None:
+            self._outgoing.transport.abort()
+
+    def expire(self) -> None:
+        """Closes the connection after a time limit, with an error if possible."""
+        if self._busy or self._closing:
+            self.abort()
+        elif self._phase is IDLE:
+            self._close()
+        else:
+            self._send(plain_error(408), None)
+
+    def shut(self, *, cancel: bool) -> None:
+        """Closes an idle connection. A busy one ends after its answer, or at once with `cancel`."""
+        if not self._busy:
+            self._close()
+            return
+        self._last = True
+        self._drop_received()
+        if cancel and self._task is not None:
+            self._task.cancel()

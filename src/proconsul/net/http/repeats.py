@@ -1,0 +1,115 @@
+"""Answers equal reads together if they arrive in the same turn of the event loop.
+
+All of them have arrived before their answer is looked up or computed, so it is as new as if each had its
+own. This module compares bytes and knows nothing of the API: `Repeatable` says which answers may be used
+again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Iterable, Mapping, Sized
+from typing import TYPE_CHECKING, Protocol
+
+from proconsul.net.http.equal_waits import EqualWaits
+from proconsul.net.http.message import Response
+from proconsul.net.http.outgoing import PORTION_BYTES, head_of
+from proconsul.runtime.scheduler import SLICE_S
+
+if TYPE_CHECKING:
+    from proconsul.net.http.protocol import HttpConnection
+    from proconsul.net.http.server import HttpServer
+
+REQUEST_BYTES_MAX = 4096
+"""Longer requests are not compared, as that takes time, too."""
+GATHERED_MAX = 256
+"""How many different requests are looked up in one turn. Further ones are answered in the ordinary way."""
+
+
+class Repeatable(Protocol):
+    """Judges requests by their bytes, before they are parsed. No method may block."""
+
+    def recall(self, requests: Mapping[bytes, Sized], /) -> Mapping[bytes, Response]:
+        """Returns the answers that are known. Each request comes with the connections that have sent it."""
+        ...
+
+    def may_share(self, data: bytes, /) -> bool:
+        """Returns True if one run of the handler may answer several such requests."""
+        ...
+
+    def may_wait_together(self, data: bytes, /) -> bool:
+        """Returns True for a blocking query that may share its evaluation with equal ones."""
+        ...
+
+
+class Repeats:
+    """The reads that wait for the end of this turn of the loop. A connection has one here at most."""
+
+    def __init__(self, server: HttpServer, repeatable: Repeatable) -> None:
+        self._server, self._repeatable = server, repeatable
+        self._loop = asyncio.get_running_loop()
+        self._gathered: dict[bytes, list[HttpConnection]] = {}
+        self._small: deque[tuple[HttpConnection, Response, bytes]] = deque()
+        """Answers that are not sent yet, with their encodings."""
+        self._large: deque[tuple[HttpConnection, Response, bytes]] = deque()
+        """Unsent answers without encodings. Their own queue keeps them from delaying small ones."""
+        self._waits = EqualWaits()
+        self._latest: HttpConnection | None = None
+        self._is_scheduled = False
+
+    def add(self, connection: HttpConnection, data: bytes) -> None:
+        """Takes a request. Either `connection.send_shared` or `connection.parse_gathered` will be called."""
+        if len(self._gathered) >= GATHERED_MAX:
+            connection.parse_gathered()
+            return
+        self._gathered.setdefault(data, []).append(connection)
+        is_alone, self._latest = connection is self._latest, connection
+        if self._is_scheduled:
+            return
+        if is_alone:  # nobody else has asked since its last request, so it does not wait for others
+            self._is_scheduled = True
+            self._work()
+        else:
+            self._schedule()
+
+    def answer(self, connections: Iterable[HttpConnection], response: Response) -> None:
+        """Sends the same response on all connections."""
+        body, queue, encoded = response.body, self._large, b""
+        if len(body) <= PORTION_BYTES and not response.portions and not response.close:
+            queue = self._small
+            encoded = head_of(response, self._server.date(), len(body), close=False) + body
+        for connection in connections:
+            queue.append((connection, response, encoded))
+        if not self._is_scheduled:
+            self._schedule()
+
+    def _schedule(self) -> None:
+        self._is_scheduled = True
+        self._loop.call_soon(self._work)
+
+    def _work(self) -> None:
+        """Finds answers, and sends them afterwards: a burst of writes wakes a client less often."""
+        gathered, self._gathered = self._gathered, {}
+        try:
+            known = self._repeatable.recall(gathered)
+            for data, connections in gathered.items():
+                if (response := known.get(data)) is not None:
+                    self.answer(connections, response)
+                elif len(connections) > 1 and self._repeatable.may_share(data):
+                    connections[0].parse_gathered(connections[1:])
+                elif self._repeatable.may_wait_together(data):
+                    self._waits.add(data, connections)
+                else:
+                    for connection in connections:
+                        connection.parse_gathered()
+            for queue in (self._small, self._large):
+                until = time.perf_counter() + SLICE_S
+                while queue and time.perf_counter() < until:
+                    connection, response, encoded = queue.popleft()
+                    connection.send_shared(response, encoded)
+        finally:
+            self._is_scheduled = False
+            if self._gathered or self._small or self._large:
+                self._schedule()

@@ -1,0 +1,318 @@
+"""The HTTP server: listeners, counts and time limits of connections, and a graceful end."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import shutil
+import ssl
+import stat
+import time
+from collections import Counter, OrderedDict
+from collections.abc import Callable
+
+from proconsul.net.http.limits import Held, HttpLimits
+from proconsul.net.http.message import Request, Response
+from proconsul.net.http.protocol import Admit, Handler, HttpConnection
+from proconsul.net.http.repeats import Repeatable, Repeats
+from proconsul.net.http.spool import Spools
+from proconsul.net.http.tls_listener import TlsListener
+from proconsul.runtime.pace import TaskPace
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scheduler import TurnTime
+from proconsul.runtime.unsent import Unsent
+from proconsul.telemetry.metrics import Metrics
+
+log = logging.getLogger("proconsul.http")
+
+SWEEP_INTERVAL_S = 1.0
+BACKLOG = 1024
+TURN_S = 0.0015
+"""How much of one turn of the event loop may be spent on requests that had to wait."""
+SMALL_WRITES_S = 0.004
+"""How much of a turn may be spent on the tasks of small writes. They get more than other requests: spread
+over more turns, they would reach the disk in smaller batches."""
+AT_ONCE_S = 0.002
+"""How much of a turn may be spent on requests that have just arrived. The others wait, and clients take
+turns."""
+_TOO_MANY = b"Your IP is issuing too many concurrent connections, please rate limit your calls\n"
+
+
+class HttpServer:
+    """Serves `handler` on any number of TCP, TLS and Unix listeners.
+
+    Create and use it within a running loop. `handler` is called for each request, in order per connection
+    (see `protocol`). `admit` may refuse a body before it is read. If `spools` returns True, a request's body
+    is kept in a temporary file (`Request.spool`), and one such file is reserved for requests that
+    `is_vetted` accepts. With `repeatable`, equal reads are answered together.
+    """
+
+    def __init__(
+        self,
+        handler: Handler,
+        *,
+        limits: HttpLimits | None = None,
+        admit: Admit | None = None,
+        spools: Callable[[Request], bool] | None = None,
+        is_vetted: Callable[[Request], bool] = lambda _: False,
+        repeatable: Repeatable | None = None,
+        metrics: Metrics | None = None,
+        cheap_writes: tuple[bytes, ...] = (),
+    ) -> None:
+        """Small PUTs whose targets begin with one of `cheap_writes` are not paced, since that costs time."""
+        self.cheap_writes = cheap_writes
+        self.handler = handler
+        self.admit = admit
+        self.spools, self.is_vetted = spools, is_vetted
+        self.repeats = None if repeatable is None else Repeats(self, repeatable)
+        self.limits = limits or HttpLimits()
+        self.kept = Spools(self.limits.spools_max)
+        self.scope = TaskScope("http")
+        self.pace = TaskPace()
+        """Limits the time of the requests' tasks in one turn of the event loop."""
+        self.write_pace = TaskPace(ready_s=SMALL_WRITES_S)
+        """Does the same for writes with small bodies."""
+        self.closing = False
+        self._metrics = metrics
+        self._loop = asyncio.get_running_loop()
+        self.now = self._loop.time
+        self._listeners: list[asyncio.Server] = []
+        self._tls_listeners: list[TlsListener] = []
+        self._unix_paths: list[tuple[str, int]] = []
+        self._connections: set[HttpConnection] = set()
+        self._per_client: Counter[str] = Counter()
+        self._received = Held[HttpConnection]()
+        self._answering = Held[HttpConnection]()
+        self._unsent = Unsent[HttpConnection]()
+        self._later: dict[HttpConnection, None] = {}
+        """Connections that continue in a later turn of the loop."""
+        self._waiting: OrderedDict[str, OrderedDict[HttpConnection, None]] = OrderedDict()
+        """Connections that may continue in this turn, by client. The client that has waited longest is
+        first."""
+        self._turn_comes = False
+        self._until = 0.0
+        """The end of the time for waiting connections in this turn."""
+        self._at_once = TurnTime(AT_ONCE_S)
+        self.has_time = self._at_once.is_left
+        """Returns True if another request may be answered in this turn of the event loop."""
+        self._idle = asyncio.Event()
+        self._idle.set()
+        self._date_second = 0
+        self._date = b""
+        self._sweeper: asyncio.TimerHandle | None = None
+        """Runs only while there are connections, because waking up is most of an idle agent's work."""
+
+    @property
+    def connections(self) -> int:
+        """The number of open connections."""
+        return len(self._connections)
+
+    async def listen_tcp(
+        self,
+        host: str,
+        port: int,
+        *,
+        tls: Callable[[], ssl.SSLContext] | None = None,
+        handshake_timeout_s: float = 5.0,
+    ) -> tuple[str, int]:
+        """Listens on an address and returns the bound one. Port 0 takes a free one. Raises OSError.
+
+        `tls` returns the context for each new connection.
+        """
+        if tls is not None:
+            listener = TlsListener(
+                tls,
+                lambda: HttpConnection(self),
+                handshake_timeout_s=handshake_timeout_s,
+                pending_max=lambda: self.limits.connections_per_client_max,
+            )
+            await listener.server.start(host, port)
+            self._tls_listeners.append(listener)
+            return listener.server.address
+        server = await self._loop.create_server(
+            lambda: HttpConnection(self), host, port, backlog=BACKLOG
+        )
+        self._listeners.append(server)
+        bound = server.sockets[0].getsockname()
+        return bound[0], bound[1]
+
+    async def listen_unix(
+        self, path: str, *, mode: int | None = None, user: str = "", group: str = ""
+    ) -> None:
+        """Listens on a Unix socket. Replaces one that a dead process left behind.
+
+        `mode` has its permission bits. `user` and `group` are the names or numbers of its owner. Raises
+        OSError, also if `path` exists and is not a socket, and LookupError for unknown names.
+        """
+        try:
+            if stat.S_ISSOCK(os.stat(path).st_mode):
+                os.unlink(path)
+        except FileNotFoundError:
+            pass
+        server = await self._loop.create_unix_server(
+            lambda: HttpConnection(self), path, backlog=BACKLOG
+        )
+        self._listeners.append(server)
+        if user:
+            shutil.chown(path, user=int(user) if user.isdigit() else user)
+        if group:
+            shutil.chown(path, group=int(group) if group.isdigit() else group)
+        if mode is not None:
+            os.chmod(path, mode)
+        self._unix_paths.append((path, os.stat(path).st_ino))
+
+    async def aclose(self, grace_s: float = 1.0) -> None:
+        """Stops listening, lets requests finish for `grace_s`, and then ends the others with 503."""
+        self.closing = True
+        if self._sweeper is not None:
+            self._sweeper.cancel()
+        for listener in self._listeners:
+            listener.close()
+        for tls_listener in self._tls_listeners:
+            tls_listener.server.stop_listening()
+        for connection in list(self._connections):
+            connection.shut(cancel=False)
+        if self._connections and grace_s > 0:
+            try:
+                await asyncio.wait_for(self._idle.wait(), grace_s)
+            except TimeoutError:
+                pass
+        for connection in list(self._connections):
+            connection.shut(cancel=True)
+        await self.scope.aclose()
+        if self._connections:
+            try:
+                await asyncio.wait_for(self._idle.wait(), 1.0)
+            except TimeoutError:
+                for connection in list(self._connections):
+                    connection.expire()
+        for tls_listener in self._tls_listeners:
+            await tls_listener.server.aclose()
+        await self.kept.aclose()
+        for listener in self._listeners:
+            await listener.wait_closed()
+        for path, inode in self._unix_paths:
+            try:
+                if os.stat(path).st_ino == inode:
+                    os.unlink(path)
+            except FileNotFoundError:
+                pass
+
+    def connection_opened(self, connection: HttpConnection) -> Response | None:
+        """Counts a connection. Returns a response if it is refused."""
+        self._connections.add(connection)
+        self._idle.clear()
+        self._plan_sweep()
+        self._per_client[connection.client] += 1
+        if self.closing or len(self._connections) > self.limits.connections_max:
+            return Response(503, b"", close=True)
+        limit = self.limits.connections_per_client_max
+        if connection.client and limit > 0 and self._per_client[connection.client] > limit:
+            if self._metrics is not None:
+                self._metrics.incr("consul.http.connections_refused")
+            return Response(429, _TOO_MANY, b"Content-Type: text/plain\r\n", close=True)
+        return None
+
+    def connection_closed(self, connection: HttpConnection) -> None:
+        """Reverts `connection_opened`."""
+        self._connections.discard(connection)
+        self._unsent.release(connection)
+        left = self._per_client[connection.client] - 1
+        if left:
+            self._per_client[connection.client] = left
+        else:
+            del self._per_client[connection.client]
+        if not self._connections:
+            self._idle.set()
+
+    # -- shared time and memory
+
+    def continue_later(self, connection: HttpConnection) -> None:
+        """Calls `connection.continue_work` in another turn of the event loop."""
+        self._later[connection] = None
+        self._call_soon()
+
+    def spend(self, seconds: float) -> None:
+        """Counts work that a connection leaves for the next turn towards the time of this one."""
+        self._until -= seconds
+        self._at_once.spend(seconds)
+
+    def _call_soon(self) -> None:
+        if not self._turn_comes:
+            self._turn_comes = True
+            self._loop.call_soon(self._continue)
+
+    def _continue(self) -> None:
+        """Lets connections continue as long as a turn may last. Clients take turns."""
+        self._turn_comes = False
+        later, self._later = self._later, {}
+        for connection in later:
+            client = connection.client
+            if (connections := self._waiting.get(client)) is None:
+                connections = self._waiting[client] = OrderedDict()
+            connections[connection] = None
+        self._until = time.perf_counter() + TURN_S
+        while self._waiting and time.perf_counter() < self._until:
+            client, connections = self._waiting.popitem(last=False)
+            connection, _ = connections.popitem(last=False)
+            if connections:
+                self._waiting[client] = connections
+            connection.continue_work()
+        if self._waiting:
+            self._call_soon()
+
+    def receiving(self, connection: HttpConnection, size: int) -> None:
+        """Counts the memory of unanswered requests. If it is too much, the largest are dropped."""
+        self._received.set(connection, size)
+        self._bound_received()
+
+    def answering(self, connection: HttpConnection, size: int) -> None:
+        """Counts the body of a request that is being answered and therefore cannot be dropped."""
+        self._answering.set(connection, size)
+        if size:
+            self._bound_received()
+
+    def _bound_received(self) -> None:
+        limit = self.limits.received_bytes_max
+        while len(self._received) and self._received.total + self._answering.total > limit:
+            self._dropped("received")
+            self._received.largest().give_way()
+
+    def sending(self, connection: HttpConnection, response: Response) -> None:
+        """Counts a large answer. If there are too many, the slowest clients lose theirs."""
+        body = response.portions or response.body
+        size = sum(map(len, response.portions)) or len(response.body)
+        self._unsent.hold(connection, body, size)
+        for slowest in self._unsent.evict(self.limits.unsent_bytes_max, lambda held: held.deadline):
+            self._dropped("unsent")
+            slowest.abort()
+
+    def sent(self, connection: HttpConnection) -> None:
+        """Reports that the client has received its answer."""
+        self._unsent.release(connection)
+
+    def _dropped(self, what: str) -> None:
+        if self._metrics is not None:
+            self._metrics.incr("consul.http.dropped", 1, (("memory", what),))
+
+    def date(self) -> bytes:
+        """Returns the value of the Date header, which is formatted once per second."""
+        second = int(time.time())
+        if second != self._date_second:
+            self._date_second = second
+            # `strftime` depends on the locale, which this process never sets.
+            shown = time.strftime("%a, %d %b %Y %H:%M:%S GMT", time.gmtime(second))
+            self._date = shown.encode("ascii")
+        return self._date
+
+    def _sweep(self) -> None:
+        now = self._loop.time()
+        for connection in [c for c in self._connections if c.deadline < now]:
+            connection.expire()
+        self._sweeper = None
+        self._plan_sweep()
+
+    def _plan_sweep(self) -> None:
+        if self._sweeper is None and self._connections and not self.closing:
+            self._sweeper = self._loop.call_later(SWEEP_INTERVAL_S, self._sweep)

@@ -1,0 +1,275 @@
+"""The interface of byte streams. Plain TCP, TLS and yamux streams all implement `Stream`.
+
+All code above `net` reads and writes `Stream`s. Unit tests use the in-memory streams of `memory_pair`.
+The same tests run with every implementation (`tests/unit/net/test_stream_conformance.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol, runtime_checkable
+
+from msgspec import Struct
+
+from proconsul.net.buffer import EndOfStream, ReceiveBuffer, StreamError, WaiterSet
+
+__all__ = [
+    "EndOfStream",
+    "MemoryStream",
+    "PeerInfo",
+    "PushStream",
+    "Receiver",
+    "Stream",
+    "StreamError",
+    "memory_pair",
+]
+
+
+class PeerInfo(Struct, frozen=True):
+    """The other end of a stream.
+
+    `address` is (host, port) of the connected socket, which may be a mesh gateway's. `dns_names` are the
+    names in the verified certificate, empty without one. `alpn` is the negotiated protocol, None without one.
+    """
+
+    address: tuple[str, int]
+    dns_names: tuple[str, ...] = ()
+    alpn: str | None = None
+    server_name: str | None = None
+    tls: bool = False
+    certificate_id: str = ""
+    """SHA-256 of the verified certificate (hex), by which connection limits count native TLS."""
+    uris: tuple[str, ...] = ()
+    """The URIs in the verified certificate, which identify services of the mesh."""
+
+
+@runtime_checkable
+class Stream(Protocol):
+    """A reliable byte stream. All methods may raise `StreamError`. None blocks the event loop."""
+
+    @property
+    def peer(self) -> PeerInfo: ...
+
+    async def read(self, limit: int = 65536) -> bytes:
+        """Returns at least one byte and at most `limit`; b"" once the peer has closed its side."""
+        ...
+
+    async def read_exactly(self, count: int) -> bytes:
+        """Returns exactly `count` bytes. Raises `EndOfStream` if there are fewer."""
+        ...
+
+    async def write(self, data: bytes) -> None:
+        """Queues `data`, and waits while the peer does not keep up."""
+        ...
+
+    async def write_eof(self) -> None:
+        """Closes our side. The peer reads b"" after everything that was written. We can still read."""
+        ...
+
+    async def aclose(self) -> None:
+        """Closes both sides after sending what was written, within a limited time. Idempotent."""
+        ...
+
+    def abort(self) -> None:
+        """Drops the stream at once. Idempotent, and never raises."""
+        ...
+
+
+class Receiver(Protocol):
+    """A protocol on top of a `PushStream`, such as TLS or a yamux session. Its methods must not block."""
+
+    def data_received(self, data: bytes) -> None: ...
+
+    def eof_received(self) -> None:
+        """The peer has closed its side. Writing is still possible."""
+        ...
+
+    def connection_lost(self, error: StreamError) -> None:
+        """The stream has ended in both directions."""
+        ...
+
+
+@runtime_checkable
+class PushStream(Stream, Protocol):
+    """A stream on which another protocol can run without a task in between.
+
+    In such a stack (TCP, TLS, yamux), a record passes from the TCP stream to its reader in a single chain
+    of calls, without switching tasks. All streams in this package and all yamux streams are `PushStream`s.
+    """
+
+    def attach(self, receiver: Receiver) -> None:
+        """Passes all data to `receiver` from now on, beginning with the buffer.
+
+        Do not call `read` afterwards.
+        """
+        ...
+
+    async def read_unhandled(self, handle: Callable[[bytes], bool], limit: int) -> bytes:
+        """Does the same as `read`, but bytes that arrive while it waits are first offered to `handle`.
+
+        If `handle` returns True, they count as read and the task is not woken. Waking it is a large part
+        of the cost of a short message. `handle` must not block. Its errors are raised here.
+        """
+        ...
+
+    def write_nowait(self, data: bytes) -> None:
+        """Queues `data` without waiting. Raises `StreamError` if the stream is closed.
+
+        Use `drain` to wait.
+        """
+        ...
+
+    @property
+    def write_paused(self) -> bool:
+        """True while the peer does not keep up, so that `drain` would wait."""
+        ...
+
+    @property
+    def write_buffer_size(self) -> int:
+        """The number of bytes that are queued and not sent yet."""
+        ...
+
+    async def drain(self) -> None:
+        """Waits until the peer keeps up again."""
+        ...
+
+    def pause_reading(self) -> None: ...
+
+    def resume_reading(self) -> None: ...
+
+    def on_end(self, callback: Callable[[], None] | None) -> None:
+        """Calls back once when the peer closes its side or the stream fails. None removes the callback."""
+        ...
+
+
+_MEMORY_LIMIT = 256 * 1024
+
+
+class MemoryStream:
+    """One end of a `memory_pair`."""
+
+    def __init__(self, peer: PeerInfo) -> None:
+        self._peer = peer
+        self._buffer = ReceiveBuffer(self._consumed)
+        self._receiver: Receiver | None = None
+        self._other: MemoryStream | None = None
+        self.drained = WaiterSet()
+        self._paused = self._eof_sent = self._closed = False
+        self._held: list[bytes | None] = []
+
+    def join(self, other: MemoryStream) -> None:
+        """Makes `other` the far end."""
+        self._other = other
+
+    @property
+    def peer(self) -> PeerInfo:
+        return self._peer
+
+    async def read(self, limit: int = 65536) -> bytes:
+        return await self._buffer.read(limit)
+
+    async def read_exactly(self, count: int) -> bytes:
+        return await self._buffer.read_exactly(count)
+
+    async def write(self, data: bytes) -> None:
+        self.write_nowait(data)
+        await self.drain()
+
+    def write_nowait(self, data: bytes) -> None:
+        if self._closed or self._eof_sent or self._other is None:
+            raise StreamError("stream is closed")
+        if data:
+            self._other.deliver(bytes(data))
+
+    @property
+    def write_paused(self) -> bool:
+        return not self._closed and self.write_buffer_size > _MEMORY_LIMIT
+
+    @property
+    def write_buffer_size(self) -> int:
+        return 0 if self._other is None else self._other.backlog()
+
+    async def drain(self) -> None:
+        while self.write_paused:
+            await self.drained.wait()
+        if self._closed:
+            raise StreamError("stream is closed")
+
+    async def read_unhandled(self, handle: Callable[[bytes], bool], limit: int) -> bytes:
+        return await self._buffer.read_unhandled(handle, limit)
+
+    def attach(self, receiver: Receiver) -> None:
+        self._receiver = receiver
+        self._buffer.hand_over(receiver)
+
+    def pause_reading(self) -> None:
+        self._paused = True
+
+    def resume_reading(self) -> None:
+        self._paused = False
+        held, self._held = self._held, []
+        for item in held:
+            self.deliver(item)
+
+    def on_end(self, callback: Callable[[], None] | None) -> None:
+        self._buffer.on_end = callback
+
+    async def write_eof(self) -> None:
+        if not self._eof_sent and not self._closed and self._other is not None:
+            self._eof_sent = True
+            self._other.deliver(None)
+
+    async def aclose(self) -> None:
+        await self.write_eof()
+        self.lose(StreamError("stream is closed"), discard=True)
+
+    def abort(self) -> None:
+        other, self._other = self._other, None
+        self.lose(StreamError("stream is closed"), discard=True)
+        if other is not None:
+            other.lose(StreamError("connection reset by peer"), discard=False)
+
+    def backlog(self) -> int:
+        """Returns the number of bytes that were delivered to this end and not read yet."""
+        return self._buffer.size + sum(len(item) for item in self._held if item)
+
+    def _consumed(self, _count: int) -> None:
+        if self._other is not None:
+            self._other.drained.wake()
+
+    def deliver(self, item: bytes | None) -> None:
+        """Accepts bytes, or None for the end of the peer's side."""
+        if self._closed:
+            return
+        if self._paused:
+            self._held.append(item)
+        elif self._receiver is None:
+            if item is None:
+                self._buffer.feed_eof()
+            else:
+                self._buffer.feed(item)
+        elif item is None:
+            self._receiver.eof_received()
+        else:
+            self._receiver.data_received(item)
+
+    def lose(self, error: StreamError, *, discard: bool) -> None:
+        """Makes this end fail with `error`."""
+        if self._closed:
+            return
+        self._closed = True
+        self._buffer.fail(error, discard=discard)
+        self.drained.wake()
+        if self._receiver is not None:
+            self._receiver.connection_lost(error)
+
+
+def memory_pair(
+    left: PeerInfo | None = None, right: PeerInfo | None = None
+) -> tuple[MemoryStream, MemoryStream]:
+    """Returns two connected streams. `left` describes the second end as the first one sees it."""
+    left_stream = MemoryStream(left or PeerInfo(("memory", 1)))
+    right_stream = MemoryStream(right or PeerInfo(("memory", 0)))
+    left_stream.join(right_stream)
+    right_stream.join(left_stream)
+    return left_stream, right_stream

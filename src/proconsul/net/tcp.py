@@ -1,0 +1,426 @@
+"""Plain TCP streams on the event loop's transports. The listening side is in `net.tcp_server`."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import Callable
+from contextvars import Context, copy_context
+from functools import partial
+from typing import cast
+
+from typing_extensions import override
+
+from proconsul.net.buffer import ReceiveBuffer, StreamError, WaiterSet
+from proconsul.net.intake import (
+    SHORT_READ_BYTES,
+    Backlog,
+    Intake,
+    Portioned,
+    running_intake,
+)
+from proconsul.runtime.loops import EventLoop
+from proconsul.net.stream import PeerInfo, Receiver
+from proconsul.util.address import HOST_CHARS_MAX, host_port, is_resolvable
+
+READ_HIGH_WATER = 256 * 1024
+"""With more unread bytes, we stop reading, so that the kernel slows down the peer."""
+READ_LOW_WATER = 64 * 1024
+CLOSE_TIMEOUT_S = 5.0
+"""How long `aclose` waits until queued bytes are sent."""
+UNACKED_S_MAX = 20.0
+KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_COUNT = 15, 15, 4
+
+
+class ConnectError(StreamError):
+    """The connection failed. `refused` is True if the host answered that no process listens there."""
+
+    def __init__(self, message: str, *, refused: bool = False) -> None:
+        super().__init__(message)
+        self.refused = refused
+
+
+class TcpStream(asyncio.BufferedProtocol):
+    """A TCP connection as a `PushStream`. `connect` and `tcp_server.Server` create it.
+
+    The first methods are those of `asyncio.BufferedProtocol`, which the event loop calls. Received bytes pass
+    through the loop's `Intake` before they reach the receiver or the buffer.
+    """
+
+    def __init__(self, on_connect: Callable[[TcpStream], None] | None = None) -> None:
+        self._on_connect = on_connect
+        self._transport: asyncio.Transport | None = None
+        self._peer = PeerInfo(("", 0))
+        self._buffer = ReceiveBuffer(self._consumed)
+        self._receiver: Receiver | None = None
+        self._cutter: Portioned | None = None
+        self._intake: Intake | None = None
+        """None while the stream belongs to no event loop."""
+        self._context: Context
+        """Bytes that have waited are handled in it, and not in the context of another connection."""
+        self._backlog = Backlog()
+        self._eof_waits = self._is_queued = self._is_throttled = False
+        self._drained = WaiterSet()
+        self._gone = WaiterSet()
+        self._write_paused = self._read_paused = False
+        self._eof_sent = self._closing = self._lost = False
+        self._end: str | None = None
+        """Why the connection was lost, until that has been reported."""
+        self.on_lost: Callable[[], None] | None = None
+        """Called once when the connection has ended, or has moved to another event loop."""
+        self.bytes_received = 0
+        self.bytes_sent = 0
+
+    # -- asyncio.BufferedProtocol
+
+    @override
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._intake, self._context = running_intake(), copy_context()
+        name = transport.get_extra_info("peername")
+        self._peer = PeerInfo((str(name[0]), int(name[1])) if name else ("", 0))
+        if (sock := transport.get_extra_info("socket")) is not None:
+            _tune(sock)
+        if self._on_connect is not None:
+            self._on_connect(self)
+
+    @override
+    def get_buffer(self, _size_hint: int, /) -> memoryview:
+        intake = self._intake
+        assert intake is not None
+        has_time = intake.left_s > 0 and not self._is_queued
+        return intake.buffer if has_time else intake.buffer[:SHORT_READ_BYTES]
+
+    @override
+    def buffer_updated(self, nbytes: int) -> None:
+        intake = self._intake
+        assert intake is not None
+        self.bytes_received += nbytes
+        data = intake.buffer[:nbytes].tobytes()
+        if self._receiver is None and intake.left_s > 0 and not self._is_throttled:
+            began = intake.clock()
+            self._pass_on(data)  # the buffer needs no portions
+            intake.spend(began, intake.clock(), nbytes)
+            return
+        self._backlog.append(data)
+        self._deliver()
+
+    @override
+    def eof_received(self) -> bool:
+        self._eof_waits = True
+        self._deliver()
+        return True  # keeps the other direction open until we close it
+
+    @override
+    def connection_lost(self, exc: Exception | None) -> None:
+        intake, self._intake, self._lost = self._intake, None, True
+        self._end = f"connection to {self._name} lost: {exc}" if exc else "stream is closed"
+        if exc is None or intake is None:
+            self._report_end()
+        elif intake.left_s > 0:
+            self._report_reset(intake)
+        else:  # peers can reset thousands of connections at the same moment
+            report = partial(self._context.run, self._report_reset, intake)
+            intake.later(self._peer.address[0], report)
+
+    def _report_reset(self, intake: Intake) -> None:
+        began = intake.clock()
+        self._report_end()
+        intake.spend(began, intake.clock(), 0)
+
+    def _report_end(self) -> None:
+        """Reports a lost connection to everything that uses it, unless that has been done."""
+        if self._end is None:
+            return
+        error, self._end = StreamError(self._end), None
+        # There is a backlog only if a write has failed. A reader may still get it.
+        if (rest := self._backlog.take(None)) and self._receiver is None and not self._closing:
+            self._buffer.feed(rest)
+        if self._eof_waits and self._receiver is None:
+            self._buffer.feed_eof()
+        self._buffer.fail(error, discard=self._closing)
+        self._write_paused = False
+        self._drained.wake()
+        self._gone.wake()
+        if self._receiver is not None:
+            self._receiver.connection_lost(error)
+        if self.on_lost is not None:
+            self.on_lost()
+        # They refer to this stream, and cycles are freed late.
+        self._receiver = self._cutter = self.on_lost = None
+
+    @override
+    def pause_writing(self) -> None:
+        self._write_paused = True
+
+    @override
+    def resume_writing(self) -> None:
+        self._write_paused = False
+        self._drained.wake()
+
+    async def flushed(self) -> None:
+        """Waits until the kernel has taken everything that was written."""
+        while self.write_buffer_size:  # noqa: ASYNC110 - a few bytes of a handshake, soon sent
+            await asyncio.sleep(0.001)
+
+    async def move_to(self, loop: EventLoop) -> None:
+        """Moves the connection and its buffer to another event loop. Do not read or write in the meantime.
+
+        Raises `StreamError` if the connection has ended.
+        """
+        if loop.is_here:
+            return
+        await self.flushed()
+        transport = self._transport
+        if transport is None or self._lost or self._closing:
+            raise StreamError("stream is closed")
+        transport.pause_reading()
+        # The transport closes its descriptor, and the connection continues with the copy.
+        sock = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
+        self._transport = self._on_connect = self._intake = None
+        self._is_queued = False
+        transport.set_protocol(asyncio.Protocol())
+        transport.abort()
+        if self.on_lost is not None:
+            self.on_lost()
+            self.on_lost = None
+        try:
+            await loop.run(self._arrive(sock))
+        except asyncio.CancelledError:
+            # It may have arrived at that moment, but nobody would serve it.
+            loop.post(self.abort)
+            raise
+
+    async def _arrive(self, sock: socket.socket) -> None:
+        try:
+            _ = await asyncio.get_running_loop().connect_accepted_socket(lambda: self, sock)
+        except OSError as error:
+            sock.close()
+            raise StreamError(f"connection to {self._name} lost: {error}") from error
+        self._pace()
+
+    # -- Stream
+
+    @property
+    def peer(self) -> PeerInfo:
+        return self._peer
+
+    @property
+    def transport(self) -> asyncio.Transport:
+        """The event loop's transport. Do not read or write with it."""
+        assert self._transport is not None
+        return self._transport
+
+    @property
+    def local_address(self) -> tuple[str, int]:
+        """The (host, port) of our end."""
+        name = self.transport.get_extra_info("sockname")
+        return (str(name[0]), int(name[1]))
+
+    async def peek(self) -> int | None:
+        """Returns the first byte without consuming it; None if the peer has closed."""
+        return await self._buffer.peek()
+
+    async def read(self, limit: int = 65536) -> bytes:
+        return await self._buffer.read(limit)
+
+    async def read_exactly(self, count: int) -> bytes:
+        return await self._buffer.read_exactly(count)
+
+    async def write(self, data: bytes) -> None:
+        self.write_nowait(data)
+        if self._write_paused:
+            await self.drain()
+
+    async def write_eof(self) -> None:
+        if self._transport is None or self._lost or self._closing:
+            raise StreamError("stream is closed")
+        if not self._eof_sent:
+            self._eof_sent = True
+            self._transport.write_eof()
+
+    async def aclose(self) -> None:
+        if self._transport is None or self._lost:
+            return
+        if not self._closing:
+            self._closing = True
+            self._buffer.fail(StreamError("stream is closed"), discard=True)
+            self._transport.close()
+        try:
+            async with asyncio.timeout(CLOSE_TIMEOUT_S):
+                while not self._lost:
+                    await self._gone.wait()
+        except TimeoutError:
+            self._transport.abort()
+
+    def abort(self) -> None:
+        self._closing = True
+        self._buffer.fail(StreamError("stream is closed"), discard=True)
+        if self._transport is not None and not self._lost:
+            self._transport.abort()
+
+    # -- PushStream
+
+    def attach(self, receiver: Receiver) -> None:
+        self._report_end()
+        self._receiver, self._read_paused = receiver, False
+        if self._lost:
+            self._buffer.hand_over(receiver)
+            self._receiver = None
+            return
+        self._cutter = receiver if isinstance(receiver, Portioned) else None
+        self._eof_waits |= self._buffer.ended and not self._closing
+        if unread := self._buffer.take_all() + self._backlog.take(None):
+            self._backlog.append(unread)
+        self._deliver()
+
+    async def read_unhandled(self, handle: Callable[[bytes], bool], limit: int) -> bytes:
+        return await self._buffer.read_unhandled(handle, limit)
+
+    def write_nowait(self, data: bytes) -> None:
+        if self._transport is None or self._lost or self._closing or self._eof_sent:
+            raise StreamError("stream is closed")
+        self.bytes_sent += len(data)
+        self._transport.write(data)
+
+    @property
+    def write_paused(self) -> bool:
+        return self._write_paused
+
+    @property
+    def write_buffer_size(self) -> int:
+        if self._transport is None or self._lost:
+            return 0
+        return self._transport.get_write_buffer_size()
+
+    async def drain(self) -> None:
+        while self._write_paused:
+            await self._drained.wait()
+        if self._lost:
+            raise StreamError("stream is closed")
+
+    def pause_reading(self) -> None:
+        if not self._read_paused:
+            self._read_paused = True
+            self._pace()
+
+    def resume_reading(self) -> None:
+        if self._read_paused:
+            self._read_paused = False
+            self._pace()
+
+    def on_end(self, callback: Callable[[], None] | None) -> None:
+        self._buffer.on_end = callback
+
+    @property
+    def _name(self) -> str:
+        return host_port(self._peer.address)
+
+    def _deliver(self) -> None:
+        """Passes on the backlog as far as the intake has time, and then the end of the stream."""
+        intake, backlog = self._intake, self._backlog
+        if intake is None:
+            return
+        if self._closing:
+            backlog.take(None)
+        if not self._is_queued and intake.left_s > 0:
+            size, began = backlog.size, intake.clock()
+            until = began + intake.left_s
+            now = began
+            while backlog.size and now < until and not (self._read_paused or self._closing):
+                self._pass_on(backlog.take(self._cutter))
+                now = intake.clock()
+            intake.spend(began, now, size - backlog.size)
+            if self._eof_waits and not backlog.size and not self._read_paused:
+                self._pass_on_eof()
+        if backlog.size or self._eof_waits or self._is_throttled:
+            self._pace()
+
+    def _pass_on(self, data: bytes) -> None:
+        if self._receiver is not None:
+            self._receiver.data_received(data)
+            return
+        self._buffer.feed(data)
+        if self._buffer.size > READ_HIGH_WATER:
+            self.pause_reading()
+
+    def _pass_on_eof(self) -> None:
+        self._eof_waits = False
+        if self._receiver is not None:
+            self._receiver.eof_received()
+        else:
+            self._buffer.feed_eof()
+
+    def _pace(self) -> None:
+        """Asks for a turn if something waits. Meanwhile nothing is read, so that no reset overtakes it."""
+        transport, intake, size = self._transport, self._intake, self._backlog.size
+        if transport is None or intake is None or transport.is_closing():
+            return
+        was_throttled = self._is_throttled
+        self._is_throttled = self._read_paused or size > 0
+        if self._is_throttled:
+            transport.pause_reading()
+        elif was_throttled:
+            transport.resume_reading()
+        has_work = not self._read_paused and (size > 0 or self._eof_waits)
+        if has_work and not self._is_queued:
+            self._is_queued = True
+            intake.later(self._peer.address[0], partial(self._context.run, self._continue, intake))
+
+    def _continue(self, intake: Intake) -> None:
+        if intake is not self._intake:  # the stream has ended, or moved to another loop
+            return
+        self._is_queued = False
+        try:
+            self._deliver()
+        except Exception:
+            self.abort()  # as the event loop does after an error in `data_received`
+            raise
+
+    def _consumed(self, _count: int) -> None:
+        if self._read_paused and self._receiver is None and self._buffer.size < READ_LOW_WATER:
+            self.resume_reading()
+
+
+def _tune(sock: socket.socket) -> None:
+    """Turns off Nagle's delay, and turns on probes that detect a vanished peer."""
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_COUNT)
+
+
+async def connect(
+    address: tuple[str, int],
+    deadline: float,
+    local_address: tuple[str, int] | None = None,
+    unacked_s_max: float = UNACKED_S_MAX,
+) -> TcpStream:
+    """Connects to (host, port) before `deadline` (event loop's clock). Raises `ConnectError`.
+
+    The connection fails if sent data are not acknowledged within `unacked_s_max` (RFC 5482).
+    """
+    loop = asyncio.get_running_loop()
+    host, port = address
+    if not is_resolvable(host):
+        raise ConnectError(f"dial tcp: lookup {host[:HOST_CHARS_MAX]}: no such host")
+    try:
+        async with asyncio.timeout_at(deadline):
+            stream = TcpStream()
+            transport, _ = await loop.create_connection(
+                lambda: stream, host, port, local_addr=local_address
+            )
+            if (sock := transport.get_extra_info("socket")) is not None:
+                limit_ms = int(unacked_s_max * 1000)
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, limit_ms)
+    except TimeoutError:
+        raise ConnectError(f"dial tcp {host_port((host, port))}: i/o timeout") from None
+    except OSError as error:
+        reason = error.strerror or str(error)
+        raise ConnectError(
+            f"dial tcp {host_port((host, port))}: connect: {reason.lower()}",
+            refused=isinstance(error, ConnectionRefusedError),
+        ) from error
+    return stream

@@ -1,0 +1,96 @@
+"""A listening TCP socket with connection limits. The streams themselves are in `net.tcp`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from typing import cast
+
+from proconsul.net.buffer import StreamError
+from proconsul.runtime.scope import TaskScope
+from proconsul.net.tcp import TcpStream
+from proconsul.util.address import host_port
+
+log = logging.getLogger("proconsul.tcp")
+
+
+class Server:
+    """A listening socket. A task runs `handler(stream)` for every accepted stream.
+
+    The stream is closed when the handler returns. New connections are dropped at once if there are more than
+    `max_connections`, or if `admit` returns False, because that costs less than queueing them.
+    """
+
+    def __init__(
+        self,
+        handler: Callable[[TcpStream], Awaitable[None]],
+        *,
+        name: str = "tcp",
+        max_connections: int = 16384,
+        admit: Callable[[TcpStream], bool] | None = None,
+    ) -> None:
+        self._handler, self._admit = handler, admit
+        self._max_connections = max_connections
+        self._scope = TaskScope(name)
+        self._server: asyncio.AbstractServer | None = None
+        self._streams: set[TcpStream] = set()
+        self.refused = 0
+
+    @property
+    def connections(self) -> int:
+        """The number of connections that are being served."""
+        return len(self._scope)
+
+    @property
+    def address(self) -> tuple[str, int]:
+        """The bound (host, port), with the real port if 0 was requested."""
+        if self._server is None:
+            raise RuntimeError("the server is not started")
+        sockets = cast("asyncio.base_events.Server", self._server).sockets
+        name = sockets[0].getsockname()
+        return (str(name[0]), int(name[1]))
+
+    async def start(self, host: str, port: int) -> None:
+        """Begins to listen. Raises OSError, which names the address, if it cannot be bound."""
+        loop = asyncio.get_running_loop()
+        self._server = await loop.create_server(
+            lambda: TcpStream(self._accepted), host, port, backlog=1024
+        )
+
+    def stop_listening(self) -> None:
+        """Accepts no more connections. The present ones are still served."""
+        if self._server is not None:
+            self._server.close()
+
+    async def aclose(self) -> None:
+        """Stops listening, cancels the handlers and drops their connections."""
+        self.stop_listening()
+        await self._scope.aclose()
+        for stream in list(self._streams):
+            stream.abort()
+
+    def _accepted(self, stream: TcpStream) -> None:
+        if self._scope.closed:  # the kernel had accepted it before the port was closed
+            stream.abort()
+            return
+        if len(self._scope) >= self._max_connections or (
+            self._admit is not None and not self._admit(stream)
+        ):
+            self.refused += 1
+            stream.abort()
+            return
+        self._streams.add(stream)
+        stream.on_lost = lambda: self._streams.discard(stream)
+        _ = self._scope.spawn("connection", self._serve(stream))
+
+    async def _serve(self, stream: TcpStream) -> None:
+        try:
+            await self._handler(stream)
+        except StreamError as error:
+            log.debug("connection from %s ended: %s", host_port(stream.peer.address), error)
+        except asyncio.CancelledError:
+            stream.abort()
+            raise
+        finally:
+            await stream.aclose()

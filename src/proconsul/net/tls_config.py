@@ -1,0 +1,315 @@
+"""The TLS settings of an agent, and the `SSLContext`s for them.
+
+Follows Consul's `tlsutil.Configurator`. This module decides which connections are verified. `net.tls`
+compares the names after the handshake. There is one context for each (role, verification, ALPN), until
+`reload`.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import ClassVar
+
+from msgspec.structs import replace
+
+from proconsul.runtime.memory_file import memory_file
+from proconsul.util import defaults
+from proconsul.util.errors import ConfigError
+from proconsul.util.section import Section
+
+VERSIONS = {
+    "tls10": ssl.TLSVersion.TLSv1,
+    "tls11": ssl.TLSVersion.TLSv1_1,
+    "tls12": ssl.TLSVersion.TLSv1_2,
+    "tls13": ssl.TLSVersion.TLSv1_3,
+}
+
+
+class TlsConfig(Section, frozen=True):
+    """Consul's `verify_*`, `ca_*`, `cert_file`, `key_file` and `tls_min_version`.
+
+    AutoEncrypt provides `ca_pems`, `cert_pem` and `key_pem`. Its certificate has priority over the one in
+    files. Its CAs are trusted in addition to those in files.
+    """
+
+    hidden: ClassVar = frozenset(["key_pem"])
+
+    ca_file: str = ""
+    ca_path: str = ""
+    cert_file: str = ""
+    key_file: str = ""
+    ca_pems: tuple[str, ...] = ()
+    cert_pem: str = ""
+    key_pem: str = ""
+    verify_incoming: bool = False
+    verify_outgoing: bool = False
+    verify_server_hostname: bool = False
+    min_version: str = defaults.TLS_MIN_VERSION
+    ciphers: str = ""
+    """OpenSSL's list for TLS 1.2. "" means its default."""
+
+    @property
+    def has_ca(self) -> bool:
+        return bool(self.ca_file or self.ca_path or self.ca_pems)
+
+    @property
+    def has_certificate(self) -> bool:
+        return bool((self.cert_file and self.key_file) or (self.cert_pem and self.key_pem))
+
+    @property
+    def mutual_tls_capable(self) -> bool:
+        """True if CA, certificate and key are there, which native TLS needs."""
+        return self.has_ca and self.has_certificate
+
+    @property
+    def use_tls(self) -> bool:
+        """True if connections within the datacenter use TLS (`verify_outgoing`)."""
+        return self.verify_outgoing
+
+
+class AutoTls(Section, frozen=True):
+    """Settings from AutoEncrypt, on clients. Servers get only the CAs."""
+
+    hidden: ClassVar = frozenset(["key_pem"])
+
+    ca_pems: tuple[str, ...] = ()
+    cert_pem: str = ""
+    key_pem: str = ""
+    verify_outgoing: bool = False
+    verify_server_hostname: bool = False
+
+    def added_to(self, config: TlsConfig) -> TlsConfig:
+        """Returns `config` with these settings added."""
+        return replace(
+            config,
+            ca_pems=(*config.ca_pems, *self.ca_pems),
+            cert_pem=self.cert_pem or config.cert_pem,
+            key_pem=self.key_pem or config.key_pem,
+            verify_outgoing=config.verify_outgoing or self.verify_outgoing,
+            verify_server_hostname=config.verify_server_hostname or self.verify_server_hostname,
+        )
+
+
+class TlsContexts:
+    """The `SSLContext`s of one agent. The constructor and `reload` report errors in files."""
+
+    def __init__(self, config: TlsConfig) -> None:
+        self._contexts: dict[tuple[str, bool, tuple[str, ...]], ssl.SSLContext] = {}
+        self._configured, self._auto = config, AutoTls()
+        self.config = self._loaded = config
+        self.reload(config)
+
+    @property
+    def auto(self) -> AutoTls:
+        """The present settings from AutoEncrypt."""
+        return self._auto
+
+    def update_auto(self, auto: AutoTls) -> None:
+        """Replaces the settings from AutoEncrypt. Raises `ConfigError`."""
+        before, self._auto = self._auto, auto
+        try:
+            self.reload(self._configured)
+        except ConfigError:
+            self._auto = before
+            raise
+
+    def reload(self, config: TlsConfig) -> None:
+        """Uses `config` for new connections. Raises `ConfigError`, in which case nothing changes."""
+        configured, config = config, self._auto.added_to(config)
+        if config.verify_incoming and not config.has_ca:
+            raise ConfigError("verify_incoming set, and no CA certificate provided: set ca_file")
+        if config.verify_incoming and not config.has_certificate:
+            raise ConfigError(
+                "verify_incoming set, and no Cert/Key pair provided: set cert_file and key_file"
+            )
+        if config.verify_outgoing and not config.has_ca:
+            raise ConfigError("verify_outgoing set, and no CA certificate provided: set ca_file")
+        loaded = _with_files(config)
+        _refuse_ended(loaded, self._loaded.cert_pem)
+        probe = _build(loaded, ssl.PROTOCOL_TLS_SERVER, verify=config.has_ca)
+        del probe
+        self._configured, self.config, self._loaded = configured, config, loaded
+        self._contexts = {}
+
+    @property
+    def certificate_pem(self) -> str:
+        """The certificate chain in use, which may differ from the present files; "" without one."""
+        return self._loaded.cert_pem
+
+    @property
+    def authority_pems(self) -> tuple[str, ...]:
+        """The CAs from files that are in use, without those from AutoEncrypt."""
+        return self._loaded.ca_pems[len(self.config.ca_pems) :]
+
+    @property
+    def agent_cas(self) -> list[str]:
+        """The CAs of the agents' certificates in PEM. Raises `ConfigError`."""
+        return _authorities(self._configured)
+
+    def client(self, *, verify: bool = True, alpn: str | None = None) -> ssl.SSLContext:
+        """Returns a context for dialling. `verify` requires a chain to our CA, but checks no names."""
+        names = (alpn,) if alpn else ()
+        return self._get("client", verify, names)
+
+    def server(self, *, client_certificate: bool, alpn: tuple[str, ...] = ()) -> ssl.SSLContext:
+        """Returns a context for accepting. `client_certificate` requires one that our CA signed."""
+        return self._get("server", client_certificate, alpn)
+
+    def _get(self, role: str, verify: bool, alpn: tuple[str, ...]) -> ssl.SSLContext:
+        key = (role, verify, alpn)
+        contexts = self._contexts  # a reload on another thread may replace the dictionary
+        context = contexts.get(key)
+        if context is None:
+            protocol = ssl.PROTOCOL_TLS_CLIENT if role == "client" else ssl.PROTOCOL_TLS_SERVER
+            context = _build(self._loaded, protocol, verify=verify)
+            if alpn:
+                context.set_alpn_protocols(list(alpn))
+            if role == "server":
+                context.sni_callback = _remember_name
+            contexts[key] = context
+        return context
+
+
+def _remember_name(connection: ssl.SSLObject, name: str | None, _context: ssl.SSLContext) -> None:
+    """Saves the name that the client asked for. Python's server side has no other way to get it."""
+    connection.__dict__["requested_name"] = name
+
+
+def requested_name(connection: ssl.SSLObject) -> str | None:
+    """Returns the SNI that the client of `connection` sent; None without one."""
+    name = connection.__dict__.get("requested_name")
+    return name if isinstance(name, str) else None
+
+
+def _build(config: TlsConfig, protocol: int, *, verify: bool) -> ssl.SSLContext:
+    context = ssl.SSLContext(protocol)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_REQUIRED if verify else ssl.CERT_NONE
+    try:
+        context.minimum_version = VERSIONS[config.min_version]
+    except KeyError:
+        raise ConfigError(
+            f"tls_min_version: {config.min_version!r} is none of {', '.join(VERSIONS)}"
+        ) from None
+    if config.ciphers:
+        context.set_ciphers(config.ciphers)
+    # Neither renegotiation nor tickets: connections live long, so resuming sessions would not help.
+    context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET | ssl.OP_NO_COMPRESSION
+    # Only Python 3.11.2 (Debian 12) sets this option, with which a cut stream looks like a finished one
+    context.options &= ~ssl.OP_IGNORE_UNEXPECTED_EOF
+    if protocol == ssl.PROTOCOL_TLS_SERVER:
+        context.num_tickets = 0
+    if verify:
+        _load_authorities(context, config)
+    if config.has_certificate:
+        _load_certificate(context, config)
+    return context
+
+
+def _authorities(config: TlsConfig) -> list[str]:
+    """Returns the CAs in files, without those from AutoEncrypt."""
+    sources = [Path(config.ca_file)] if config.ca_file else []
+    if not config.ca_file and config.ca_path:
+        sources = sorted(path for path in Path(config.ca_path).iterdir() if path.is_file())
+    key = "ca_file" if config.ca_file else "ca_path"
+    return [_authority(path, key) for path in sources]
+
+
+def _authority(path: Path, key: str) -> str:
+    pem = _read(path, key)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    _explained(f"{key} {path}", partial(context.load_verify_locations, cadata=pem))
+    return pem
+
+
+def _load_authorities(context: ssl.SSLContext, config: TlsConfig) -> None:
+    if not config.ca_pems:
+        raise ConfigError("no CA certificate to verify peers with: set ca_file or ca_path")
+    for pem in config.ca_pems:
+        _explained("CA certificate", partial(context.load_verify_locations, cadata=pem))
+
+
+def _with_files(config: TlsConfig) -> TlsConfig:
+    """Returns `config` with the content of its files, which all contexts use until the next reload."""
+    pems = (*config.ca_pems, *_authorities(config))
+    config = replace(config, ca_pems=pems, ca_file="", ca_path="")
+    if config.cert_pem or not config.has_certificate:
+        return config
+    return replace(
+        config,
+        cert_pem=_read(Path(config.cert_file), "cert_file"),
+        key_pem=_read(Path(config.key_file), "key_file"),
+    )
+
+
+def _refuse_ended(config: TlsConfig, in_use: str) -> None:
+    """Raises `ConfigError` if an expired certificate would replace one that is still valid."""
+    if not in_use or config.cert_pem in ("", in_use):
+        return
+    now = datetime.now(UTC)
+    try:
+        new, old = _end(config.cert_pem), _end(in_use)
+    except ValueError:
+        return  # it cannot be loaded either, and that error names the reason
+    if new <= now < old:
+        raise ConfigError(
+            f"cannot use {_files(config)}: the certificate ended on {new:%Y-%m-%d %H:%M} UTC."
+            " The one in use stays"
+        )
+
+
+def _end(pem: str) -> datetime:
+    from cryptography import x509  # loading it takes long
+
+    return x509.load_pem_x509_certificate(pem.encode()).not_valid_after_utc
+
+
+def _files(config: TlsConfig) -> str:
+    if not config.cert_file:
+        return "certificate"
+    return f"cert_file {config.cert_file}, key_file {config.key_file}"
+
+
+def _load_certificate(context: ssl.SSLContext, config: TlsConfig) -> None:
+    load_pair(context, config.cert_pem, config.key_pem, _files(config))
+
+
+def load_pair(
+    context: ssl.SSLContext, cert_pem: str, key_pem: str, what: str = "certificate"
+) -> None:
+    """Makes `context` use this certificate from now on. Raises `ConfigError`, which names `what`."""
+    # Python loads chains only from files, so these files are in memory. There are two, because a
+    # certificate's file may also contain a key, which must be ignored.
+    with memory_file(cert_pem.encode()) as cert, memory_file(key_pem.encode()) as key:
+        paths = (f"/proc/self/fd/{cert}", f"/proc/self/fd/{key}")
+        _explained(what, lambda: context.load_cert_chain(*paths))
+
+
+def _read(path: Path, key: str) -> str:
+    try:
+        return path.read_text(encoding="ascii", errors="replace")
+    except OSError as error:
+        raise ConfigError(f"{key}: cannot read {path}: {error.strerror}") from error
+
+
+_NO_PEM = "no complete PEM block was found. Is the file empty, or still being written?"
+_REASONS = {
+    "": _NO_PEM,  # a certificate that ends too early
+    "BAD_END_LINE": _NO_PEM,
+    "NO_START_LINE": _NO_PEM,
+    "Empty certificate data": _NO_PEM,
+    "KEY_VALUES_MISMATCH": "the key does not belong to the certificate",
+}
+"""The meaning of OpenSSL's and Python's errors for the operator who created the files."""
+
+
+def _explained(what: str, load: Callable[[], object]) -> None:
+    try:
+        load()
+    except (ssl.SSLError, ValueError) as error:
+        reason = (error.reason or "") if isinstance(error, ssl.SSLError) else str(error)
+        raise ConfigError(f"cannot use {what}: {_REASONS.get(reason, reason)}") from error

@@ -1,0 +1,92 @@
+"""Computes TLS handshakes on a thread, because the peer decides what they cost.
+
+A ClientHello that asks for the group ffdhe8192 costs 300 ms (CVE-2002-20001), and a list of hundreds of
+certificates costs about as much. OpenSSL spends that time in one call, before the peer has proved anything.
+It releases the GIL meanwhile, so the event loop continues. Each loop has one handshake thread, and hosts take
+turns using it. This module serves only `net.tls`, not health checks or the gRPC port.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from concurrent.futures import ThreadPoolExecutor
+from weakref import WeakKeyDictionary
+
+from proconsul.net.buffer import StreamError, WaiterSet
+from proconsul.runtime.fair_slots import FairSlots
+from proconsul.net.stream import PushStream
+
+STEPS_MAX, STEPS_OF_HOST_MAX = 8, 2
+"""How many steps may be queued at the thread: in total, and for the connections of one host."""
+HELD_RECORDS_MAX, HELD_BYTES_MAX = 16, 16 * 1024
+"""Reading pauses when this much waits for the next step. It is enough for an ordinary flight of records."""
+
+
+class HandshakeInput:
+    """What has arrived during a handshake and has not been given to OpenSSL, which may be busy."""
+
+    def __init__(self, lower: PushStream) -> None:
+        self._lower = lower
+        self._held = bytearray()
+        self._records = 0
+        self._changed = WaiterSet()
+        self.has_received = self.has_ended = False
+        self.error: StreamError | None = None
+        """Why the connection was lost; None if it is open, or if the peer has only closed its side."""
+
+    def add(self, data: bytes) -> None:
+        """Holds a record or a part of one."""
+        self._held += data
+        self._records += 1
+        self.has_received = True
+        if self._records >= HELD_RECORDS_MAX or len(self._held) >= HELD_BYTES_MAX:
+            self._lower.pause_reading()
+        self._changed.wake()
+
+    def end(self, error: StreamError | None = None) -> None:
+        """Notes that nothing more will arrive."""
+        self.has_ended, self.error = True, error
+        self._changed.wake()
+
+    async def wait_for_bytes(self) -> bool:
+        """Waits for bytes. Returns False if there are none and the connection has ended."""
+        if not self._held:
+            self._lower.resume_reading()
+        while not self._held and not self.has_ended:
+            await self._changed.wait()
+        return bool(self._held)
+
+    def take(self) -> bytes:
+        """Removes and returns the held bytes."""
+        data, self._records = bytes(self._held), 0
+        self._held.clear()
+        return data
+
+
+_THREADS_BY_LOOP = WeakKeyDictionary[
+    asyncio.AbstractEventLoop, tuple[ThreadPoolExecutor, FairSlots]
+]()
+"""Each event loop's handshake thread and the slots of its queue. They are created on first use."""
+
+
+async def handshake_step(connection: ssl.SSLObject, host: str) -> ssl.SSLError | None:
+    """Continues a handshake with `host`. Returns None if it is complete, and otherwise OpenSSL's error.
+
+    Do not use `connection` or its BIOs meanwhile, nor after a cancellation.
+    """
+    loop = asyncio.get_running_loop()
+    if loop not in _THREADS_BY_LOOP:
+        slots = FairSlots(STEPS_MAX, of_client=STEPS_OF_HOST_MAX)
+        _THREADS_BY_LOOP[loop] = ThreadPoolExecutor(1, "handshakes"), slots
+    thread, slots = _THREADS_BY_LOOP[loop]
+    async with slots.slot(host):
+        return await loop.run_in_executor(thread, _step, connection)
+
+
+def _step(connection: ssl.SSLObject) -> ssl.SSLError | None:
+    try:
+        connection.do_handshake()
+    except ssl.SSLError as error:
+        return error.with_traceback(None)  # this frame would form a cycle
+    return None

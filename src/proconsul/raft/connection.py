@@ -1,0 +1,241 @@
+"""One connection of Raft's transport: a stream with msgpack values and raw bytes.
+
+Most reads contain exactly one short AppendEntries, or one answer to it. That is decoded in one call and
+handled at once, without waking the task that reads all other messages. Idle servers exchange the same bytes
+again and again, so a message that equals the last one is not even decoded.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+
+from proconsul.net.stream import EndOfStream, PushStream, StreamError
+from proconsul.runtime.scheduler import SLICE_S, Crowd, TurnTime
+from proconsul.net.unfinished import Unfinished
+from proconsul.util.errors import RemoteError, WireError
+from proconsul.wire.msgpack import as_text, unpack_small
+from proconsul.wire.msgpack_long import LongList
+from proconsul.wire.msgpack_stream import StreamDecoder
+from proconsul.wire.raft import (
+    ENTRIES_MAX,
+    ENTRY_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
+    AppendEntriesResponse,
+    Request,
+    Response,
+    RpcType,
+    decode_append_response,
+    decode_request,
+    decode_response,
+    encode_response,
+)
+
+UNANSWERED_MAX = 128
+"""How many requests of one connection may wait for their answers."""
+_ITEMS_MAX = 32
+"""The limit for all maps and lists except the entries. Messages have about ten fields."""
+_READ_BYTES = 256 * 1024
+_TEXT_BYTES_MAX = 2 * _READ_BYTES
+"""The size of the unpacker's buffer. It must hold one read and a configuration, the longest other text."""
+_CHEAP_BYTES_MAX = 256
+"""The first request in a read of up to this size, such as a heartbeat, does not wait for a turn."""
+_ENTRIES = LongList(b"Entries", ENTRIES_MAX, b"Data", ENTRY_BYTES_MAX)
+_SHORT_BYTES_MAX, _SHORT_ITEMS_MAX = 64 * 1024, 64
+"""The size and the number of entries up to which a message is decoded in one call."""
+_APPEND, _NO_ERROR = bytes((RpcType.APPEND_ENTRIES,)), b"\xa0"
+"""The first byte of an AppendEntries, and of an answer that is not an error."""
+_CLOSED = "raft connection closed by peer"
+_REPEATED_BYTES_MAX = 512
+"""Messages up to this size, such as heartbeats, are remembered in case they are repeated."""
+
+
+class Inbound:
+    """The memory and the time that all accepted connections share."""
+
+    def __init__(self) -> None:
+        self.unfinished = Unfinished()
+        self._time, self._crowd = TurnTime(SLICE_S), Crowd()
+
+    async def turn(self) -> None:
+        """Waits until the event loop has time to decode more. It does not suspend if there is time now."""
+        if not self._time.is_left():
+            await self._crowd.turn()
+
+
+class Connection:
+    """A stream and its decoder, which keeps bytes that belong to the next message."""
+
+    def __init__(self, stream: PushStream, inbound: Inbound | None = None) -> None:
+        """`inbound` is None for connections that this server has opened."""
+        self.stream, self._inbound = stream, inbound
+        self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, _ITEMS_MAX, _TEXT_BYTES_MAX, _ENTRIES)
+        self._last_request: tuple[bytes, Request] | None = None
+        self._last_answer: tuple[bytes, AppendEntriesResponse] | None = None
+
+    async def _read(self) -> bytes:
+        data = await self.stream.read(_READ_BYTES)
+        if not data:
+            raise EndOfStream(_CLOSED)
+        return data
+
+    async def request(
+        self, timeout_s: float, try_handle: Callable[[Request], bool] = lambda _: False
+    ) -> Request | None:
+        """Returns the next request; None if the peer has closed.
+
+        Short AppendEntries are offered to `try_handle` as they arrive, and are skipped if it returns True.
+        Raises `WireError`, and TimeoutError if a request is not complete `timeout_s` after its first byte.
+        """
+        decoder, data = self._decoder, b""
+        if not decoder.buffered:
+            offer = partial(self._offer_request, try_handle)
+            if not (data := await self.stream.read_unhandled(offer, _READ_BYTES)):
+                return None
+        if self._inbound is not None and not 0 < len(data) <= _CHEAP_BYTES_MAX:
+            await self._inbound.turn()
+        if data:
+            decoder.feed(data)
+        (kind,) = decoder.next_raw(1) or b""
+        found, value = decoder.next_map()
+        if not found:
+            async with asyncio.timeout(timeout_s):
+                value = await self._rest(decoder.next_map)
+        return decode_request(kind, value)
+
+    def _offer_request(self, try_handle: Callable[[Request], bool], data: bytes) -> bool:
+        if self._last_request is not None and self._last_request[0] == data:
+            return try_handle(self._last_request[1])
+        if (fields := _single_value(data, _APPEND)) is None:
+            return False
+        request = decode_request(RpcType.APPEND_ENTRIES, fields)
+        if len(data) <= _REPEATED_BYTES_MAX:
+            self._last_request = data, request
+        return try_handle(request)
+
+    async def value(self) -> object:
+        """Returns the next msgpack value."""
+        found, value = self._decoder.next()
+        return value if found else await self._rest(self._decoder.next)
+
+    async def _rest(self, decode: Callable[[], tuple[bool, object]]) -> object:
+        found, value = False, None
+        try:
+            while not found:
+                self._hold(self._decoder.held)
+                data = await self._read()
+                if self._inbound is not None:
+                    await self._inbound.turn()
+                self._decoder.feed(data)
+                found, value = decode()
+        finally:
+            self._hold(0)
+        return value
+
+    def _hold(self, size: int) -> None:
+        if self._inbound is not None:
+            self._inbound.unfinished.hold(self.stream, size)
+
+    async def raw(self, size: int, timeout_s: float) -> AsyncIterator[bytes]:
+        """Yields exactly `size` raw bytes in pieces, each of which may take `timeout_s`.
+
+        After a longer silence the connection is closed, because later messages could not be found in the
+        stream.
+        """
+        while size:
+            piece = min(size, self._decoder.buffered)
+            if piece:
+                data = self._decoder.next_raw(piece) or b""
+            else:
+                try:
+                    async with asyncio.timeout(timeout_s):
+                        data = await self.stream.read(min(size, _READ_BYTES))
+                except TimeoutError:
+                    self.stream.abort()
+                    raise StreamError(f"no more of the snapshot came for {timeout_s:g} s") from None
+                if not data:
+                    raise EndOfStream("snapshot ended early")
+            size -= len(data)
+            yield data
+
+    async def answer(self, request: Request) -> Response | None:
+        """Returns the answer to `request`. Raises `RemoteError` if it is an error."""
+        error = as_text(await self.value())
+        response = decode_response(request, await self.value())
+        if error:
+            raise RemoteError(error)
+        return response
+
+    async def until_answer(self, on_answer: Callable[[AppendEntriesResponse], None]) -> None:
+        """Returns once an answer has begun that must be read with `answer`.
+
+        All requests must be AppendEntries. Answers that arrive alone are passed to `on_answer` in the
+        meantime. Raises `StreamError` and `WireError`.
+        """
+        if not self._decoder.buffered:
+            offer = partial(self._offer_answer, on_answer)
+            if not (data := await self.stream.read_unhandled(offer, _READ_BYTES)):
+                raise EndOfStream(_CLOSED)
+            self._decoder.feed(data)
+
+    def _offer_answer(
+        self, on_answer: Callable[[AppendEntriesResponse], None], data: bytes
+    ) -> bool:
+        if self._last_answer is None or self._last_answer[0] != data:
+            if (fields := _single_value(data, _NO_ERROR)) is None:
+                return False
+            self._last_answer = data, decode_append_response(fields)
+        on_answer(self._last_answer[1])
+        return True
+
+
+def _single_value(data: bytes, first_byte: bytes) -> object:
+    """Returns the value after `first_byte`; None unless `data` is short and ends exactly with that value."""
+    if len(data) > _SHORT_BYTES_MAX or not data.startswith(first_byte):
+        return None
+    try:
+        return unpack_small(data[1:], _SHORT_ITEMS_MAX)
+    except WireError:
+        return None
+
+
+class Answers:
+    """Writes the answers of one connection in the order of its requests, each as soon as it is ready."""
+
+    def __init__(self, stream: PushStream) -> None:
+        self._stream = stream
+        self._waiting: deque[asyncio.Future[tuple[Response | None, str]]] = deque()
+        self._is_broken = False
+
+    @property
+    def is_full(self) -> bool:
+        """True while further requests must wait, because too many answers are unsent."""
+        return len(self._waiting) >= UNANSWERED_MAX or self._stream.write_paused
+
+    def add(self, answer: asyncio.Future[tuple[Response | None, str]]) -> None:
+        """Takes a future with (answer, error text). Raises `StreamError`."""
+        if self._is_broken:
+            raise StreamError("cannot write an answer, because the Raft connection is closed")
+        self._waiting.append(answer)
+        if answer.done():
+            self._write_ready()
+        else:
+            answer.add_done_callback(self._write_ready)
+
+    async def until_room(self) -> None:
+        """Returns when the next request may be handled. Raises `StreamError`."""
+        while len(self._waiting) >= UNANSWERED_MAX:
+            await asyncio.wait([self._waiting[0]])
+        if self._stream.write_paused:
+            await self._stream.drain()
+
+    def _write_ready(self, _done: object = None) -> None:
+        waiting = self._waiting
+        while waiting and waiting[0].done():
+            try:
+                self._stream.write_nowait(encode_response(*waiting.popleft().result()))
+            except StreamError:
+                self._is_broken = True
+                self._stream.abort()

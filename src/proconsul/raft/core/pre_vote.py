@@ -1,0 +1,117 @@
+"""Pre-votes: before an election, a server asks whether it would win.
+
+An election raises the term, and a later term deposes the leader. A server that was cut off or suspended must
+not cause that when it returns. Follows `preElectSelf` of hashicorp/raft 1.7 and section 9.6 of Ongaro's
+thesis.
+
+Servers with an older hashicorp/raft, such as those of Consul 1.8, do not know pre-votes. They are asked for a
+sign of life instead (`sign_of_life`), and assumed to agree. `follower.request_pre_vote` answers pre-votes.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from proconsul.raft.core.membership import quorum, voters
+from proconsul.raft.core.types import Channel
+from proconsul.wire.raft import (
+    RequestPreVoteRequest,
+    RequestPreVoteResponse,
+    RequestVoteRequest,
+    RequestVoteResponse,
+)
+
+if TYPE_CHECKING:
+    from proconsul.raft.core.state import State
+    from proconsul.wire.raft import Response
+
+REFUSAL_FRACTION = 0.1
+"""A fraction of the heartbeat timeout. Refusals may arrive within this time, before agreement is assumed."""
+
+
+def sign_of_life(request: RequestPreVoteRequest) -> RequestVoteRequest:
+    """Returns the request for a server that does not know pre-votes.
+
+    It has term 0, which is over for every server that ever had a leader. The request therefore deposes
+    nobody, and the answer never counts as a vote.
+    """
+    return RequestVoteRequest(0, request.candidate, request.last_log_index, request.last_log_term)
+
+
+class PreVote:
+    """One round of pre-vote requests to all other voters."""
+
+    def __init__(self, state: State, now: float, *, presuming: bool, leader_gone: bool) -> None:
+        """Sends the requests.
+
+        `presuming`: servers that do not know pre-votes count as agreeing if nobody refuses.
+        `leader_gone`: the leader's process has ended. Voters that have not noticed may refuse, so it is
+        enough if a majority answers at all, which shows that this server is not cut off.
+        """
+        self._state = state
+        self._presuming, self.leader_gone = presuming, leader_gone
+        self.term = state.term + 1
+        self._voters: dict[int, str] = {}
+        """The voter that got each request."""
+        self._willing = {state.local_id}
+        self._unaware: set[str] = set()
+        """Servers that answered, but do not know pre-votes."""
+        self._refusing: set[str] = set()
+        request = RequestPreVoteRequest(
+            self.term, state.candidate_name, state.local_id.encode(),
+            state.log.last_index, state.log.last_term,
+        )  # fmt: skip
+        for server in voters(state.members.latest):
+            if server.id != state.local_id:
+                self._voters[state.send(server, request, Channel.DIRECT)] = server.id
+        self._awaited = set(self._voters.values())
+        """Voters that may still refuse."""
+        self._patient_until = now + REFUSAL_FRACTION * state.config.heartbeat_timeout_s
+
+    def response(self, rid: int, response: Response) -> int:
+        """Counts an answer. Returns the voter's term if it is later than our election's, otherwise 0."""
+        voter = self._voters.get(rid)
+        if voter is None:
+            return 0
+        self._awaited.discard(voter)
+        match response:
+            case RequestPreVoteResponse(granted=True):
+                self._willing.add(voter)
+            case RequestPreVoteResponse():
+                self._refusing.add(voter)
+            case RequestVoteResponse():
+                self._unaware.add(voter)
+            case _:
+                return 0
+        return response.term if response.term > self.term else 0
+
+    def failed(self, rid: int) -> None:
+        """Reports that a voter cannot be reached."""
+        self._awaited.discard(self._voters.get(rid, ""))
+
+    def deadline(self) -> float | None:
+        """Returns when `tick` must be called; None if it need not be."""
+        return self._patient_until if self._awaited else None
+
+    def tick(self, now: float) -> None:
+        """Stops waiting for refusals if their time is over."""
+        if now >= self._patient_until:
+            self._awaited.clear()
+
+    @property
+    def answered(self) -> bool:
+        """True if a majority has answered, including this server."""
+        return self._is_majority(self._willing | self._unaware | self._refusing)
+
+    @property
+    def won(self) -> bool:
+        """True if an election may begin."""
+        if self._is_majority(self._willing) or (self.leader_gone and self.answered):
+            return True
+        if not self._presuming or self._refusing or self._awaited:
+            return False
+        return self._is_majority(self._willing | self._unaware)
+
+    def _is_majority(self, servers: set[str]) -> bool:
+        latest = self._state.members.latest
+        return len(servers & {server.id for server in voters(latest)}) >= quorum(latest)

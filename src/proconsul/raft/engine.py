@@ -1,0 +1,433 @@
+"""The engine of a `RaftNode`. It executes the machine's outputs and reports the results back.
+
+A worker thread makes changes durable, with one transaction and one sync for everything that is waiting.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
+from typing import Any, cast
+
+from msgspec import Struct
+
+from proconsul.raft.core.machine import Raft
+from proconsul.raft.core.types import (
+    Channel,
+    Diverged,
+    Event,
+    LeaderChanged,
+    Output,
+    RaftError,
+    Reply,
+    Role,
+    RoleChanged,
+    Send,
+    Transferred,
+    Verified,
+)
+from proconsul.runtime.loops import EventLoop, settle
+from proconsul.raft.applier import Applier
+from proconsul.raft.errors import Halted, WriteHeldUp
+from proconsul.raft.store import DiskFull, Store
+from proconsul.raft.transport import Transport
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.worker import Worker
+from proconsul.util.errors import ProconsulError
+from proconsul.telemetry.metrics import Metrics
+from proconsul.wire.raft import (
+    AppendEntriesRequest,
+    InstallSnapshotRequest,
+    Request,
+    RequestPreVoteRequest,
+    Response,
+)
+
+log = logging.getLogger("proconsul.raft")
+
+_FOR_ROOM = "for room"
+ROOM_RETRY_S = 0.5
+"""How often to check whether a full disk has space again."""
+HAND_OVER_PAUSE_S = 5.0
+"""The pause after an attempt to transfer leadership. Callers get the full disk as their error in the
+meantime."""
+
+_REPLICATION = "consul.raft.replication"
+LEADER_ASKED_AFTER_S = (0.0, 0.02, 0.1)
+"""The pauses before each attempt to connect to the host of a leader that may be gone."""
+
+
+class Hooks(Struct):
+    """Callbacks on the state machine's event loop, in order with the entries that it applies."""
+
+    on_leadership: Callable[[bool], None] | None = None
+    on_leader: Callable[[str, str], None] | None = None
+    on_failure: Callable[[Exception], None] | None = None
+
+
+class Engine:
+    """Runs one machine. `core` is available after `start`."""
+
+    def __init__(
+        self,
+        scope: TaskScope,
+        transport: Transport,
+        store: Store,
+        applier: Applier,
+        hooks: Hooks,
+        metrics: Metrics,
+        home: EventLoop,
+    ) -> None:
+        """`home` is the event loop of the state machine and of the hooks."""
+        self._home = home
+        self.scope, self.transport, self.applier = scope, transport, applier
+        self._store, self._hooks, self._metrics = store, hooks, metrics
+        self.disk = Worker("raft-disk")
+        self.now: Callable[[], float] = lambda: asyncio.get_running_loop().time()
+        """Returns the time on the machine's clock."""
+        self.core: Raft | None = None
+        self.send_snapshot: Callable[[Send], Coroutine[Any, Any, None]] | None = None
+        self._unwritten: list[Output] = []
+        self._writing = self._pumping = self._leading = False
+        self._asking: set[str] = set()
+        """The addresses of leaders that may be gone."""
+        self._timer: asyncio.Handle | None = None
+        self._timer_at = 0.0
+        self._failure: Exception | None = None
+        self.full: DiskFull | None = None
+        """The reason why nothing can be written at present."""
+        self.handing_over = False
+        """True while another server is asked to lead for that reason."""
+        self._hand_over_at = 0.0
+        self._retry: asyncio.TimerHandle | None = None
+        self.stopped = False
+        """True if it was closed or halted."""
+
+    def start(self, core: Raft) -> None:
+        """Starts the machine."""
+        self.core = core
+        self.now = asyncio.get_running_loop().time  # looking up the loop costs a system call
+        core.start(self.now())
+        self.pump()
+
+    async def aclose(self) -> None:
+        """Stops, and finishes the present write."""
+        self.stopped = True
+        for timer in (self._timer, self._retry):
+            if timer is not None:
+                timer.cancel()
+        await self.scope.aclose()
+        await self.transport.aclose()
+        await self.disk.drain()
+        self.applier.fail_all(Halted("raft is shut down"))
+        await asyncio.to_thread(self._store.close)
+        self._leave_leadership()
+
+    def halt(self, error: Exception) -> None:
+        """Stops voting and answering, because the disk or the state machine has failed."""
+        if self.stopped:
+            return
+        self._failure, self.stopped = error, True
+        if self._timer is not None:
+            self._timer.cancel()
+        self.applier.fail_all(Halted(f"raft halted: {error}"))
+        self._leave_leadership()
+        if self._hooks.on_failure is not None:
+            self._home.post(self._hooks.on_failure, error)
+
+    def _leave_leadership(self) -> None:
+        if self._leading:
+            self._leading = False
+            self._tell_leadership()
+
+    def _tell_leadership(self) -> None:
+        if self._hooks.on_leadership is not None:
+            self._home.post(self._hooks.on_leadership, self._leading)
+
+    def running(self) -> Raft:
+        """Returns the machine. Raises `Halted`."""
+        if self._failure is not None:
+            raise Halted(f"raft halted: {self._failure}")
+        if self.core is None or self.stopped:
+            raise Halted("raft is not running")
+        return self.core
+
+    def pump(self) -> None:
+        """Executes all outputs of the machine. Callbacks may call it again."""
+        core = self.core
+        if self._pumping or self.stopped or core is None:
+            return
+        self._pumping = True
+        try:
+            while not self.stopped and (out := core.take_output()) is not None:
+                self._carry_out(out)
+        finally:
+            self._pumping = False
+        if not self.stopped:
+            self._arm_timer(core.get_timer())
+
+    def _carry_out(self, out: Output) -> None:
+        self._dispatch(out.send)
+        if not self._store.blocking:
+            self._store.write([out])
+            self._written([out])
+        elif out.send_durable or out.writes:
+            self._unwritten.append(out)
+            self._write()
+        if out.commit_index:
+            self.applier.committed(out.commit_index)
+        for event in out.events:
+            self._on_event(event)
+
+    def _write(self) -> None:
+        """Passes everything that waits to the disk thread as one transaction, unless it is busy."""
+        if self._writing or self._retry is not None or not self._unwritten or self.stopped:
+            return
+        batch, self._unwritten = self._unwritten, []
+        if not any(out.writes for out in batch):
+            self._written(batch)
+            return
+        self._writing = True
+        self.disk.post(partial(self._write_there, batch, EventLoop(), self.now()))
+
+    def _write_there(self, batch: list[Output], loop: EventLoop, started: float) -> None:
+        """Writes on the disk thread. Posting the result directly is faster than a future."""
+        error: Exception | None = None
+        try:
+            self._store.write(batch)
+        except Exception as failure:  # noqa: BLE001 - handled on Raft's loop
+            error = failure
+        loop.post(self._after_write, error, batch, started)
+
+    def _after_write(self, error: Exception | None, batch: list[Output], started: float) -> None:
+        self._writing = False
+        name = "leader.dispatchLog" if self._leading else "rpc.appendEntries.storeLogs"
+        self._metrics.sample(f"consul.raft.{name}", (self.now() - started) * 1000)
+        if self.stopped:
+            return
+        if isinstance(error, DiskFull):
+            self._unwritten[:0] = batch
+            self._wait_for_room(error)
+            return
+        if error is not None:
+            log.error("raft halted: %s", error)
+            self.halt(error)
+            return
+        if self.full is not None:
+            log.warning("the disk of the raft log has space again: writes are accepted")
+            self.full = None
+        self._written(batch)
+        self._write()
+        self.pump()
+
+    def _wait_for_room(self, error: DiskFull) -> None:
+        """Repeats the same batch until the disk has space, and asks another server to lead in the meantime.
+
+        Waiting callers get an error which says that the write may still happen.
+        """
+        if self.full is None:
+            log.error("%s", error)
+        self.full = error
+        self.applier.give_up(WriteHeldUp(str(error)))
+        self._retry = asyncio.get_running_loop().call_later(ROOM_RETRY_S, self._retry_write)
+        if self._leading and self.now() >= self._hand_over_at:
+            try:
+                self.running().transfer(_FOR_ROOM, None, self.now())
+                self.handing_over = True
+            except RaftError as reason:
+                log.debug("leadership stays here: %s", reason)
+            self.pump()
+
+    def _retry_write(self) -> None:
+        self._retry = None
+        self._write()
+
+    def _refuses(self, request: Request) -> bool:
+        """Returns True if the request needs the full disk.
+
+        Heartbeats do not, and a leader must notice its end.
+        """
+        if self.full is None or self._leading or isinstance(request, InstallSnapshotRequest):
+            return False
+        return not (isinstance(request, AppendEntriesRequest) and request.is_heartbeat)
+
+    def _written(self, batch: list[Output]) -> None:
+        for out in batch:
+            self._dispatch(out.send_durable)
+        self.running().persisted(batch[-1].seq, self.now())
+
+    def _dispatch(self, sends: list[Send | Reply]) -> None:
+        for item in sends:
+            if isinstance(item, Reply):
+                token = item.token
+                if isinstance(token, asyncio.Future) and not token.done():
+                    token.set_result((item.response, item.error))
+            elif item.channel is Channel.PIPELINE:
+                assert isinstance(item.request, AppendEntriesRequest)
+                self.transport.append(
+                    self.scope, item.server_id, item.address, item.request, self._timed(item)
+                )
+            elif item.channel is Channel.DIRECT:
+                _ = self.scope.spawn("call", self._call(item))
+            elif self.send_snapshot is not None:
+                _ = self.scope.spawn("send snapshot", self.send_snapshot(item))
+
+    def _on_event(self, event: Event) -> None:
+        match event:
+            case RoleChanged(role, term):
+                log.info("entering %s state, term %d", role.value.lower(), term)
+                self._metrics.incr(f"consul.raft.state.{role.value.lower()}")
+                was = self._leading
+                self._leading = role is Role.LEADER
+                if was and role is not Role.LEADER:
+                    self.applier.lost_leadership()
+                if was is not self._leading:
+                    self._tell_leadership()
+            case LeaderChanged(leader):
+                if self._hooks.on_leader is not None:
+                    self._home.post(self._hooks.on_leader, *(leader or ("", "")))
+            case Diverged(index, term):
+                log.warning(
+                    "the snapshot that was restored on this server (up to %d, term %d) never reached "
+                    "a quorum: fetching the leader's state instead; repeat the restore if you still "
+                    "want it", index, term,
+                )  # fmt: skip
+                self.applier.rebuild(event)
+            case Verified(token, ok):
+                for future in cast("Sequence[asyncio.Future[bool]]", token):
+                    settle(future, ok)
+            case Transferred(token, error):
+                if token is _FOR_ROOM:
+                    self.handing_over = False
+                    self._hand_over_at = self.now() + HAND_OVER_PAUSE_S if error else 0.0
+                if isinstance(token, asyncio.Future):
+                    settle(token, error)
+
+    def _arm_timer(self, at: float | None) -> None:
+        if self._timer is not None:
+            # Not `TimerHandle.when`, which uvloop lacks for times in the past.
+            if at is not None and self._timer_at <= at and not self._timer.cancelled():
+                return  # the timer is early, does nothing and is set again, which is cheaper than moving it
+            self._timer.cancel()
+            self._timer = None
+        if at is not None:
+            self._timer = asyncio.get_running_loop().call_at(at, self._on_timer)
+            self._timer_at = at
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        if self.stopped:
+            return
+        core, now = self.running(), self.now()
+        at = core.get_timer()
+        if self.full is not None and not self._leading:
+            return  # a server that cannot store its own vote must not start an election
+        if at is not None and now >= at:
+            core.handle_timer(now)
+        self.pump()
+
+    def done(self, rid: int) -> Callable[[Response | None], None]:
+        """Returns the callback for the answer to request `rid`. It gets None if the request failed."""
+
+        def done(response: Response | None) -> None:
+            if self.stopped or self.core is None:
+                return
+            if response is None:
+                self.core.failed(rid, self.now())
+            else:
+                self.core.response(rid, response, self.now())
+            self.pump()
+
+        return done
+
+    def _timed(self, send: Send) -> Callable[[Response | None], None]:
+        """Returns `done`, extended by a metric of the follower's response time with hashicorp/raft's name."""
+        done, request, started = self.done(send.rid), send.request, self.now()
+        if not isinstance(request, AppendEntriesRequest):
+            return done
+        entries, follower = len(request.entries or ()), send.server_id
+
+        def answered(response: Response | None) -> None:
+            if response is not None:
+                took_ms, metrics = (self.now() - started) * 1000, self._metrics
+                if request.is_heartbeat:
+                    metrics.sample(f"{_REPLICATION}.heartbeat.{follower}", took_ms)
+                else:
+                    metrics.sample(f"{_REPLICATION}.appendEntries.rpc.{follower}", took_ms)
+                if entries:
+                    metrics.incr(f"{_REPLICATION}.appendEntries.logs.{follower}", entries)
+            done(response)
+
+        return answered
+
+    async def _call(self, send: Send) -> None:
+        assert send.request is not None
+        done = self._timed(send)
+        response: Response | None = None
+        try:
+            response = await self.transport.call(
+                send.server_id, send.address, send.request, self._patience_s(send.request)
+            )
+        except (ProconsulError, OSError, TimeoutError) as error:
+            log.debug(
+                "%s to %s at %s failed: %s", type(send.request).__name__, send.server_id,
+                send.address, str(error) or "timeout",
+            )  # fmt: skip
+        done(response)
+
+    def _patience_s(self, request: Request) -> float | None:
+        """Returns how many seconds to wait for the answer; None for the usual time.
+
+        The answers to these requests are useless once the next election has begun.
+        """
+        if isinstance(request, AppendEntriesRequest | RequestPreVoteRequest):
+            return self.running().state.config.heartbeat_timeout_s
+        return None
+
+    def connection_lost(self, leader: str) -> None:
+        """Checks whether the leader's process is gone, because a connection from its address has ended."""
+        if self.stopped or leader in self._asking or self.core is None:
+            return
+        known = self.core.state.leader
+        if known is not None and known[1] == leader:
+            self._asking.add(leader)
+            _ = self.scope.spawn("ask for the leader", self._ask_for(leader))
+
+    async def _ask_for(self, leader: str) -> None:
+        """Connects to the leader several times.
+
+        A crash closes sockets one by one, and a live leader soon calls.
+        """
+        try:
+            for pause_s in LEADER_ASKED_AFTER_S:
+                await asyncio.sleep(pause_s)
+                gone = await self.transport.refuses(leader)
+                if self.stopped or self.core is None:
+                    return
+                known = self.core.state.leader
+                if known is None or known[1] != leader:
+                    return
+                if gone:
+                    log.warning("leader at %s is gone: nothing listens there any more", leader)
+                    self.core.leader_died(leader, self.now())
+                    self.pump()
+                    return
+        finally:
+            self._asking.discard(leader)
+
+    def handle(
+        self, request: Request, *, electable: bool = True
+    ) -> asyncio.Future[tuple[Response | None, str]]:
+        """Answers another server's request. A candidate that is not `electable` gets no vote."""
+        future: asyncio.Future[tuple[Response | None, str]]
+        future = asyncio.get_running_loop().create_future()
+        if self.stopped or self.core is None:
+            future.set_result((None, "raft is shut down"))
+        elif self._refuses(request):
+            future.set_result((None, str(self.full)))
+        else:
+            self.core.request(future, request, self.now(), electable=electable)
+            self.pump()
+        return future

@@ -1,0 +1,67 @@
+"""Collects proposals on the server's event loop, so that they are replicated together.
+
+Each batch costs every server a sync and several messages, about as much work as ten small writes. A busy
+server answers only a few requests in each turn of its loop, so it has to collect them over several turns. A
+single writer never waits. The rule for siblings resembles PostgreSQL's `commit_delay` and `commit_siblings`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from proconsul.runtime.burst import Burst
+from proconsul.raft.requests import Proposal
+
+GATHER_S = 0.03
+"""How long a proposal may wait for others, as long as more of them keep coming."""
+SIBLINGS_MIN, SIBLINGS_S = 5, 0.005
+"""A batch waits up to `SIBLINGS_S` while at least `SIBLINGS_MIN` earlier entries are uncommitted and they
+outnumber it. The disks are busy with those entries, so waiting costs little."""
+_POLL_S = 0.001
+
+
+class Gathering:
+    """The proposals that have not been passed to Raft yet."""
+
+    def __init__(
+        self, submit: Callable[[list[Proposal]], None], uncommitted: Callable[[], int]
+    ) -> None:
+        """`submit` gets each batch. `uncommitted` returns how many earlier proposals are not committed."""
+        self._submit, self._uncommitted = submit, uncommitted
+        self._loop = asyncio.get_running_loop()
+        self.proposals: list[Proposal] = []
+        self._burst = Burst(GATHER_S, self._loop.time)
+        self._holders = 0
+
+    def add(self, proposal: Proposal) -> None:
+        """Queues `proposal`. It is submitted later, after all earlier ones."""
+        if self.proposals:
+            self._burst.count += 1
+        else:
+            self._burst.begin()
+            self._loop.call_soon(self._flush)
+        self.proposals.append(proposal)
+
+    @contextmanager
+    def held(self) -> Iterator[None]:
+        """Submits nothing until the block ends."""
+        self._holders += 1
+        try:
+            yield
+        finally:
+            self._holders -= 1
+            self._flush()
+
+    def _flush(self) -> None:
+        count, waited_s = len(self.proposals), self._loop.time() - self._burst.began
+        if self._holders or not count:
+            return
+        if self._burst.continues():
+            self._loop.call_soon(self._flush)
+        elif waited_s < SIBLINGS_S and self._uncommitted() >= max(SIBLINGS_MIN, count + 1):
+            self._loop.call_later(_POLL_S, self._flush)
+        else:
+            proposals, self.proposals = self.proposals, []
+            self._submit(proposals)

@@ -1,0 +1,85 @@
+"""Loads a server's state from disk at the start: term and vote, and the snapshot that belongs to the log.
+
+A snapshot is durable before the log is truncated, so a crash may leave any combination of both. In addition,
+a restored snapshot, which a leader puts after its log, may never have reached a quorum. The entries of a
+later leader show that.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from proconsul.raft.core.log import Log, LogStore
+from proconsul.raft.core.types import HardState, SnapshotMeta
+from proconsul.raft.snapshots import (
+    FileSnapshotStore,
+    Snapshot,
+    SnapshotError,
+    snapshot_directories,
+)
+from proconsul.raft.store import Store, StoreError
+
+log = logging.getLogger("proconsul.raft")
+
+
+def load(store: Store, snapshots: FileSnapshotStore) -> tuple[Snapshot | None, HardState, Log]:
+    """Returns the snapshot to start from, term and vote, and the log. Blocks.
+
+    Deletes a snapshot that never had a quorum. Raises `StoreError`, `SnapshotError`, or `Compacted` if log
+    and snapshot do not fit together.
+    """
+    snapshot, hard = _choose(store, snapshots), store.hard_state()
+    index, term = (snapshot.meta.index, snapshot.meta.term) if snapshot else (0, 0)
+    if hard.term < term:
+        raise StoreError(
+            f"the raft log beside {snapshots.path} is older than the latest snapshot, this "
+            "server's term and vote are lost: restore the raft directory from a backup, or move "
+            "it away to let this server fetch its state from the other servers"
+        )
+    return snapshot, hard, Log(store, index, term)
+
+
+def _choose(store: Store, snapshots: FileSnapshotStore) -> Snapshot | None:
+    apart: Snapshot | None = None
+    for snapshot in snapshots.intact():
+        meta = snapshot.meta
+        if contradicts(store, meta):
+            log.warning("snapshot %s never had a quorum, deleted", snapshot.path)
+            snapshots.delete(snapshot)
+        elif store.first_index() > meta.index + 1 and _last_term(store) >= meta.term:
+            apart = apart or snapshot  # its log is gone, and the present log may not belong to it
+        else:
+            return snapshot
+    if apart is not None:
+        return apart
+    if (
+        store.first_index() != 1
+        and snapshots.path.exists()
+        and snapshot_directories(snapshots.path)
+    ):
+        # Starting without a snapshot would lose committed state.
+        raise SnapshotError(
+            f"no snapshot in {snapshots.path} is intact: restore the directory from a backup, or "
+            "move the raft directory away to let this server fetch its state from the others"
+        )
+    return None
+
+
+def contradicts(store: LogStore, meta: SnapshotMeta) -> bool:
+    """Returns True if the log comes from a later leader that did not have the snapshot's last entry.
+
+    The leader of a later term has all committed entries. If this log has that leader's entries, but ends
+    before the snapshot's last entry or has a different one there, the snapshot was never committed.
+    """
+    last = store.last_index()
+    if not last or _last_term(store) <= meta.term:
+        return False
+    if last <= meta.index:
+        return True
+    entry = store.get(meta.index)
+    return entry is not None and entry.term != meta.term
+
+
+def _last_term(store: LogStore) -> int:
+    entry = store.get(store.last_index())
+    return 0 if entry is None else entry.term

@@ -1,0 +1,387 @@
+"""`RaftNode`: one server's Raft with its disk, its clock and its network.
+
+This is the API of Raft for the rest of the server, and the border between two event loops. The protocol runs
+on Raft's own loop: `engine.Engine` drives the machine, `snapshotter.Snapshotter` makes snapshots, and
+`applier.Applier` passes on committed entries. The state is on the server's loop, where
+`state_machine.StateMachine` applies them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
+
+from msgspec import Struct, field
+
+from proconsul.raft.core.machine import Raft
+from proconsul.raft.core.membership import Change
+from proconsul.raft.core.types import Config, NotLeader, RaftError, Role
+from proconsul.runtime.loops import EventLoop
+from proconsul.raft import stats
+from proconsul.raft.applier import Applier, Fsm
+from proconsul.raft.engine import Engine, Hooks
+from proconsul.raft.group_commit import Gathering
+from proconsul.raft.loading import load
+from proconsul.raft.requests import Deadlines, Proposal, Requests
+from proconsul.raft.snapshots import FileSnapshotStore, Snapshot
+from proconsul.raft.snapshotter import Snapshotter
+from proconsul.raft.store import DiskFull, Store
+from proconsul.raft.transport import Transport
+from proconsul.runtime.scope import TaskScope
+from proconsul.net.stream import PushStream
+from proconsul.telemetry.metrics import Metrics
+from proconsul.wire.raft import (
+    Configuration,
+    InstallSnapshotRequest,
+    LogType,
+    Request,
+    RequestPreVoteRequest,
+    RequestVoteRequest,
+    Response,
+    Server,
+)
+
+if TYPE_CHECKING:
+    from proconsul.raft.core.log import Log
+    from proconsul.raft.core.types import HardState, SnapshotMeta
+
+T = TypeVar("T")
+
+PROPOSALS_MAX = 65536
+"""How many calls of `apply` and `barrier` may be in progress."""
+
+
+class RestoreUndecided(RaftError):
+    """A restored snapshot is this server's state now, but it is unknown whether a quorum has it."""
+
+
+class NodeConfig(Struct, frozen=True):
+    """The identity of this server. `address` is the "ip:port" that the others dial."""
+
+    server_id: str
+    address: str
+    raft: Config = field(default_factory=Config)
+    may_elect: Callable[[str], bool] | None = None
+    """Tells whether the candidate at an address may get our vote. It is called on Raft's own loop."""
+
+
+class RaftNode:
+    """One member of a Raft cluster. Use it on the event loop that created it, where the callbacks also run.
+
+    `on_leadership(True)` is called after a won election. Use `barrier` before you rely on the state.
+    `on_leader(id, address)` is called when the leader changes, with empty strings if there is none.
+    `on_failure(error)` is called if the disk or the state machine fails. After that, every call raises
+    `Halted`.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        fsm: Fsm,
+        transport: Transport,
+        store: Store,
+        snapshots: FileSnapshotStore,
+        *,
+        on_leadership: Callable[[bool], None] | None = None,
+        on_leader: Callable[[str, str], None] | None = None,
+        on_failure: Callable[[Exception], None] | None = None,
+        metrics: Metrics | None = None,
+        seed: int | None = None,
+        own: EventLoop | None = None,
+    ) -> None:
+        """`own` is Raft's event loop. The default is the running loop."""
+        home = EventLoop()
+        self._loop = asyncio.get_running_loop()
+        """The loop of the callers. Python needs longer to find it than to read its clock."""
+        self._own = own if own is not None else home
+        self._config, self._store, self._snapshots = config, store, snapshots
+        self._rng = random.Random(seed)
+        self._metrics = metrics if metrics is not None else Metrics()
+        self._applier = Applier(fsm, self._failed, self._metrics, home)
+        self._leads = False
+        """The last argument of `on_leadership`. `is_leader` must not change earlier."""
+        self._on_leadership = on_leadership
+        hooks = Hooks(self._leadership_changed, on_leader, on_failure)
+        self._may_elect = config.may_elect
+        self._engine = Engine(
+            TaskScope("raft"), transport, store, self._applier, hooks, self._metrics, home
+        )
+        self._requests = Requests(self._engine, self._metrics)
+        self._snapshotter = Snapshotter(self._engine, snapshots, self._rng)
+        self._engine.send_snapshot = self._snapshotter.send
+        self._deadlines = Deadlines()
+        self._unverified: list[asyncio.Future[bool]] = []
+        """Callers of `verify_leader` for whom the quorum has not been asked yet."""
+        submit = partial(self._own.post, self._requests.propose)
+        self._gathering = Gathering(submit, partial(len, self._applier))
+        self._closed = False
+
+    # -- life cycle
+
+    async def start(self) -> None:
+        """Loads the state from disk, restores the state machine, and begins.
+
+        Raises `StoreError`, `SnapshotError`, or `Compacted` if log and snapshot do not fit together.
+        """
+        engine = self._engine
+        snapshot, hard, raft_log = await engine.disk.run(lambda: load(self._store, self._snapshots))
+        if snapshot is not None:
+            reader = await asyncio.to_thread(self._snapshots.open, snapshot)
+            with reader:
+                self._applier.restore(snapshot, await self._applier.load(reader))
+        await self._own.run(self._begin(raft_log, hard, snapshot.meta if snapshot else None))
+
+    async def _begin(self, raft_log: Log, hard: HardState, meta: SnapshotMeta | None) -> None:
+        """The part of `start` that runs on Raft's loop."""
+        self._applier.start(raft_log)
+        me = self._config
+        core = Raft(me.raft, me.server_id, me.address, raft_log, hard, meta, self._rng)
+        self._engine.start(core)
+        _ = self._engine.scope.supervise("snapshots", self._snapshotter.loop)
+
+    async def aclose(self) -> None:
+        """Stops, finishes the present write, and closes transport and stores. Idempotent."""
+        if not self._closed:
+            self._closed = True
+            await self._own.run(self._engine.aclose())
+            await asyncio.to_thread(self._snapshots.close)
+
+    def _failed(self, error: Exception) -> None:
+        self._engine.halt(error)
+
+    def _leadership_changed(self, leads: bool) -> None:
+        self._leads = leads
+        if self._on_leadership is not None:
+            self._on_leadership(leads)
+
+    # -- state. The properties read values that Raft's loop replaces as a whole.
+
+    @property
+    def is_leader(self) -> bool:
+        """True if this server leads, as far as it knows. `verify_leader` makes sure."""
+        core = self._engine.core
+        if not self._leads or core is None or self._engine.stopped:
+            return False
+        return core.state.role is Role.LEADER  # current even if this loop has been busy
+
+    @property
+    def leader(self) -> tuple[str, str] | None:
+        """(id, address) of the leader; None if unknown. The ID of an unknown server is ""."""
+        core = self._engine.core
+        return None if core is None or self._engine.stopped else core.state.leader
+
+    @property
+    def has_state(self) -> bool:
+        """True if there is a log, a term or a snapshot. Such a server must not be bootstrapped."""
+        state = self._engine.running().state
+        return bool(state.log.last_index or state.term)
+
+    @property
+    def applied_index(self) -> int:
+        """The index of the last entry that the state machine has applied."""
+        return self._applier.index
+
+    @property
+    def is_rebuilding(self) -> bool:
+        """True while the state is a restored snapshot that is known to have reached no quorum."""
+        return self._applier.is_rebuilding
+
+    @property
+    def leader_commit(self) -> int:
+        """The highest commit index that a leader has sent since the start; 0 without one."""
+        core = self._engine.core
+        return 0 if core is None else core.state.leader_commit
+
+    @property
+    def last_index(self) -> int:
+        """The index of the last entry in the log or the snapshot."""
+        return self._engine.running().state.log.last_index
+
+    @property
+    def last_term(self) -> int:
+        """The term of the last entry in the log or the snapshot."""
+        return self._engine.running().state.log.last_term
+
+    @property
+    def last_contact_s(self) -> float | None:
+        """Seconds since the last contact with a leader; 0 on the leader, None if there was none."""
+        if self.is_leader:
+            return 0.0
+        heard = self._engine.running().state.last_contact
+        return None if heard is None else max(0.0, self._loop.time() - heard)
+
+    def measure(self) -> None:
+        """Updates the metrics that describe a state. Call it every few seconds."""
+        self._own.post(self._requests.measure)
+
+    def configuration(self) -> tuple[Configuration, int]:
+        """Returns the latest members, and the index of their log entry."""
+        members = self._engine.running().state.members
+        return members.latest, members.latest_index
+
+    def stats(self) -> dict[str, str]:
+        """Returns hashicorp/raft's `Stats`, which Consul shows in `info` and `/v1/agent/self`."""
+        return stats.collect(self._engine.running().state, self._applier, self.last_contact_s)
+
+    async def bootstrap(self, servers: Sequence[Server]) -> None:
+        """Gives a new cluster its first members. Call it with the same list on each of them.
+
+        Raises `ConfigurationError` if there is already a state.
+        """
+        await self._own.run(self._bootstrap(servers))
+
+    async def _bootstrap(self, servers: Sequence[Server]) -> None:
+        self._requests.bootstrap(servers)
+
+    def apply(self, data: bytes, deadline: float) -> Coroutine[Any, Any, object]:
+        """Replicates a command and returns the state machine's result.
+
+        `deadline` is a time on the loop's clock. Raises `NotLeader`, `TransferInProgress` or `Halted`. With
+        `LeadershipLost` and `ApplyTimeout`, the outcome is unknown. Calls at the same time share one sync and
+        one AppendEntries.
+        """
+        return self._propose(LogType.COMMAND, data, deadline, "apply")
+
+    async def barrier(self, deadline: float) -> None:
+        """Waits until everything committed so far is applied here. Raises the same errors as `apply`."""
+        await self._propose(LogType.BARRIER, b"", deadline, "barrier")
+
+    async def verify_leader(self, deadline: float) -> None:
+        """Checks with a quorum that this server leads now. Raises `NotLeader` or `ApplyTimeout`."""
+        self._metrics.incr("consul.raft.verify_leader")
+        future: asyncio.Future[bool] = self._future()
+        if not self._unverified:
+            asyncio.get_running_loop().call_soon(self._verify)
+        self._unverified.append(future)
+        if not await self._wait(future, deadline, "leader verification"):
+            raise NotLeader(self.leader)
+
+    def _verify(self) -> None:
+        """Asks the quorum once for all callers of one turn of the loop."""
+        futures, self._unverified = self._unverified, []
+        self._own.post(self._requests.verify, futures)
+
+    async def add_voter(
+        self, server_id: str, address: str, deadline: float, prev_index: int = 0
+    ) -> int:
+        """Adds a voter or changes its address. Returns the entry's index.
+
+        Raises the same errors as `apply`, and `ConfigurationError`. With `prev_index`, it changes only the
+        configuration with that index.
+        """
+        return await self._change(Change.ADD_VOTER, server_id, address, deadline, prev_index)
+
+    async def add_nonvoter(
+        self, server_id: str, address: str, deadline: float, prev_index: int = 0
+    ) -> int:
+        """Adds a server that replicates without a vote. Otherwise like `add_voter`."""
+        return await self._change(Change.ADD_NONVOTER, server_id, address, deadline, prev_index)
+
+    async def demote_voter(self, server_id: str, deadline: float, prev_index: int = 0) -> int:
+        """Takes a server's vote, but keeps replicating to it. Otherwise like `add_voter`."""
+        return await self._change(Change.DEMOTE_VOTER, server_id, "", deadline, prev_index)
+
+    async def remove_server(self, server_id: str, deadline: float, prev_index: int = 0) -> int:
+        """Removes a server. A removed leader stops leading once this is committed.
+
+        Otherwise like `add_voter`.
+        """
+        return await self._change(Change.REMOVE_SERVER, server_id, "", deadline, prev_index)
+
+    async def leadership_transfer(self, deadline: float, server_id: str | None = None) -> None:
+        """Transfers leadership to a server, by default to the most current one. Raises `RaftError`."""
+        future: asyncio.Future[str] = self._future()
+        self._own.post(self._requests.transfer, future, server_id)
+        if error := await self._wait(future, deadline, "leadership transfer"):
+            raise RaftError(error)
+
+    async def snapshot(self) -> Snapshot | None:
+        """Writes a snapshot now and truncates the log. Returns None if there is nothing new."""
+        return await self._own.run(self._snapshotter.take())
+
+    async def open_snapshot(self) -> tuple[Snapshot, BinaryIO]:
+        """Returns a snapshot that is not older than this call. Takes a new one if necessary.
+
+        Raises `SnapshotError`, also if there is no state yet.
+        """
+        return await self._own.run(self._snapshotter.open())
+
+    async def restore(self, index: int, source: BinaryIO, deadline: float) -> None:
+        """Replaces the state of all servers by a snapshot, whose last index was `index` in its own cluster.
+
+        Writes wait until it is done. Returns when a quorum has the snapshot. Raises `RestoreUndecided` if
+        that is unknown at the deadline. After any other `RaftError`, nothing has changed.
+        """
+        future: asyncio.Future[object] = self._future()
+        with self._gathering.held():
+            await self._own.run(self._snapshotter.restore(index, source, future))
+        try:
+            await self._wait(future, deadline, "restore")
+        except RaftError as error:
+            raise RestoreUndecided(str(error)) from error
+
+    # -- calls from the network, on Raft's loop
+
+    async def serve(self, stream: PushStream) -> None:
+        """Serves another server's connection until it ends."""
+        await self._engine.transport.serve(stream, self)
+
+    def handle(self, request: Request) -> asyncio.Future[tuple[Response | None, str]]:
+        """Answers one request (`transport.Handler`)."""
+        may_elect, electable = self._may_elect, True
+        if may_elect and isinstance(request, RequestVoteRequest | RequestPreVoteRequest):
+            electable = may_elect(request.candidate.decode("utf-8", "replace"))
+        return self._engine.handle(request, electable=electable)
+
+    async def install(
+        self, request: InstallSnapshotRequest, chunks: AsyncIterator[bytes]
+    ) -> tuple[Response | None, str]:
+        """Receives a snapshot (`transport.Handler`)."""
+        return await self._snapshotter.install(request, chunks)
+
+    def connection_lost(self, leader: str) -> None:
+        """Reports that a leader's connection ended (`transport.Handler`)."""
+        self._engine.connection_lost(leader)
+
+    # -- proposals
+
+    def _future(self) -> asyncio.Future[T]:
+        return self._loop.create_future()
+
+    async def _wait(self, future: asyncio.Future[T], deadline: float, what: str) -> T:
+        self._deadlines.add(future, deadline, what)
+        return await future
+
+    async def _propose(self, kind: LogType, data: bytes, deadline: float, what: str) -> object:
+        if not self.is_leader:
+            self._engine.running()
+            raise NotLeader(self.leader)
+        self._check_room()
+        if len(self._applier) + len(self._gathering.proposals) >= PROPOSALS_MAX:
+            raise RaftError("too many raft proposals in progress, try again later")
+        future: asyncio.Future[object] = self._loop.create_future()
+        started = self._loop.time()
+        self._gathering.add(Proposal(kind, data, future))
+        self._metrics.incr(
+            "consul.raft.apply" if kind is LogType.COMMAND else "consul.raft.barrier"
+        )
+        self._deadlines.add(future, deadline, what)
+        result = await future
+        self._metrics.sample("consul.raft.commitTime", (self._loop.time() - started) * 1000)
+        return result
+
+    def _check_room(self) -> None:
+        """Refuses proposals that cannot be written, unless leadership is being transferred."""
+        full = self._engine.full
+        if full is not None and not self._engine.handing_over:
+            raise DiskFull(str(full))
+
+    async def _change(
+        self, change: Change, server_id: str, address: str, deadline: float, prev_index: int
+    ) -> int:
+        self._check_room()
+        work = self._requests.change(change, server_id, address, deadline, prev_index)
+        return await self._own.run(work)

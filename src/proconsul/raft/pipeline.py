@@ -1,0 +1,138 @@
+"""AppendEntries requests to one server that follow each other without waiting for answers."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Awaitable, Callable
+
+from proconsul.raft.connection import Connection
+from proconsul.runtime.scope import TaskScope
+from proconsul.net.stream import PushStream, StreamError
+from proconsul.util.errors import ProconsulError, RemoteError, WireError
+from proconsul.wire.raft import AppendEntriesRequest, Response, encode_request
+
+log = logging.getLogger("proconsul.raft")
+
+_UNASKED = "an answer arrived without a request"
+
+
+class Encoder:
+    """Encodes an AppendEntries only once if several followers get the same."""
+
+    def __init__(self) -> None:
+        self._last: tuple[AppendEntriesRequest, bytes] | None = None
+
+    def encode(self, request: AppendEntriesRequest) -> bytes:
+        """Returns the encoded request."""
+        if self._last is None or self._last[0] != request:
+            self._last = request, encode_request(request)
+        return self._last[1]
+
+
+class Pipeline:
+    """The AppendEntries that one server has not answered yet, the oldest first."""
+
+    def __init__(self, timeout_s: float, encoder: Encoder) -> None:
+        self.task: asyncio.Task[None] | None = None
+        self._timeout_s, self._encoder = timeout_s, encoder
+        self._unsent: deque[tuple[AppendEntriesRequest, Callable[[Response | None], None]]]
+        self._unsent = deque()
+        self._sent: deque[tuple[AppendEntriesRequest, Callable[[Response | None], None]]] = deque()
+        self._wake = asyncio.Event()
+        self._clock = asyncio.get_running_loop().time
+        self._waits_since = 0.0
+        """When the wait for the next answer began."""
+        self._stream: PushStream | None = None
+        """The stream of the connection, once there is one."""
+        self.closed = False
+
+    def put(self, request: AppendEntriesRequest, done: Callable[[Response | None], None]) -> None:
+        """Sends a request at once, or queues it while the follower cannot accept it.
+
+        Replication limits the number of requests.
+        """
+        stream = self._stream
+        if stream is not None and not self._unsent and not stream.write_paused:
+            self._send(stream, request, done)
+        else:
+            self._unsent.append((request, done))
+            self._wake.set()
+
+    def _send(
+        self,
+        stream: PushStream,
+        request: AppendEntriesRequest,
+        done: Callable[[Response | None], None],
+    ) -> None:
+        if not self._sent:
+            self._waits_since = self._clock()
+        self._sent.append((request, done))
+        try:
+            stream.write_nowait(self._encoder.encode(request))
+        except StreamError:
+            stream.abort()  # the reader ends, and this request fails with it
+
+    async def run(self, connection: Connection) -> None:
+        """Writes and reads until something fails."""
+        try:
+            async with TaskScope("raft pipeline") as scope:
+                tasks = (
+                    scope.spawn("writer", self._ended(self._write(connection))),
+                    scope.spawn("reader", self._ended(self._read(connection))),
+                    scope.spawn("time limit", self._ended(self._watch())),
+                )
+                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            connection.stream.abort()
+
+    async def _ended(self, work: Awaitable[None]) -> None:
+        try:
+            await work
+        except (ProconsulError, OSError, TimeoutError) as error:
+            log.debug("raft pipeline: %s", str(error) or "timeout")
+
+    async def _write(self, connection: Connection) -> None:
+        """Sends the queued requests. While the queue is empty, `put` sends directly."""
+        self._stream = connection.stream
+        while True:
+            while not self._unsent:
+                self._wake.clear()
+                await self._wake.wait()
+            self._send(connection.stream, *self._unsent.popleft())
+            await connection.stream.drain()
+
+    async def _read(self, connection: Connection) -> None:
+        while True:
+            await connection.until_answer(self._answered)
+            if not self._sent:
+                raise WireError(_UNASKED)
+            try:
+                response = await connection.answer(self._sent[0][0])
+            except RemoteError as error:
+                log.warning("append entries refused: %s", error)
+                response = None
+            self._answered(response)
+
+    def _answered(self, response: Response | None) -> None:
+        if not self._sent:
+            raise WireError(_UNASKED)
+        self._waits_since = self._clock()
+        self._sent.popleft()[1](response)
+
+    async def _watch(self) -> None:
+        """Raises TimeoutError once an answer is overdue. This costs less than a timer for each request."""
+        left_s = self._timeout_s
+        while left_s > 0:
+            await asyncio.sleep(left_s)
+            left_s = self._timeout_s - (self._clock() - self._waits_since if self._sent else 0.0)
+        raise TimeoutError
+
+    def fail(self) -> None:
+        """Calls `done(None)` for all requests without an answer."""
+        self.closed = True
+        for _, done in (*self._sent, *self._unsent):
+            done(None)
+        self._sent.clear()
+        self._unsent.clear()

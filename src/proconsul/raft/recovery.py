@@ -1,0 +1,97 @@
+"""Gives a stopped server new members, after too many of the old ones were lost.
+
+Follows `RecoverCluster` of hashicorp/raft. The whole log counts as committed and becomes a snapshot with the
+new members. Call it on a worker thread before a `RaftNode` is started, because it blocks.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Any
+
+from proconsul.raft.core.membership import check, of_entry
+from proconsul.raft.core.types import Output, RaftError, SnapshotMeta
+from proconsul.raft.errors import EntryNotApplied
+from proconsul.raft.loading import load
+from proconsul.util.steps import finished
+from proconsul.wire.raft import Configuration, LogType
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+    from proconsul.raft.core.log import Log
+    from proconsul.raft.applier import Fsm
+    from proconsul.raft.snapshots import FileSnapshotStore
+    from proconsul.raft.store import Store
+
+log = logging.getLogger("proconsul.raft")
+
+
+def has_state(store: Store, snapshots: FileSnapshotStore) -> bool:
+    """Returns True if this server was ever part of a cluster."""
+    return bool(store.last_index() or store.hard_state().term or snapshots.list())
+
+
+def last_members(store: Store, snapshots: FileSnapshotStore) -> Configuration:
+    """Returns the newest members that this server knows, committed or not."""
+    snapshot, _, raft_log = load(store, snapshots)
+    found = snapshot.meta.configuration if snapshot is not None else Configuration()
+    for index in _behind(raft_log):
+        found = of_entry(raft_log.get(index)) or found
+    return found
+
+
+def recover(
+    fsm: Fsm, store: Store, snapshots: FileSnapshotStore, configuration: Configuration
+) -> int:
+    """Makes `configuration` the members. Returns the last index of the state.
+
+    `fsm` must be new, and cannot be used afterwards. Raises `RaftError`, after which nothing has changed,
+    unless the disk fails while the log is truncated. The next start repairs that.
+    """
+    check(configuration)
+    if not has_state(store, snapshots):
+        raise RaftError(
+            "refused to recover cluster with no initial state, this is probably an operator error"
+        )
+    snapshot, _, raft_log = load(store, snapshots)
+    if snapshot is not None:
+        with snapshots.open(snapshot) as reader:
+            for _ in _result(fsm.restore(reader))():
+                pass
+    index, term = raft_log.snapshot_index, raft_log.snapshot_term
+    for index in _behind(raft_log):
+        entry = raft_log.get(index)
+        term = entry.term
+        if entry.type is LogType.COMMAND:
+            try:
+                finished(fsm.apply_steps(index, entry.data, entry.extensions, entry.term))
+            except Exception as error:
+                raise EntryNotApplied(index, error) from error
+    sink = snapshots.create(SnapshotMeta(index, term, configuration, 1))
+    try:
+        for chunk in fsm.snapshot():
+            sink.write(chunk)
+        snapshots.reap(sink.commit())
+    except BaseException:
+        sink.abort()
+        raise
+    if last := store.last_index():
+        # The old changes of members must not be applied any more.
+        store.write([Output(1, delete_to=last)])
+    return index
+
+
+def _behind(raft_log: Log) -> range:
+    """Returns the indexes after the snapshot; none if the log contradicts it."""
+    if raft_log.last_index and raft_log.discard_needed():
+        return range(0)
+    return range(raft_log.snapshot_index + 1, raft_log.last_index + 1)
+
+
+def _result(steps: Generator[None, None, Any]) -> Any:
+    while True:
+        try:
+            next(steps)
+        except StopIteration as done:
+            return done.value

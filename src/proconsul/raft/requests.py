@@ -1,0 +1,164 @@
+"""Requests of the server to its own Raft, which run on Raft's event loop.
+
+Callers may be on another loop. They pass in their futures, which get the result or the error.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Sequence
+from heapq import heappop, heappush
+from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct
+
+from proconsul.raft.core.types import ChangePending, RaftError
+from proconsul.runtime.loops import settle
+from proconsul.raft.errors import ApplyTimeout
+from proconsul.wire.raft import Configuration, LogType, Server
+
+if TYPE_CHECKING:
+    from proconsul.raft.core.membership import Change
+    from proconsul.raft.engine import Engine
+    from proconsul.telemetry.metrics import Metrics
+
+_CHANGE_RETRY_S = 0.01
+
+
+class Proposal(Struct, frozen=True):
+    """An entry for the log. `future` gets the state machine's result."""
+
+    kind: LogType
+    data: bytes
+    future: asyncio.Future[object]
+
+
+class Requests:
+    """The requests to one engine."""
+
+    def __init__(self, engine: Engine, metrics: Metrics) -> None:
+        self._engine, self._metrics = engine, metrics
+
+    def measure(self) -> None:
+        """Updates the metrics that describe a state."""
+        engine, metrics = self._engine, self._metrics
+        if engine.core is None or engine.stopped:
+            return
+        for silence_s in engine.core.silences_s(engine.now()):
+            metrics.sample("consul.raft.leader.lastContact", silence_s * 1000)
+        metrics.gauge("consul.raft.last_index", engine.core.state.log.last_index)
+        metrics.gauge("consul.raft.applied_index", engine.applier.index)
+        metrics.gauge("consul.raft.fsm.pending", max(engine.applier.pending, 0))
+
+    def bootstrap(self, servers: Sequence[Server]) -> None:
+        """Gives a new cluster its first members. Raises `ConfigurationError`."""
+        engine = self._engine
+        engine.running().bootstrap(Configuration(tuple(servers)), engine.now())
+        engine.pump()
+
+    def propose(self, proposals: Sequence[Proposal]) -> None:
+        """Appends all entries or none. They share one sync and one AppendEntries."""
+        engine = self._engine
+        try:
+            items = [(proposal.kind, proposal.data) for proposal in proposals]
+            first = engine.running().propose(items, engine.now())
+        except RaftError as error:
+            for proposal in proposals:
+                settle(proposal.future, error=error)
+            return
+        self._metrics.gauge("consul.raft.leader.dispatchNumLogs", len(proposals))
+        engine.applier.wait(first, *[proposal.future for proposal in proposals])
+        engine.pump()
+
+    def verify(self, futures: Sequence[asyncio.Future[bool]]) -> None:
+        """Checks with a quorum whether this server leads. All `futures` get the result."""
+        engine = self._engine
+        try:
+            engine.running().verify(futures, engine.now())
+        except RaftError as error:
+            for future in futures:
+                settle(future, error=error)
+            return
+        engine.pump()
+
+    def transfer(self, future: asyncio.Future[str], server_id: str | None) -> None:
+        """Transfers leadership. `future` gets an error text, or "" on success."""
+        engine = self._engine
+        try:
+            engine.running().transfer(future, server_id, engine.now())
+        except RaftError as error:
+            settle(future, error=error)
+            return
+        engine.pump()
+
+    async def change(
+        self, change: Change, server_id: str, address: str, deadline: float, prev_index: int
+    ) -> int:
+        """Changes the members. Returns the entry's index once it is applied."""
+        engine = self._engine
+        while (index := self._try_change(change, server_id, address, prev_index)) is None:
+            if engine.now() >= deadline:
+                raise ChangePending
+            await asyncio.sleep(_CHANGE_RETRY_S)
+        future: asyncio.Future[object] = asyncio.get_running_loop().create_future()
+        engine.applier.wait(index, future)
+        engine.pump()
+        try:
+            async with asyncio.timeout_at(deadline):
+                await future
+        except TimeoutError:
+            raise ApplyTimeout("configuration change") from None
+        return index
+
+    def _try_change(
+        self, change: Change, server_id: str, address: str, prev_index: int
+    ) -> int | None:
+        """Returns the new entry's index; None while an earlier change is in progress."""
+        core, now = self._engine.running(), self._engine.now()
+        try:
+            return core.change(change, server_id, address, prev_index, now)
+        except ChangePending:
+            return None
+
+
+class Deadlines:
+    """Futures of one event loop with a deadline on the loop's clock.
+
+    One timer serves all of them, since most get their answer long before the limit. A separate
+    `asyncio.timeout_at` for each would be a tenth of the cost of a write.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: list[tuple[float, int, asyncio.Future[Any], str]] = []
+        """A heap of (deadline, number, future, description)."""
+        self._numbers = itertools.count()
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = 0.0
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    def add(self, future: asyncio.Future[Any], deadline: float, what: str) -> None:
+        """Sets `ApplyTimeout(what)` on `future` if it is not done by `deadline`."""
+        waiting = self._waiting
+        while waiting and waiting[0][2].done():
+            heappop(waiting)
+        heappush(waiting, (deadline, next(self._numbers), future, what))
+        if self._timer is None or deadline < self._timer_at:
+            self._set_timer()
+
+    def _set_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_at = self._waiting[0][0]
+        self._timer = asyncio.get_running_loop().call_at(self._timer_at, self._expire)
+
+    def _expire(self) -> None:
+        self._timer = None
+        waiting, now = self._waiting, asyncio.get_running_loop().time()
+        while waiting and (waiting[0][0] <= now or waiting[0][2].done()):
+            _, _, future, what = heappop(waiting)
+            settle(future, error=ApplyTimeout(what))
+        if waiting:
+            self._set_timer()

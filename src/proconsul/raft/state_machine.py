@@ -1,0 +1,263 @@
+"""Runs the replicated state machine on the event loop that reads its state.
+
+Committed entries arrive from Raft's loop in batches (`applier.Applier`) and are applied in order. Many
+entries, and the steps of a long one, are applied in slices, and the loop does other work in between.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Generator, Iterator, Sequence
+from typing import TYPE_CHECKING, BinaryIO, Protocol
+
+from msgspec import Struct
+
+from proconsul.raft.core.membership import of_entry
+from proconsul.raft.core.types import Diverged, SnapshotMeta
+from proconsul.runtime.loops import settle
+from proconsul.raft.errors import EntryNotApplied
+from proconsul.runtime.worker_steps import finished_on_worker
+from proconsul.util.steps import Steps
+from proconsul.wire.raft import Configuration, LogType
+
+if TYPE_CHECKING:
+    from proconsul.telemetry.metrics import Metrics
+    from proconsul.wire.raft import Entry
+
+log = logging.getLogger("proconsul.raft")
+
+_END = object()
+SLICE_S = 0.001
+"""How long the event loop may spend on applying entries without interruption."""
+_PIECE_BYTES = 256 << 10
+"""How much of a snapshot is encoded at once, at most. With small rows, `SLICE_S` ends a piece earlier."""
+
+Replace = Callable[[], Iterator[None]]
+"""Puts a restored state in place. Returns the steps that free the old one, which should be run one at a
+time."""
+
+
+class Fsm(Protocol):
+    """The replicated state machine."""
+
+    def apply_steps(
+        self, index: int, data: bytes, extensions: bytes = b"", term: int = 0
+    ) -> Steps[object]:
+        """Applies one command in steps. Its result is returned to the caller of `RaftNode.apply`.
+
+        Neither another command nor a snapshot begins between the steps.
+
+        `extensions` and `term` are those of the log entry. Leaders of newer Consul versions split large
+        commands, and the extensions say which part an entry is.
+
+        It must be deterministic. An exception means that this server can no longer follow the others, and
+        halts its Raft. A command that fails on every server returns its error instead.
+        """
+        ...
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Yields the state at the time of this call in chunks, on the event loop.
+
+        Entries are applied in the meantime, so the iterator must keep the old state.
+        """
+        ...
+
+    def restore(self, reader: BinaryIO) -> Generator[None, None, Replace]:
+        """Reads a snapshot in steps. They run on worker threads, so they must not use the present state.
+
+        Returns the function that puts it in place. After an exception, the state is unchanged.
+        """
+        ...
+
+    def rebuild(self) -> Callable[[], None]:
+        """Continues with an empty state. Readers see the old one until the returned function is called."""
+        ...
+
+
+class Committed(Struct, frozen=True):
+    """An entry to apply, and the future that waits for its result."""
+
+    entry: Entry
+    future: asyncio.Future[object] | None
+
+
+class Restored(Struct, frozen=True):
+    """A loaded snapshot that must be put in place."""
+
+    meta: SnapshotMeta
+    replace: Replace
+
+
+class StateMachine:
+    """Runs one `Fsm`. Call all methods on the loop of the state. Any thread may read `index`."""
+
+    def __init__(self, fsm: Fsm, on_failure: Callable[[Exception], None], metrics: Metrics) -> None:
+        self._fsm, self._on_failure, self._metrics = fsm, on_failure, metrics
+        self._waiting: deque[Committed | Restored | Diverged] = deque()
+        self._applying: Steps[object] | None = None
+        """The remaining steps of the first waiting entry, once it has begun."""
+        self._freezing: list[asyncio.Future[FrozenState]] = []
+        """Snapshots that wait until that entry is applied."""
+        self._scheduled = False
+        self._failure: Exception | None = None
+        self.on_progress: Callable[[], None] | None = None
+        """Called once when everything is applied, and then removed."""
+        self.index = self.term = 0
+        """The index of the last applied entry."""
+        self._configuration, self._configuration_index = Configuration(), 0
+        """The members at `index`."""
+        self.rebuilding: tuple[Diverged, Callable[[], None]] | None = None
+        """The snapshot that readers still see, and the function that shows them the rebuilt state."""
+
+    def take(self, work: Sequence[Committed | Restored | Diverged]) -> None:
+        """Applies `work` after earlier work. It begins at once, as far as a slice allows."""
+        self._waiting.extend(work)
+        if self._failure is not None:
+            self.halt(self._failure)
+        elif not self._scheduled:
+            self._run()
+
+    def halt(self, error: Exception) -> None:
+        """Stops applying. Waiting callers get `error`."""
+        self._failure = error
+        for work in self._waiting:
+            if isinstance(work, Committed) and work.future is not None:
+                settle(work.future, error=error)
+        self._waiting.clear()
+        while self._freezing:
+            settle(self._freezing.pop(), error=error)
+
+    def _run(self) -> None:
+        self._scheduled = False
+        loop = asyncio.get_running_loop()
+        started, applied, waiting = loop.time(), 0, self._waiting
+        until = started + SLICE_S
+        try:
+            while waiting:
+                work = waiting[0]  # removed only when it is done, so that its caller gets a failure
+                if isinstance(work, Restored):
+                    self._restore(work)
+                    waiting.popleft()
+                elif isinstance(work, Diverged):
+                    self.rebuilding = (work, self._fsm.rebuild())
+                    self.index = self.term = 0
+                    waiting.popleft()
+                elif self._apply(work, loop):
+                    applied += 1
+                    waiting.popleft()
+                if self.rebuilding is not None:
+                    self._publish_if_rebuilt(*self.rebuilding)
+                # This applies even if nothing waits, because `take` may be called again in this turn.
+                if loop.time() > until:
+                    self._scheduled = True
+                    loop.call_soon(self._run)
+                    return
+        except Exception as error:
+            log.exception("raft halted: entry %d cannot be applied", self.index + 1)
+            self._scheduled = True  # prevents further runs until `halt` is called
+            self._on_failure(error)
+            return
+        finally:
+            if applied:
+                took_ms = (loop.time() - started) * 1000
+                self._metrics.sample("consul.raft.fsm.applyBatch", took_ms)
+                self._metrics.sample("consul.raft.fsm.applyBatchNum", applied)
+        if (progress := self.on_progress) is not None:
+            self.on_progress = None
+            progress()
+
+    def _apply(self, committed: Committed, loop: asyncio.AbstractEventLoop) -> bool:
+        """Does one step of an entry. Returns True if that was its last."""
+        entry, future = committed.entry, committed.future
+        result: object = None
+        if entry.type is LogType.COMMAND:
+            if self._applying is None:
+                self._applying = self._fsm.apply_steps(
+                    entry.index, entry.data, entry.extensions, entry.term
+                )
+            try:
+                next(self._applying)
+            except StopIteration as done:
+                result, self._applying = done.value, None
+            except Exception as error:
+                raise EntryNotApplied(entry.index, error) from error
+            else:
+                return False
+        elif (configuration := of_entry(entry)) is not None:
+            self._configuration, self._configuration_index = configuration, entry.index
+        self.index, self.term = entry.index, entry.term
+        if future is not None and not future.done():
+            if future.get_loop() is loop:
+                # `settle` would need a system call to find the running loop.
+                future.set_result(result)
+            else:
+                settle(future, result)
+        while self._freezing:
+            self._freeze(self._freezing.pop())
+        return True
+
+    def _publish_if_rebuilt(self, abandoned: Diverged, publish: Callable[[], None]) -> None:
+        """Shows the rebuilt state once it has everything that was committed before the failed restore."""
+        if (self.term, self.index) >= (abandoned.term, abandoned.index):
+            self.rebuilding = None
+            publish()
+
+    def _restore(self, restored: Restored) -> None:
+        _draw(restored.replace())
+        meta = restored.meta
+        self.index, self.term = meta.index, meta.term
+        self._configuration = meta.configuration
+        self._configuration_index = meta.configuration_index
+
+    async def load(self, reader: BinaryIO) -> Replace:
+        """Reads a snapshot while the event loop continues. The state changes only with `Restored`."""
+        clock = asyncio.get_running_loop().time
+        started = clock()
+        replace = await finished_on_worker(self._fsm.restore(reader))
+        self._metrics.sample("consul.raft.fsm.restore", (clock() - started) * 1000)
+        return replace
+
+    async def frozen(self) -> FrozenState:
+        """Returns the present state, to be written as a snapshot. A long entry is finished first."""
+        state: asyncio.Future[FrozenState] = asyncio.get_running_loop().create_future()
+        if self._applying is None:
+            self._freeze(state)
+        elif self._failure is None:
+            self._freezing.append(state)
+        else:
+            raise self._failure
+        return await state
+
+    def _freeze(self, state: asyncio.Future[FrozenState]) -> None:
+        meta = SnapshotMeta(self.index, self.term, self._configuration, self._configuration_index)
+        settle(state, FrozenState(meta, self._fsm.snapshot()))
+
+
+class FrozenState:
+    """A state at one moment, read part by part. Half of the time is left for other work."""
+
+    def __init__(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
+        self.meta = meta
+        self._chunks = chunks
+        self._took_s = 0.0
+
+    async def read(self) -> bytes:
+        """Returns the next part; b"" at the end."""
+        await asyncio.sleep(self._took_s)
+        clock = asyncio.get_running_loop().time
+        started = clock()
+        piece = bytearray()
+        for chunk in self._chunks:
+            piece += chunk
+            if len(piece) >= _PIECE_BYTES or (piece and clock() - started > SLICE_S):
+                break
+        self._took_s = clock() - started
+        return bytes(piece)
+
+
+def _draw(steps: Iterator[None]) -> None:
+    """Runs one step now, and the next one in the next turn of the loop."""
+    if next(steps, _END) is not _END:
+        asyncio.get_running_loop().call_soon(_draw, steps)

@@ -1,0 +1,305 @@
+"""Raft's requests and answers over `Stream`s, like hashicorp/raft's NetworkTransport.
+
+A connection carries one request at a time. Only in a pipeline do AppendEntries follow each other, and their
+answers come back in order. Each snapshot has its own connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Protocol
+
+from proconsul.raft.core.pre_vote import sign_of_life
+from proconsul.raft.connection import Answers, Connection, Inbound
+from proconsul.raft.pipeline import Encoder, Pipeline
+from proconsul.runtime.scope import TaskScope
+from proconsul.net.stream import PushStream, StreamError
+from proconsul.util.address import host_port
+from proconsul.util.errors import ProconsulError, RemoteError, WireError
+from proconsul.wire.raft import (
+    AppendEntriesRequest,
+    InstallSnapshotRequest,
+    Request,
+    RequestPreVoteRequest,
+    Response,
+    encode_request,
+)
+
+log = logging.getLogger("proconsul.raft")
+
+OpenStream = Callable[[str, str, float], Awaitable[PushStream]]
+"""`open_stream(server_id, "ip:port", deadline)` returns a stream to that server's Raft."""
+
+TIMEOUT_S = 10.0
+"""Time limit for one request and its answer, as in Consul."""
+REQUEST_S = 60.0
+"""How long a request may take to arrive completely. Its sender gives up much earlier."""
+SNAPSHOT_BYTES_PER_TIMEOUT = 256 << 10
+POOL_MAX = 3
+"""How many idle connections are kept per server."""
+REFUSAL_S = 1.0
+"""How long the host of a dead server may take to refuse a connection."""
+
+
+class Handler(Protocol):
+    """Answers incoming requests. The future gets (answer, error text)."""
+
+    def handle(self, request: Request) -> asyncio.Future[tuple[Response | None, str]]: ...
+
+    async def install(
+        self, request: InstallSnapshotRequest, chunks: AsyncIterator[bytes]
+    ) -> tuple[Response | None, str]: ...
+
+    def connection_lost(self, leader: str) -> None:
+        """Reports the end of a connection on which the leader with this address had sent entries."""
+        ...
+
+
+class Transport:
+    """Connects this server's Raft with the other servers."""
+
+    def __init__(self, open_stream: OpenStream, timeout_s: float = TIMEOUT_S) -> None:
+        self._open = open_stream
+        self._timeout_s = timeout_s
+        self._idle: dict[tuple[str, str], list[Connection]] = {}
+        self._unaware: dict[tuple[str, str], Connection] = {}
+        """Idle connections to processes that do not know pre-votes."""
+        self._pipelines: dict[tuple[str, str], Pipeline] = {}
+        self._encoder = Encoder()
+        self._serving: set[PushStream] = set()
+        self._inbound = Inbound()
+        self._closed = False
+
+    def _deadline(self, factor: float = 1.0) -> float:
+        return asyncio.get_running_loop().time() + self._timeout_s * factor
+
+    async def _connect(self, key: tuple[str, str], deadline: float) -> Connection:
+        if self._closed:
+            raise StreamError("raft transport is closed")
+        return Connection(await self._open(*key, deadline))
+
+    async def call(
+        self, server_id: str, address: str, request: Request, timeout_s: float | None = None
+    ) -> Response | None:
+        """Makes one request on a pooled connection. Raises `ProconsulError` or TimeoutError.
+
+        If a pooled connection turns out to be broken, it is replaced once, since every request may be
+        repeated. After a timeout (`timeout_s`, or the transport's own), the next call opens a new connection:
+        after lost packets, TCP waits longer and longer before it repeats them, even when the network works
+        again.
+        """
+        key = (server_id, address)
+        deadline = asyncio.get_running_loop().time() + (timeout_s or self._timeout_s)
+        try:
+            async with asyncio.timeout_at(deadline):
+                if isinstance(request, RequestPreVoteRequest):
+                    return await self._pre_vote(key, request, deadline)
+                idle = self._idle.get(key)
+                if idle:
+                    connection = idle.pop()
+                    try:
+                        return await self._exchange(key, connection, request)
+                    except StreamError:
+                        self._drop_idle(key)
+                        if isinstance(request, AppendEntriesRequest):
+                            raise  # the peer may have restarted, and replication must know that
+                return await self._exchange(key, await self._connect(key, deadline), request)
+        except TimeoutError:
+            self._drop_idle(key)
+            raise
+
+    async def _pre_vote(
+        self, key: tuple[str, str], request: RequestPreVoteRequest, deadline: float
+    ) -> Response | None:
+        """Returns the answer to a pre-vote, or a `RequestVoteResponse` if the server does not know pre-votes.
+
+        Before version 1.7, hashicorp/raft closes a connection with a pre-vote. The request therefore gets a
+        new connection. If that is closed, a second one asks for a sign of life and is kept. As long as it is
+        open, the same process is at its other end and need not be asked again. After a restart, the server
+        may know pre-votes.
+        """
+        connection = self._unaware.pop(key, None)
+        if connection is not None:
+            try:
+                return await self._ask_for_life(key, connection, request)
+            except StreamError:
+                log.debug("%s at %s has restarted, or is gone", *key)
+        connection = await self._connect(key, deadline)
+        try:
+            return await self._exchange(key, connection, request)
+        except StreamError:
+            log.debug("%s at %s closed the connection and may not know pre-votes", *key)
+        return await self._ask_for_life(key, await self._connect(key, deadline), request)
+
+    async def _ask_for_life(
+        self, key: tuple[str, str], connection: Connection, request: RequestPreVoteRequest
+    ) -> Response | None:
+        """Asks a server that does not know pre-votes for a sign of life.
+
+        Keeps the connection if it answers.
+        """
+        question = sign_of_life(request)
+        try:
+            await connection.stream.write(encode_request(question))
+            response = await connection.answer(question)
+        except BaseException:
+            connection.stream.abort()
+            raise
+        if self._closed or key in self._unaware:
+            connection.stream.abort()
+        else:
+            self._unaware[key] = connection
+        return response
+
+    async def _exchange(
+        self, key: tuple[str, str], connection: Connection, request: Request
+    ) -> Response | None:
+        reusable = False
+        try:
+            await connection.stream.write(encode_request(request))
+            response = await connection.answer(request)
+            reusable = True
+        except RemoteError:
+            reusable = True
+            raise
+        finally:
+            idle = self._idle.setdefault(key, [])
+            if reusable and not self._closed and len(idle) < POOL_MAX:
+                idle.append(connection)
+            else:
+                connection.stream.abort()
+        return response
+
+    def _drop_idle(self, key: tuple[str, str]) -> None:
+        for connection in self._idle.pop(key, ()):
+            connection.stream.abort()
+
+    def append(
+        self,
+        scope: TaskScope,
+        server_id: str,
+        address: str,
+        request: AppendEntriesRequest,
+        done: Callable[[Response | None], None],
+    ) -> None:
+        """Queues an AppendEntries after the earlier ones. Calls `done(None)` if it fails."""
+        key = (server_id, address)
+        pipeline = self._pipelines.get(key)
+        if pipeline is None or pipeline.closed:
+            pipeline = self._pipelines[key] = Pipeline(self._timeout_s, self._encoder)
+            pipeline.task = scope.spawn(f"pipeline {server_id}", self._run_pipeline(key, pipeline))
+        pipeline.put(request, done)
+
+    async def _run_pipeline(self, key: tuple[str, str], pipeline: Pipeline) -> None:
+        try:
+            connection = await self._connect(key, self._deadline())
+            await pipeline.run(connection)
+        except (ProconsulError, OSError, TimeoutError) as error:
+            log.debug("pipeline to %s at %s ended: %s", *key, str(error) or "timeout")
+        finally:
+            if self._pipelines.get(key) is pipeline:
+                del self._pipelines[key]
+            pipeline.fail()
+
+    async def send_snapshot(
+        self,
+        server_id: str,
+        address: str,
+        request: InstallSnapshotRequest,
+        chunks: AsyncIterator[bytes],
+    ) -> Response | None:
+        """Sends a snapshot on its own connection. The time limit grows with its size."""
+        factor = max(1.0, request.size / SNAPSHOT_BYTES_PER_TIMEOUT)
+        async with asyncio.timeout(self._timeout_s * factor):
+            connection = await self._connect((server_id, address), self._deadline())
+            try:
+                await connection.stream.write(encode_request(request))
+                async for chunk in chunks:
+                    await connection.stream.write(chunk)
+                return await connection.answer(request)
+            finally:
+                connection.stream.abort()
+
+    async def refuses(self, address: str) -> bool:
+        """Returns True if the host at `address` refuses the connection, so that no process listens there."""
+        loop = asyncio.get_running_loop()
+        try:
+            stream = await self._open("", address, loop.time() + REFUSAL_S)
+        except (ProconsulError, OSError, TimeoutError) as error:
+            cause: BaseException | None = error
+            while cause is not None:
+                if isinstance(cause, ConnectionRefusedError):
+                    return True
+                cause = cause.__cause__
+            return False
+        stream.abort()
+        return False
+
+    async def serve(self, stream: PushStream, handler: Handler) -> None:
+        """Serves an accepted stream until either side closes it."""
+        self._serving.add(stream)
+        try:
+            await _read(Connection(stream, self._inbound), handler, self._timeout_s)
+        finally:
+            self._serving.discard(stream)
+            stream.abort()
+
+    async def aclose(self) -> None:
+        """Closes every connection."""
+        self._closed = True
+        for key in list(self._idle):
+            self._drop_idle(key)
+        while self._unaware:
+            self._unaware.popitem()[1].stream.abort()
+        for stream in list(self._serving):
+            stream.abort()
+
+
+async def _read(connection: Connection, handler: Handler, timeout_s: float) -> None:
+    answers, leader = Answers(connection.stream), b""
+
+    def handle(request: Request) -> None:
+        nonlocal leader
+        if isinstance(request, AppendEntriesRequest):
+            leader = request.leader
+        answers.add(handler.handle(request))
+
+    def try_handle(request: Request) -> bool:
+        if has_room := not answers.is_full:
+            handle(request)
+        return has_room
+
+    try:
+        while (request := await connection.request(REQUEST_S, try_handle)) is not None:
+            if isinstance(request, InstallSnapshotRequest):
+                result = asyncio.get_running_loop().create_future()
+                chunks = connection.raw(request.size, timeout_s)
+                result.set_result(await handler.install(request, chunks))
+                async for _ in chunks:  # reads the rest, which the handler did not need
+                    pass
+                answers.add(result)
+            else:
+                handle(request)
+            # The request may be large, and this task may not be woken again for hours.
+            del request
+            await answers.until_room()
+    except WireError as error:
+        log.error(
+            "failed to decode incoming command from %s: %s",
+            host_port(connection.stream.peer.address),
+            error,
+        )
+    except TimeoutError:
+        log.error(
+            "closing the raft connection from %s: its request does not end",
+            host_port(connection.stream.peer.address),
+        )
+    except StreamError as error:
+        log.debug(
+            "raft connection from %s ended: %s", host_port(connection.stream.peer.address), error
+        )
+    finally:
+        if leader:
+            handler.connection_lost(leader.decode("utf-8", "replace"))

@@ -1,0 +1,1 @@
+"""Many streams over one connection, in the protocol of hashicorp/yamux. `core` does no I/O."""

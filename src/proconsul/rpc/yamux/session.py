@@ -1,0 +1,390 @@
+"""Runs `core.yamux` on a stream. The streams within it are `yamux_stream.YamuxStream`s.
+
+It is attached directly to the stream below and needs no task: bytes are parsed as they are delivered,
+and the event loop runs its timers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import NamedTuple
+
+from proconsul.rpc.yamux.core import (
+    Event,
+    RemoteGoAway,
+    Session,
+    SessionClosedError,
+    SessionFailed,
+    StreamData,
+    StreamEnded,
+    StreamOffered,
+    StreamReset,
+    WindowOpened,
+    YamuxConfig,
+)
+from proconsul.net.buffer import StreamError, WaiterSet
+from proconsul.runtime.burst import Burst
+from proconsul.net.stream import PeerInfo, PushStream
+from proconsul.runtime.scheduler import Crowd
+from proconsul.net.unfinished import Unfinished
+from proconsul.rpc.yamux.stream import YamuxStream
+from proconsul.util.address import host_port
+
+log = logging.getLogger("proconsul.rpc")
+
+CONTROL_BACKLOG_BYTES = 4 * 1024 * 1024
+"""If a peer reads nothing but makes us answer (pings, resets), it is disconnected beyond this."""
+DATA_BACKLOG_BYTES, SHORT_DATA_BYTES = 1024 * 1024, 4096
+"""While this much waits for the connection, streams hold their data back. The windows of a few dozen streams
+would otherwise exceed `CONTROL_BACKLOG_BYTES`. Writes of up to `SHORT_DATA_BYTES` wait only at
+twice that backlog."""
+LARGE_READ_BYTES = 128 * 1024
+"""After a read of this size, a session waits for its turn, so that few such reads happen in one turn."""
+CORKED_S, CORKED_MAX = 0.01, 16
+"""Corked messages wait at most `CORKED_S`, and are sent as soon as there are `CORKED_MAX` of them."""
+ENDED_AT_ONCE = 16
+"""How many streams of a closed session are ended in one call."""
+
+
+class Budget(NamedTuple):
+    """How many bytes from the peer one connection may keep in memory, over all its streams.
+
+    Every stream has its own window, and a message that has begun may be long. Without a common limit,
+    thousands of streams could fill the memory.
+    """
+
+    unfinished: int
+    """Bytes that are not read yet, or belong to unfinished messages. More of them end the connection."""
+    busy: int
+    """Bytes of requests in progress. While there are more, nothing is read."""
+
+
+class YamuxSession:
+    """One multiplexed connection. `on_stream` gets the streams that the peer opens.
+
+    Without `on_stream`, or if it raises `StreamError`, they are reset.
+    """
+
+    def __init__(
+        self,
+        stream: PushStream,
+        *,
+        client: bool,
+        on_stream: Callable[[YamuxStream], None] | None = None,
+        budget: Budget | None = None,
+        everywhere: Unfinished | None = None,
+        crowd: Crowd | None = None,
+    ) -> None:
+        """Sessions share `crowd`, so that thousands of streams begin and end a few at a time."""
+        self._budget, self._everywhere, self._crowd = budget, everywhere, crowd
+        self._unfinished = self._busy = 0
+        self._overloaded = self._catching_up = self._reading_paused = False
+        self._loop = asyncio.get_running_loop()
+        self.lower = stream
+        self.core = Session(YamuxConfig(), client=client, now=self._loop.time())
+        self._streams: dict[int, YamuxStream] = {}
+        self._on_stream = on_stream
+        self._can_open = WaiterSet()
+        self._over = WaiterSet()
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = 0.0
+        self._flush_scheduled = self._is_corked = False
+        self._corked = Burst(CORKED_S, self._loop.time)
+        """Counts the corked messages since the last flush. It is valid only while `_is_corked` is True."""
+        self._queued = 0
+        """The bytes that waited for the connection at the last flush, and the data that were sent since."""
+        self._held_back: dict[int, None] = {}
+        """The IDs of the streams that wait until fewer bytes are queued, the oldest first."""
+        self._relieving: asyncio.Task[None] | None = None
+        self._arm()
+        stream.attach(self)
+
+    @property
+    def peer(self) -> PeerInfo:
+        return self.lower.peer
+
+    @property
+    def closed(self) -> bool:
+        """True if the session has ended."""
+        return self.core.failure is not None
+
+    @property
+    def usable(self) -> bool:
+        """True if a stream can be opened."""
+        return self.core.failure is None and not self.core.remote_go_away
+
+    def __len__(self) -> int:
+        return len(self._streams)
+
+    async def open_stream(self) -> YamuxStream:
+        """Opens a stream. Waits while the peer has too many to acknowledge. Raises `StreamError`."""
+        while self.usable and not self.core.can_open:
+            await self._can_open.wait()
+        try:
+            stream_id = self.core.open()
+        except SessionClosedError as error:
+            raise StreamError(str(error)) from error
+        stream = YamuxStream(self, stream_id)
+        self._streams[stream_id] = stream
+        self.flush_soon()
+        return stream
+
+    def probe(self, timeout_s: float) -> None:
+        """Closes the session unless the peer answers a ping within `timeout_s`."""
+        self.core.ping(self._loop.time(), timeout_s)
+        self.flush()
+        self._arm()
+
+    def go_away(self) -> None:
+        """Tells the peer to open no more streams."""
+        self.core.go_away()
+        self.flush()
+
+    async def aclose(self) -> None:
+        """Ends the session and closes the connection below."""
+        self.core.go_away()
+        self.flush()
+        self._handle(self.core.connection_lost("session shutdown"))
+        await self.lower.aclose()
+
+    def abort(self) -> None:
+        """Drops the session and its connection at once."""
+        self._handle(self.core.connection_lost("session shutdown"))
+        self.lower.abort()
+
+    async def wait_closed(self) -> None:
+        """Returns when the session is over."""
+        while not self.closed:
+            await self._over.wait()
+
+    # -- Receiver, called by the stream below
+
+    def data_received(self, data: bytes) -> None:
+        corked_pieces = self.core.output_pieces if self._is_corked else 0
+        events = self.core.receive(data, self._loop.time())
+        if events:
+            self._handle(events)
+        if self.core.output_pieces > corked_pieces:
+            self.flush()
+        is_flooded = self._crowd is not None and len(data) >= LARGE_READ_BYTES
+        if (self.core.behind or is_flooded) and not self._catching_up:
+            self._catching_up = True
+            self._pace()
+            if self._crowd is not None:
+                self._crowd.later(self._catch_up)
+            else:
+                _ = self._loop.call_soon(self._catch_up)
+
+    def eof_received(self) -> None:
+        self._handle(self.core.connection_lost("EOF"))
+
+    def connection_lost(self, error: StreamError) -> None:
+        self._handle(self.core.connection_lost(str(error)))
+
+    # -- used by the streams
+
+    def send(self, stream_id: int, data: bytes | memoryview) -> int:
+        """Sends as much as the stream's window and the connection allow, and returns the number of bytes.
+
+        The stream's `window_opened` is called when it may send more. Raises `SessionClosedError`.
+        """
+        queued = self._queued
+        if queued > DATA_BACKLOG_BYTES and (
+            len(data) > SHORT_DATA_BYTES or queued > 2 * DATA_BACKLOG_BYTES
+        ):
+            self._held_back[stream_id] = None
+            if self._relieving is None or self._relieving.done():
+                self._relieving = self._loop.create_task(self._relieve())
+            return 0
+        sent = self.core.send(stream_id, data)
+        self._queued += sent
+        return sent
+
+    def flush(self) -> None:
+        """Writes the bytes that the core has produced."""
+        self._is_corked = False
+        if not self.core.has_output:
+            return
+        try:
+            self.lower.write_nowait(self.core.take_output())
+        except StreamError as error:
+            self._handle(self.core.connection_lost(str(error)))
+            return
+        self._queued = self.lower.write_buffer_size
+        if self._queued > CONTROL_BACKLOG_BYTES:
+            log.error(
+                "closing an RPC connection whose peer does not read: from=%s",
+                host_port(self.peer.address),
+            )
+            self.abort()
+
+    def flush_soon(self) -> None:
+        """Flushes at the end of this turn of the loop, together with what is written until then."""
+        self._is_corked = False
+        if not self._flush_scheduled:
+            self._flush_scheduled = True
+            self._loop.call_soon(self._flush_now)
+
+    def flush_after_burst(self) -> None:
+        """Flushes when the current burst of messages ends. Any earlier flush sends them, too."""
+        if self._is_corked:
+            self._corked.count += 1
+        elif not self._flush_scheduled:
+            self.flush_soon()
+            self._is_corked = True
+            self._corked.begin()
+
+    def account(self, unfinished: int, busy: int) -> None:
+        """Adds to the bytes that a stream keeps. Negative numbers mean that it keeps less."""
+        self._unfinished += unfinished
+        self._busy += busy
+        if self.closed:
+            return
+        if self._everywhere is not None and unfinished:
+            self._everywhere.hold(self, self._unfinished)
+        if self._budget is None:
+            return
+        if self._unfinished > self._budget.unfinished:
+            log.error(
+                "closing an RPC connection that holds %d bytes of unfinished messages: from=%s",
+                self._unfinished, host_port(self.peer.address),
+            )  # fmt: skip
+            self.abort()
+        elif self._busy > self._budget.busy and not self._overloaded:
+            self._overloaded = True
+            self._pace()
+        elif self._overloaded and self._busy <= self._budget.busy // 2:
+            self._overloaded = False
+            self._pace()
+
+    def forget(self, stream_id: int) -> None:
+        """Forgets a stream that has been closed on our side."""
+        self._streams.pop(stream_id, None)
+        self._held_back.pop(stream_id, None)
+        self._can_open.wake()
+
+    # -- inner workings
+
+    async def _relieve(self) -> None:
+        """Lets the waiting streams send, one in each turn of the loop. Ends with the connection."""
+        with suppress(StreamError):
+            while self._held_back:
+                self.flush()
+                await self.lower.drain()
+                if self.closed or not self._held_back:
+                    return
+                self._queued = self.lower.write_buffer_size
+                stream_id = next(iter(self._held_back))
+                del self._held_back[stream_id]
+                if (stream := self._streams.get(stream_id)) is not None:
+                    stream.window_opened()
+                await asyncio.sleep(0)
+
+    def _catch_up(self) -> None:
+        """Handles frames that were left over, since each turn of the loop handles a limited number."""
+        self._catching_up = False
+        if not self.closed:
+            self.data_received(b"")
+            self._pace()
+
+    def _pace(self) -> None:
+        """Pauses reading from the connection while the session cannot keep up."""
+        pause = self._overloaded or self._catching_up
+        if pause != self._reading_paused:
+            self._reading_paused = pause
+            if pause:
+                self.lower.pause_reading()
+            else:
+                self.lower.resume_reading()
+
+    def _flush_now(self) -> None:
+        if self._is_corked and self._corked.count < CORKED_MAX and self._corked.continues():
+            self._loop.call_soon(self._flush_now)
+        else:
+            self._flush_scheduled = False
+            self.flush()
+
+    def _handle(self, events: list[Event]) -> None:
+        streams = self._streams
+        for event in events:
+            match event:
+                case StreamData(stream_id, data):
+                    if (stream := streams.get(stream_id)) is not None:
+                        stream.feed(data)
+                case WindowOpened(stream_id, acknowledged):
+                    if acknowledged:
+                        self._can_open.wake()
+                    elif (stream := streams.get(stream_id)) is not None:
+                        stream.window_opened()
+                case StreamOffered(stream_id):
+                    self._offer(stream_id)
+                case StreamEnded(stream_id):
+                    if (stream := streams.get(stream_id)) is not None:
+                        stream.feed_eof()
+                case StreamReset(stream_id):
+                    if (stream := streams.pop(stream_id, None)) is not None:
+                        stream.lose(StreamError("connection reset"))
+                case RemoteGoAway():
+                    self._can_open.wake()
+                case SessionFailed(reason):
+                    self._failed(reason)
+
+    def _offer(self, stream_id: int) -> None:
+        if self._on_stream is None or self.closed:
+            self.core.reset(stream_id)
+            return
+        stream = YamuxStream(self, stream_id)
+        self._streams[stream_id] = stream
+        self.core.accept(stream_id)
+        try:
+            self._on_stream(stream)
+        except StreamError:
+            stream.abort()
+
+    def _failed(self, reason: str) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self.core.has_output:
+            try:  # a go-away with the reason, if the connection still takes it
+                self.lower.write_nowait(self.core.take_output())
+            except StreamError:
+                pass
+        if self._everywhere is not None:
+            self._everywhere.hold(self, 0)
+        streams, self._streams = self._streams, {}
+        self._lose(iter(streams.values()), StreamError(f"session shutdown: {reason}"))
+        self._can_open.wake()
+        self._over.wake()
+        if reason == "keepalive timeout":
+            self.lower.abort()
+
+    def _lose(self, streams: Iterator[YamuxStream], error: StreamError) -> None:
+        """Reports the end of the session to its streams. With a crowd, they end a few at a time."""
+        few = list(islice(streams, None if self._crowd is None else ENDED_AT_ONCE))
+        if few and self._crowd is not None:
+            self._crowd.later(partial(self._lose, streams, error))
+        for stream in few:
+            stream.lose(error)
+
+    def _arm(self) -> None:
+        """Schedules `_on_timer` for the core's next timer. An early timer does no harm."""
+        when = self.core.get_timer()
+        if self._timer is not None:
+            if self._timer_at <= when:
+                return
+            self._timer.cancel()
+        self._timer_at = when
+        self._timer = self._loop.call_at(when, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._handle(self.core.handle_timer(self._loop.time()))
+        if not self.closed:
+            self.flush()
+            self._arm()

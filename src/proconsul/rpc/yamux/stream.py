@@ -1,0 +1,236 @@
+"""One stream of a yamux session, as a `PushStream`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any
+
+from proconsul.rpc.yamux.core import SessionClosedError
+from proconsul.net.buffer import ReceiveBuffer, StreamError, WaiterSet, again
+from proconsul.net.stream import PeerInfo, PushStream, Receiver
+from proconsul.rpc.methods import WRITES
+
+if TYPE_CHECKING:
+    from proconsul.rpc.yamux.session import YamuxSession
+
+
+class YamuxStream:
+    """One stream of a session, as a `PushStream`."""
+
+    def __init__(self, session: YamuxSession, stream_id: int) -> None:
+        self._session, self.stream_id = session, stream_id
+        self._buffer = ReceiveBuffer(self._consumed)
+        self._receiver: Receiver | None = None
+        self._window = WaiterSet()
+        self._backlog: list[memoryview] = []
+        """Written data that the peer's window does not allow yet."""
+        self._eof_pending = self._closed = self._eof_sent = False
+        self._error: StreamError | None = None
+        self._unread = 0
+        """Bytes that a paused receiver got. The peer's window grows by them when it resumes."""
+        self._paused = False
+        self._received = self._kept = self._busy = 0
+        """Bytes that are not read yet; of an unfinished message; of a request in progress."""
+
+    # -- called by the session
+
+    def feed(self, data: bytes) -> None:
+        self._received += len(data)
+        self._session.account(len(data), 0)
+        if self._receiver is None:
+            self._buffer.feed(data)
+            return
+        self._receiver.data_received(data)
+        if self._paused:
+            self._unread += len(data)
+        else:
+            self._consumed(len(data))
+
+    def feed_eof(self) -> None:
+        if self._receiver is not None:
+            self._receiver.eof_received()
+        self._buffer.feed_eof()
+
+    def window_opened(self) -> None:
+        self._push()
+        self._session.flush()
+        self._window.wake()
+
+    def lose(self, error: StreamError) -> None:
+        if self._error is None:
+            self._error = error
+        self._backlog.clear()
+        self._buffer.fail(error, discard=False)
+        self._window.wake()
+        if self._receiver is not None:
+            self._receiver.connection_lost(error)
+
+    # -- Stream
+
+    @property
+    def peer(self) -> PeerInfo:
+        return self._session.peer
+
+    @property
+    def session(self) -> YamuxSession:
+        return self._session
+
+    def hold(self, unfinished: int, busy: int) -> None:
+        """Reports how many bytes are kept after reading: of unfinished messages, of requests in progress."""
+        self._session.account(unfinished - self._kept, busy - self._busy)
+        self._kept, self._busy = unfinished, busy
+
+    @property
+    def broken(self) -> bool:
+        """True if the stream cannot be used any more because it was ended, reset or closed."""
+        return self._closed or self._buffer.ended
+
+    async def peek(self) -> int | None:
+        """Returns the first byte without consuming it, or None if the peer has closed."""
+        return await self._buffer.peek()
+
+    def read(self, limit: int = 65536) -> Coroutine[Any, Any, bytes]:
+        return self._buffer.read(limit)
+
+    async def read_exactly(self, count: int) -> bytes:
+        return await self._buffer.read_exactly(count)
+
+    async def write(self, data: bytes) -> None:
+        self.write_nowait(data)
+        if self._backlog or self._session.lower.write_paused:
+            await self.drain()
+
+    async def write_eof(self) -> None:
+        self._check()
+        if self._backlog:
+            self._eof_pending = True
+            return
+        self._eof_sent = True
+        self._session.core.end(self.stream_id)
+        self._session.flush()
+
+    async def aclose(self) -> None:
+        self.close_nowait()
+
+    def close_nowait(self) -> None:
+        """Does the same as `aclose`, which never waits here."""
+        # Data that the peer's window still holds back is lost, so the peer must see a reset.
+        self._close(reset=bool(self._backlog))
+
+    def abort(self) -> None:
+        self._close(reset=True)
+
+    def _close(self, *, reset: bool) -> None:
+        if self._closed:
+            return
+        self._closed = True
+        self._release()
+        self._buffer.fail(StreamError("stream closed"), discard=True)
+        if self._error is None:
+            core = self._session.core
+            (core.reset if reset else core.abandon)(self.stream_id)
+            self._session.flush_soon()
+        self._session.forget(self.stream_id)
+        self._window.wake()
+
+    # -- PushStream
+
+    def attach(self, receiver: Receiver) -> None:
+        self._receiver = receiver
+        self._buffer.hand_over(receiver)
+
+    async def read_unhandled(self, handle: Callable[[bytes], bool], limit: int) -> bytes:
+        return await self._buffer.read_unhandled(handle, limit)
+
+    def write_nowait(self, data: bytes, *, corked: bool = False) -> None:
+        """Queues `data`. If `corked` is True, it may wait for data of other streams, as with `TCP_CORK`."""
+        self._check()
+        if not data:
+            return
+        if self._backlog:
+            self._backlog.append(memoryview(data))
+            return
+        try:
+            sent = self._session.send(self.stream_id, data)
+        except SessionClosedError as error:
+            raise StreamError(str(error)) from error
+        if sent < len(data):
+            self._backlog.append(memoryview(data)[sent:])
+        elif corked:
+            self._session.flush_after_burst()
+            return
+        self._session.flush_soon()
+
+    @property
+    def write_paused(self) -> bool:
+        return bool(self._backlog) or self._session.lower.write_paused
+
+    @property
+    def write_buffer_size(self) -> int:
+        return sum(map(len, self._backlog)) + self._session.lower.write_buffer_size
+
+    async def drain(self) -> None:
+        while self._backlog and self._error is None and not self._closed:
+            await self._window.wait()
+        if self._error is not None:
+            raise again(self._error)
+        if self._closed:
+            raise StreamError("stream closed")
+        await self._session.lower.drain()
+
+    def pause_reading(self) -> None:
+        self._paused = True
+
+    def resume_reading(self) -> None:
+        self._paused = False
+        if self._unread:
+            unread, self._unread = self._unread, 0
+            self._consumed(unread)
+
+    def on_end(self, callback: Callable[[], None] | None) -> None:
+        self._buffer.on_end = callback
+
+    # -- inner workings
+
+    def _check(self) -> None:
+        if self._error is not None:
+            raise again(self._error)
+        if self._closed or self._eof_sent or self._eof_pending:
+            raise StreamError("stream closed")
+
+    def _push(self) -> None:
+        """Sends as much as the window now allows."""
+        while self._backlog:
+            data = self._backlog[0]
+            sent = self._session.send(self.stream_id, data)
+            if sent < len(data):
+                self._backlog[0] = data[sent:]
+                return
+            del self._backlog[0]
+        if self._eof_pending:
+            self._eof_pending, self._eof_sent = False, True
+            self._session.core.end(self.stream_id)
+
+    def _release(self) -> None:
+        """Reports that this stream keeps no bytes any more."""
+        self.hold(0, 0)
+        self._session.account(-self._received, 0)
+        self._received = 0
+
+    def _consumed(self, count: int) -> None:
+        if not self._closed:
+            self._received -= count
+            self._session.account(-count, 0)
+        if self._session.core.consumed(self.stream_id, count):
+            self._session.flush_soon()
+
+
+def write_message(stream: PushStream, method: str, message: bytes) -> None:
+    """Writes a request for `method`, or its answer. Raises `StreamError`.
+
+    Requests and answers of `WRITES` are corked, so that they travel in groups. Other calls never wait.
+    """
+    if method in WRITES and isinstance(stream, YamuxStream):
+        stream.write_nowait(message, corked=True)
+    else:
+        stream.write_nowait(message)

@@ -1,0 +1,1 @@
+"""Concurrency and resources of the process: the scheduler, budgets, workers, tasks and clocks."""

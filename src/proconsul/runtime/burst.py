@@ -1,0 +1,43 @@
+"""Tells whether events that arrive over several turns of the event loop are still coming.
+
+A busy loop handles only a few requests in each turn (`runtime.pace`). If their results left at the end of
+each turn, a group of requests would be split further at every hop, and each part would cost system calls,
+thread switches and syncs of its own. Senders therefore hold results back while a burst continues.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+QUIET_TURNS = 3
+"""A burst ends after this many turns without an event. A task that had to wait runs two turns later."""
+
+
+class Burst:
+    """Tracks one burst. Call `begin` for the first event, and add 1 to `count` for each later one."""
+
+    __slots__ = ("_clock", "_quiet_turns", "_seconds_max", "_seen", "began", "count")
+
+    def __init__(self, seconds_max: float, clock: Callable[[], float]) -> None:
+        self._seconds_max, self._clock = seconds_max, clock
+        self.count = self._seen = self._quiet_turns = 0
+        self.began = 0.0
+        """The time of the first event, on `clock`."""
+
+    def begin(self) -> None:
+        """Notes the first event."""
+        self.count = self._seen = 1
+        self._quiet_turns, self.began = 0, self._clock()
+
+    def continues(self) -> bool:
+        """Returns True if more events are likely to come. Call it once in each turn of the loop.
+
+        A single event is not a burst, and no burst lasts longer than `seconds_max`.
+        """
+        self._quiet_turns = 0 if self.count > self._seen else self._quiet_turns + 1
+        self._seen = self.count
+        return (
+            self.count > 1
+            and self._quiet_turns < QUIET_TURNS
+            and self._clock() - self.began < self._seconds_max
+        )

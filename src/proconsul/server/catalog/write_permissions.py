@@ -1,0 +1,155 @@
+"""What a token may change in the catalog (agent/consul/acl.go, `vetRegisterWithACL` and others).
+
+A write needs rights for its own rows *and* for all stored rows that it changes. These can differ, because an
+ID may belong to another service, check or node than the request says. Consul 1.8 checks only some of them.
+Without ACLs nothing is checked here, since some of these rules refuse for other reasons than rights.
+"""
+
+from __future__ import annotations
+
+from proconsul.domain import catalog as c
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.server.acl.filtering import require
+from proconsul.server.reads import RequestError
+from proconsul.state.catalog_queries import CatalogQueries
+from proconsul.util.gocase import go_lower
+
+
+class CatalogWriter:
+    """The rights of one caller who wants to change the catalog.
+
+    Methods named `vet_` raise `PermissionDeniedError`. Answers are remembered, because the checks of a
+    registration repeat the same questions. Do not keep an instance while the state may change.
+    """
+
+    def __init__(self, authorizer: Authorizer, catalog: CatalogQueries) -> None:
+        self._authorizer, self._catalog = authorizer, catalog
+        self._nodes: dict[str, bool] = {}
+        self._services: set[str] = set()
+
+    def may_write_node(self, name: str) -> bool:
+        """Returns True if the caller may write the node. Its stored name may differ in case."""
+        if name not in self._nodes:
+            stored = self._catalog.node(name).value
+            self._nodes[name] = self._authorizer.node_write(name) and (
+                stored is None or stored.node == name or self._authorizer.node_write(stored.node)
+            )
+        return self._nodes[name]
+
+    def vet_service_name(self, name: str) -> None:
+        """Requires the right to write the service with exactly this name."""
+        if name not in self._services:
+            require(self._authorizer.service_write(name))
+            self._services.add(name)
+
+    def vet_node(self, name: str, node_id: str) -> None:
+        """Requires the right to write the node, and the node that has this ID now."""
+        require(self.may_write_node(name))
+        holder = self._catalog.node_by_id(node_id).value if node_id else None
+        require(holder is None or self._authorizer.node_write(holder.node))
+
+    def vet_service(self, node: str, service: c.NodeService) -> None:
+        """Requires the right to write the service, and the service that has this ID now.
+
+        A proxy receives the requests for its destination, so the caller must be allowed to write that, too.
+        """
+        names = [service.service]
+        if service.kind == c.CONNECT_PROXY:
+            names.append(service.proxy.destination_service_name)
+        # Queries ignore case, so an instance of `DB` gets requests for `db`, too.
+        required = {*names, *map(self._catalog.spelled, names)}
+        if (stored := self._catalog.instance(node, service.id)) is not None:
+            required.add(stored.service)
+        for name in required:
+            require(self._authorizer.service_write(name))
+        is_restricted = needs_existing_gateway(service, node, self._authorizer)
+        if is_restricted and not self._catalog.has_instance_of_kind(
+            service.service, c.MESH_GATEWAY
+        ):
+            raise gateway_denied(service.service)
+
+    def vet_check_id(self, node: str, check_id: str, service_id: str) -> None:
+        """Requires the right to write the service or node whose check has this ID now.
+
+        The check will belong to `service_id`. Some IDs are reserved for the node or for one service.
+        """
+        if c.is_reserved_check(check_id, service_id):
+            require(self.may_write_node(node))
+        stored = self._catalog.check(node, check_id)
+        if stored is None:
+            return
+        if stored.service_id:
+            self.vet_service_name(stored.service_name)
+        else:
+            require(self.may_write_node(stored.node))
+
+
+def vet_register(
+    request: c.RegisterRequest, authorizer: Authorizer, catalog: CatalogQueries
+) -> None:
+    """Requires rights for all rows that a registration changes. `check` must be in `checks`."""
+    if authorizer.is_unrestricted():
+        return
+    writer = CatalogWriter(authorizer, catalog)
+    node = catalog.node_row(request.node)
+    if node is None or _changes_node(request, node):
+        writer.vet_node(request.node, request.id)
+    if request.service is not None:
+        writer.vet_service(request.node, request.service)
+    vetted = {go_lower(request.service.id)} if request.service is not None else set()
+    for check in request.checks or ():
+        if check.node != request.node:
+            raise RequestError(
+                f"Node '{check.node}' for check '{check.check_id}' doesn't match register request "
+                f"node '{request.node}'"
+            )
+        writer.vet_check_id(check.node, check.check_id, check.service_id)
+        if not check.service_id:
+            require(writer.may_write_node(check.node))
+        elif (service_id := go_lower(check.service_id)) not in vetted:
+            service = catalog.instance(check.node, check.service_id)
+            if service is None:
+                unknown = f"Unknown service '{check.service_id}' for check '{check.check_id}'"
+                raise _missing(unknown, request.node, authorizer)
+            writer.vet_service_name(service.service)
+            vetted.add(service_id)
+
+
+def vet_deregister(
+    request: c.DeregisterRequest, authorizer: Authorizer, catalog: CatalogQueries
+) -> None:
+    """Requires the right to write the node, or the service or check that is removed."""
+    if authorizer.is_unrestricted() or CatalogWriter(authorizer, catalog).may_write_node(
+        request.node
+    ):
+        return
+    if request.service_id:
+        service = catalog.instance(request.node, request.service_id)
+        if service is None:
+            raise _missing(f"Unknown service '{request.service_id}'", request.node, authorizer)
+        require(authorizer.service_write(service.service))
+    elif request.check_id:
+        check = catalog.check(request.node, request.check_id)
+        if check is None:
+            raise _missing(f"Unknown check '{request.check_id}'", request.node, authorizer)
+        require(bool(check.service_id) and authorizer.service_write(check.service_name))
+    else:
+        raise PermissionDeniedError
+
+
+def _missing(unknown: str, node: str, authorizer: Authorizer) -> Exception:
+    """Tells only callers who could register the ID that it does not exist."""
+    told = authorizer.service_write_any() or authorizer.node_write(node)
+    return RequestError(unknown) if told else PermissionDeniedError()
+
+
+def _changes_node(request: c.RegisterRequest, node: c.Node) -> bool:
+    """Returns True if the node changes. Agents repeat it with every service, which needs no right."""
+    if request.skip_node_update:
+        return False
+    given = (request.id, request.node, request.address, request.datacenter)
+    maps = (request.tagged_addresses or {}, request.node_meta or {})
+    known = (node.id, node.node, node.address, node.datacenter)
+    return given != known or maps != (node.tagged_addresses or {}, node.meta or {})

@@ -1,0 +1,27 @@
+"""What one subject, such as sessions or the key-value store, contributes to a server."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TypeAlias
+
+from msgspec import Struct, field
+
+from proconsul.federation.replicator import Replicator
+from proconsul.rpc.table import Endpoint
+
+Work: TypeAlias = Callable[[], Awaitable[None]]
+
+
+class Subject(Struct, frozen=True):
+    """`server.subsystems` lists all subjects. The keys of loops are their names in the log."""
+
+    endpoints: Sequence[Endpoint]
+    prepare: Work | None = None
+    """What a new leader writes before it serves anybody. If that fails, another server may lead."""
+    duties: Mapping[str, Work] = field(default_factory=dict)
+    """The loops that run only while this server leads."""
+    loops: Mapping[str, Work] = field(default_factory=dict)
+    """The loops that run on every server."""
+    replicators: Mapping[str, Replicator] = field(default_factory=dict)
+    """The replicators among the duties, by the kind of data that reports show."""

@@ -1,0 +1,52 @@
+"""Lists the subjects of a server. They answer all its calls and do all duties of the leader.
+
+Only this module sees the whole server. Each subject gets the context, and the parts that only it needs.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from proconsul.server.acl.endpoints import access_control
+from proconsul.server.ca.endpoints import certificate_authority
+from proconsul.server.catalog.coordinates import nearest_datacenters
+from proconsul.server.catalog.endpoints import catalog
+from proconsul.server.config_entries.endpoints import config_entries
+from proconsul.server.federation_states.endpoints import federation_states
+from proconsul.server.intentions.endpoints import intentions
+from proconsul.server.kv.endpoints import key_value_store
+from proconsul.server.operator.endpoints import operator
+from proconsul.server.queries.endpoints import prepared_queries
+from proconsul.server.replication.endpoints import replication
+from proconsul.server.reports.endpoints import Relay, reports
+from proconsul.server.sessions.endpoints import sessions
+from proconsul.server.subsystem import Subject
+
+if TYPE_CHECKING:
+    from proconsul.server.server import Server
+
+
+def subjects(server: Server) -> list[Subject]:
+    """Returns all subjects, in the order in which a new leader prepares them."""
+    context, network, wan = server.context, server.network, server.wan
+    datacenters = partial(nearest_datacenters, network.router, wan)
+    found = [
+        access_control(context, server.acl),
+        operator(context, server.raft, server.views, network),
+        certificate_authority(context, server.tls),
+        config_entries(context),
+        intentions(context),
+        catalog(context, wan, datacenters),
+        key_value_store(context),
+        sessions(context),
+        prepared_queries(context, server.acl, datacenters),
+        federation_states(context, server.federation_port),
+    ]
+    replicators = {kind: loop for subject in found for kind, loop in subject.replicators.items()}
+    relay, port = Relay(context, network.router, server.routes), server.federation_port
+    return [
+        *found,
+        replication(context, replicators),
+        reports(context, relay, port, replicators, server.raft, server.views),
+    ]

@@ -1,0 +1,1 @@
+"""Logs, metrics and their sinks, and profiles."""

@@ -1,0 +1,302 @@
+"""Structured logs in Consul's layout, as text or JSON.
+
+Loggers are named `proconsul.<subsystem>` and shown as `agent.<subsystem>`, like Consul's. A message is one
+line. Control characters are escaped, so that a peer cannot forge lines.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+import sys
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import TextIO
+
+from typing_extensions import override
+
+from proconsul.telemetry.log_outputs import LogFile, Syslog
+from proconsul.util.throttle import Throttle
+
+TRACE = 5
+"""Below DEBUG, as in hclog."""
+
+_LEVELS = {"TRACE": TRACE, "DEBUG": 10, "INFO": 20, "WARN": 30, "ERR": 40, "ERROR": 40}
+_NAMES = {TRACE: "TRACE", 10: "DEBUG", 20: "INFO", 30: "WARN", 40: "ERROR", 50: "ERROR"}
+MONITOR_LINES_MAX = 512
+TAKEN_CHARS = 32 * 1024
+"""`Monitor.take` returns about this many characters, because the backlog may have megabytes."""
+LINES_MAX = 50
+LINE_CHARS_MAX = 8192
+REPEAT_S = 30.0
+COMPLAINTS_MAX = 1024
+_PASSING = re.compile(
+    r"(?<=[\d\]]):\d{4,5}\b"  # ports of clients
+    r"|\b\d+(?:\.\d+)? ?(?:ms|s)\b"
+    r"|\b(?:index|term|attempt)[ =]\d+"
+)
+"""The parts in which repetitions of the same message differ."""
+_LEFT_OUT = "left_out"
+"""Attribute of a record: how many similar ones were not written since the last; None if it is not written."""
+_TEXT, _LINES = "full_text", "monitor_lines"
+"""Attributes of a record: its message, and its lines by format. They are made once for all outputs."""
+_PASSING_CHARS_MAX = 1024
+"""The rest of a message is compared as it is, because searching it would take milliseconds."""
+FILE_AGE_S = 24 * 3600.0
+
+
+def _subsystem(name: str) -> str:
+    head, _, rest = name.partition(".")
+    if head != "proconsul":
+        return f"agent.{name}"
+    rest = rest.removeprefix("agent").removeprefix(".")
+    return f"agent.{rest}" if rest else "agent"
+
+
+def _stamp(created: float) -> str:
+    base = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(created))
+    return f"{base}.{int(created % 1 * 1000):03d}Z"
+
+
+def _one_line(text: str) -> str:
+    if text.isprintable():
+        return text
+    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
+
+
+def _with_text(argument: object) -> object:
+    """Returns the argument, or the type of an error without text, such as asyncio's timeouts."""
+    if isinstance(argument, BaseException) and not str(argument):
+        return "timeout" if isinstance(argument, TimeoutError) else type(argument).__name__
+    return argument
+
+
+def _text(record: logging.LogRecord) -> str:
+    """Returns the message. Errors without a text are replaced in the record itself, for all its handlers."""
+    text: str | None = getattr(record, _TEXT, None)
+    if text is None:
+        if isinstance(record.args, tuple):
+            record.args = tuple(_with_text(argument) for argument in record.args)
+        text = record.getMessage()
+        setattr(record, _TEXT, text)
+    return text
+
+
+def _message(record: logging.LogRecord, escape: Callable[[str], str] = str) -> str:
+    """Returns the message, cut both before and after `escape`, which may make it ten times as long."""
+    whole = _text(record)
+    text = escape(whole[:LINE_CHARS_MAX])
+    if max(len(whole), len(text)) > LINE_CHARS_MAX:
+        text = f"{text[:LINE_CHARS_MAX]}... ({len(whole)} characters)"
+    left_out = getattr(record, _LEFT_OUT, 0)
+    return f"{text} ({left_out} more like this were not logged)" if left_out else text
+
+
+class _Repeats:
+    """Counts warnings and errors that repeat a message within `REPEAT_S`."""
+
+    def __init__(self) -> None:
+        self._said: dict[object, tuple[float, int]] = {}
+        """When each message was written, and how often it has come since."""
+
+    def take(self, record: logging.LogRecord, now: float) -> int | None:
+        """Returns how often the message has come since it was written; None if it must not be written yet."""
+        error = record.exc_info[1] if record.exc_info else None
+        text = _text(record)[:LINE_CHARS_MAX]
+        text = _PASSING.sub("#", text[:_PASSING_CHARS_MAX]) + text[_PASSING_CHARS_MAX:]
+        what = hash((record.pathname, record.lineno, text, repr(error)))
+        at, count = self._said.get(what, (-REPEAT_S, 0))
+        if now - at < REPEAT_S:
+            self._said[what] = (at, count + 1)
+            return None
+        if len(self._said) >= COMPLAINTS_MAX:
+            self._said.clear()  # peers may cause many different messages
+        self._said[what] = (now, 0)
+        return count
+
+
+class _Bounds(logging.Filter):
+    """Lets each place in the code write `LINES_MAX` lines in ten seconds. DEBUG and TRACE have no limit.
+
+    A warning or an error is written once in `REPEAT_S`. The next line says how many were omitted.
+
+    Packets and requests from outside can cause most lines, each with different values. They must not fill a
+    disk, nor cost more than the work that they report.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._places: dict[tuple[str, int], Throttle] = {}
+        self._repeats = _Repeats()
+
+    @override
+    def filter(self, record: logging.LogRecord) -> bool:
+        if record.levelno < logging.INFO:
+            return True
+        if not hasattr(record, _LEFT_OUT):  # otherwise, another output has already decided
+            setattr(record, _LEFT_OUT, self._left_out(record, time.monotonic()))
+        return getattr(record, _LEFT_OUT) is not None
+
+    def reader_came(self) -> None:
+        """Forgets earlier messages, because a new output must also get those that the others have written."""
+        self._repeats = _Repeats()
+
+    def _left_out(self, record: logging.LogRecord, now: float) -> int | None:
+        repeated = self._repeats.take(record, now) if record.levelno >= logging.WARNING else 0
+        if repeated is None:
+            return None
+        place = (record.pathname, record.lineno)
+        others = self._places.setdefault(place, Throttle(LINES_MAX)).take(now)
+        return None if others is None else others + repeated
+
+
+class TextFormatter(logging.Formatter):
+    """Formats lines like `2020-01-31T12:00:00.000Z [INFO]  agent.server: message`."""
+
+    @override
+    def format(self, record: logging.LogRecord) -> str:
+        level = f"[{_NAMES.get(record.levelno, record.levelname)}]".ljust(7)
+        message = _message(record, _one_line)
+        line = f"{_stamp(record.created)} {level} {_subsystem(record.name)}: {message}"
+        if record.exc_info:
+            line += "\n" + self.formatException(record.exc_info)
+        return line
+
+
+class JsonFormatter(logging.Formatter):
+    """Formats one object per line with hclog's keys (`@level`, `@message`, `@module`, `@timestamp`)."""
+
+    @override
+    def format(self, record: logging.LogRecord) -> str:
+        entry = {
+            "@level": _NAMES.get(record.levelno, record.levelname).lower(),
+            "@message": _message(record),
+            "@module": _subsystem(record.name),
+            "@timestamp": _stamp(record.created),
+        }
+        if record.exc_info:
+            entry["error"] = self.formatException(record.exc_info)
+        return json.dumps(entry)
+
+
+def setup(
+    level: str,
+    *,
+    as_json: bool = False,
+    file: str = "",
+    rotate_bytes: int = 0,
+    rotate_duration_s: float = 0.0,
+    rotate_max_files: int = 0,
+    syslog: str = "",
+    stream: TextIO | None = None,
+) -> None:
+    """Writes the lines of all `proconsul` loggers from `level` on to `stream`, `file` and syslog.
+
+    `syslog` is a facility, or "" for none. Raises `ConfigError`.
+    """
+    logging.addLevelName(TRACE, "TRACE")
+    formatter = JsonFormatter() if as_json else TextFormatter()
+    handlers: list[logging.Handler] = [logging.StreamHandler(stream or sys.stdout)]
+    if file:
+        handlers.append(
+            LogFile(
+                file,
+                bytes_max=rotate_bytes,
+                age_s_max=rotate_duration_s or FILE_AGE_S,
+                archives_max=rotate_max_files,
+            )
+        )
+    if syslog:
+        handlers.append(Syslog(syslog))
+    root = logging.getLogger("proconsul")
+    for old in root.handlers[:]:
+        if old not in _monitors:
+            root.removeHandler(old)
+            old.close()
+    _outputs[:] = handlers
+    _bounds.reader_came()
+    for handler in handlers:
+        handler.setFormatter(formatter)
+        handler.addFilter(_bounds)
+        root.addHandler(handler)
+    root.propagate = False
+    set_level(level)
+
+
+def set_level(level: str) -> None:
+    """Changes the level of a running process (`log_level` can be reloaded)."""
+    for handler in _outputs:
+        handler.setLevel(_LEVELS[level.upper()])
+    _let_through()
+
+
+def is_level(text: str) -> bool:
+    """Returns True if there is such a level, in upper or lower case."""
+    return text.upper() in _LEVELS
+
+
+class Monitor(logging.Handler):
+    """Collects new log lines with its own level. Call `close` at the end.
+
+    A slow reader loses lines and never delays the code that logs.
+    """
+
+    def __init__(self, level: str, *, as_json: bool, wake: Callable[[], None]) -> None:
+        """`wake` is called, on any thread, when the first new line is there."""
+        super().__init__(_LEVELS[level.upper()])
+        self.setFormatter(JsonFormatter() if as_json else TextFormatter())
+        self.addFilter(_bounds)
+        self._lines: deque[str] = deque()
+        self._wake = wake
+        self.dropped = 0
+        """The number of lines that the reader lost."""
+        _monitors.append(self)
+        _bounds.reader_came()
+        logging.getLogger("proconsul").addHandler(self)
+        _let_through()
+
+    @override
+    def emit(self, record: logging.LogRecord) -> None:
+        if len(self._lines) >= MONITOR_LINES_MAX:
+            self.dropped += 1
+            return
+        lines, form = vars(record).setdefault(_LINES, {}), type(self.formatter)
+        if form not in lines:
+            lines[form] = self.format(record) + "\n"
+        self._lines.append(lines[form])
+        if len(self._lines) == 1:
+            self._wake()
+
+    def take(self) -> str:
+        """Returns the oldest lines; "" if there are none. If some remain, `wake` is called again."""
+        taken, chars = list[str](), 0
+        self.acquire()  # `emit` runs under this lock, and must see whether its line is the first
+        while self._lines and chars < TAKEN_CHARS:
+            taken.append(self._lines.popleft())
+            chars += len(taken[-1])
+        has_more = bool(self._lines)
+        self.release()
+        if has_more:
+            self._wake()
+        return "".join(taken)
+
+    @override
+    def close(self) -> None:
+        if self in _monitors:
+            _monitors.remove(self)
+            logging.getLogger("proconsul").removeHandler(self)
+            _let_through()
+        super().close()
+
+
+_bounds = _Bounds()
+_outputs: list[logging.Handler] = []
+_monitors: list[Monitor] = []
+
+
+def _let_through() -> None:
+    """Sets the logger to the lowest level of all outputs. Each of them filters by its own level, too."""
+    levels = [handler.level for handler in (*_outputs, *_monitors)]
+    logging.getLogger("proconsul").setLevel(min(levels, default=logging.INFO))

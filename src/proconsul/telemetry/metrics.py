@@ -1,0 +1,365 @@
+"""Metrics in memory, like armon/go-metrics: counters, gauges and samples, grouped in intervals of 10 s.
+
+As in Consul, `/v1/agent/metrics` shows the newest finished interval. The last minute is kept. Prometheus gets
+totals since the start. Names are Consul's full names (`consul.rpc.request`), and labels are a tuple of (name,
+value) pairs. An instance is passed to all code that counts. Several threads may count: if two of them add
+to the same value at the same moment, an addition may be lost, but each interval is ended only once.
+"""
+
+from __future__ import annotations
+
+import math
+import operator
+import re
+from collections import deque
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from datetime import UTC, datetime
+from functools import partial
+from typing import Any, TypeAlias, TypeVar
+
+from proconsul.telemetry import counted
+from proconsul.telemetry.metric_names import MetricNames
+from proconsul.util.steps import Steps, finished, mapped, ordered
+
+T = TypeVar("T")
+Labels: TypeAlias = counted.Labels
+_Key: TypeAlias = str | tuple[str, Labels]
+
+INTERVAL_S = 10.0
+RETAIN_S = 60.0
+SERIES_MAX = 20_000
+RECENT_VALUES = 256
+PENDING_MAX = 32
+"""How many values of a series are collected before they are added up."""
+PROMETHEUS_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+_QUANTILES = (0.5, 0.9, 0.99)
+_PROMETHEUS_FORBIDDEN = re.compile(r"[^a-zA-Z0-9_:]")
+
+
+class Aggregate:
+    """Count, sum, sum of squares, minimum and maximum of the values of one series."""
+
+    __slots__ = ("count", "earlier", "greatest", "least", "recent", "squares", "sum")
+
+    def __init__(self, *, keep_recent: bool = False) -> None:
+        self.count = 0
+        self.sum = 0.0
+        self.earlier = (0, 0.0)
+        """The count and the sum of the same series in all earlier intervals."""
+        self.squares = 0.0
+        self.least = math.inf
+        self.greatest = -math.inf
+        self.recent: deque[float] | None = deque(maxlen=RECENT_VALUES) if keep_recent else None
+
+    def ingest(self, value: float, times: int = 1) -> None:
+        """Adds a value as often as `times` says. The quantiles count it only once."""
+        self.count += times
+        self.sum += value * times
+        self.squares += value * value * times
+        if value < self.least:  # noqa: PLR1730 - several times faster than `min`
+            self.least = value
+        if value > self.greatest:  # noqa: PLR1730
+            self.greatest = value
+        if self.recent is not None:
+            self.recent.append(value)
+
+    def ingest_all(self, values: list[float]) -> None:
+        """Adds all `values`. The list must not be empty."""
+        count, total, squares = len(values), sum(values), sum(map(operator.mul, values, values))
+        least, greatest = min(values), max(values)
+        # Python changes threads only at calls and loops, so that no other thread sees half of this update.
+        self.count += count
+        self.sum += total
+        self.squares += squares
+        self.least = least if least < self.least else self.least
+        self.greatest = greatest if greatest > self.greatest else self.greatest
+        if self.recent is not None:
+            self.recent.extend(values)
+
+    def totals(self) -> tuple[int, float]:
+        """Returns the count and the sum since the start."""
+        return self.earlier[0] + self.count, self.earlier[1] + self.sum
+
+    def mean(self) -> float:
+        """Returns the arithmetic mean; 0 without values."""
+        return self.sum / self.count if self.count else 0.0
+
+    def stddev(self) -> float:
+        """Returns the sample standard deviation as go-metrics computes it; 0 for fewer than two values."""
+        if self.count < 2:
+            return 0.0
+        numerator = self.count * self.squares - self.sum * self.sum
+        return math.sqrt(max(0.0, numerator) / (self.count * (self.count - 1)))
+
+
+class Series:
+    """The values of one metric in one interval. They are added up in batches, which costs less for each."""
+
+    __slots__ = ("_aggregate", "pending")
+
+    def __init__(self, aggregate: Aggregate) -> None:
+        self._aggregate = aggregate
+        self.pending: list[float] = []
+
+    def add(self, value: float, times: int) -> None:
+        """Adds a value as often as `times` says, at once."""
+        self._aggregate.ingest(value, times)
+
+    def aggregate(self) -> Aggregate:
+        """Returns the aggregate of all values so far."""
+        values, self.pending = self.pending, []
+        if values:
+            self._aggregate.ingest_all(values)
+        return self._aggregate
+
+
+class Interval:
+    """The metrics of `[start, start + INTERVAL_S)`. `start` is in seconds since the Unix epoch."""
+
+    __slots__ = ("counters", "gauges", "samples", "start")
+
+    def __init__(self, start: float) -> None:
+        self.start = start
+        self.counters: dict[_Key, Series] = {}
+        self.gauges: dict[_Key, float] = {}
+        self.samples: dict[_Key, Series] = {}
+
+
+class Metrics:
+    """The metrics of one agent. `wall` returns seconds since the epoch; without it, there is one interval.
+
+    `lock` is held while an interval ends or a series begins. Threads that share an instance need a
+    reentrant lock, because Python may collect garbage at any time, and that is counted here, too.
+    """
+
+    def __init__(
+        self,
+        wall: Callable[[], float] = lambda: 0.0,
+        lock: AbstractContextManager[object] | None = None,
+    ) -> None:
+        self._wall = wall
+        self._lock = lock if lock is not None else nullcontext()
+        start = self._align(wall())
+        self._current = Interval(start)
+        self._ends = start + INTERVAL_S
+        self._finished: deque[Interval] = deque(maxlen=int(RETAIN_S / INTERVAL_S))
+        self._newest = Interval(0.0)
+        """The newest value of every series, from whichever interval."""
+        self.names = MetricNames()
+        """The form of the names in `summary` and `prometheus`."""
+        self.dropped = 0
+        """Values that were ignored because there were already `SERIES_MAX` series of their kind."""
+
+    def incr(self, name: str, value: float = 1, labels: Labels = ()) -> None:
+        """Adds `value` to a counter."""
+        if (notes := counted.current()) is not None and notes.has_room:
+            notes.counters.append((self._count, name, value, labels))
+        # The usual case is written out here and in `sample`, because each write records seven values.
+        key, interval = (name, labels) if labels else name, self._current
+        series = interval.counters.get(key)
+        if series is None or not interval.start <= self._wall() < self._ends:
+            series = self._counter(key)
+        series.pending.append(value)
+        if len(series.pending) >= PENDING_MAX:
+            series.aggregate()
+
+    def sample(self, name: str, value: float, labels: Labels = ()) -> None:
+        """Records one value. Consul's timers are in milliseconds."""
+        if (notes := counted.current()) is not None and notes.has_room:
+            notes.timers.append((self._record, name, labels))
+        key, interval = (name, labels) if labels else name, self._current
+        series = interval.samples.get(key)
+        if series is None or not interval.start <= self._wall() < self._ends:
+            series = self._timer(key)
+        series.pending.append(value)
+        if len(series.pending) >= PENDING_MAX:
+            series.aggregate()
+
+    def gauge(self, name: str, value: float, labels: Labels = ()) -> None:
+        """Sets a value that stays until it is set again."""
+        gauges = self._interval().gauges
+        key: _Key = (name, labels) if labels else name
+        if key not in gauges and len(gauges) >= SERIES_MAX:
+            self.dropped += 1
+            return
+        gauges[key] = value
+        if key in self._newest.gauges or len(self._newest.gauges) < SERIES_MAX:
+            self._newest.gauges[key] = value
+
+    def shift(self, name: str, by: float) -> None:
+        """Adds `by` to a gauge without labels, which begins at 0."""
+        current = self._interval().gauges
+        before = current[name] if name in current else self._newest.gauges.get(name, 0.0)
+        self.gauge(name, before + by)
+
+    def counter(self, name: str, labels: Labels = ()) -> float:
+        """Returns the total of a counter, for tests."""
+        key: _Key = (name, labels) if labels else name
+        newest = self._newest.counters.get(key)
+        return newest.aggregate().totals()[1] if newest else 0.0
+
+    def finished(self, since: float) -> list[Interval]:
+        """Returns the finished intervals that began after `since`, the oldest first."""
+        self._interval()
+        return [interval for interval in list(self._finished) if interval.start > since]
+
+    def summary(self) -> dict[str, Any]:
+        """Returns the body of `/v1/agent/metrics`: the newest finished interval, or the present one."""
+        return finished(self.summary_steps())
+
+    def summary_steps(self) -> Steps[dict[str, Any]]:
+        """Does the same as `summary`, in steps."""
+        running = self._interval()
+        interval = self._finished[-1] if self._finished else running
+        stamp = datetime.fromtimestamp(interval.start, UTC)
+        return {
+            "Timestamp": stamp.strftime("%Y-%m-%d %H:%M:%S +0000 UTC"),
+            "Gauges": (yield from self._shown(interval.gauges, _gauged, is_gauge=True)),
+            "Points": [],
+            "Counters": (yield from self._shown(interval.counters, _sampled)),
+            "Samples": (yield from self._shown(interval.samples, _sampled)),
+        }
+
+    def prometheus(self) -> str:
+        """Returns the text exposition format 0.0.4: totals since the start, and the last values of gauges."""
+        return "".join(finished(self.prometheus_steps()))
+
+    def prometheus_steps(self) -> Steps[list[str]]:
+        """Does the same as `prometheus`, in steps. Returns the lines of each series."""
+        seen: set[str] = set()
+
+        def lines(kind: str, name: str, labels: Labels, value: Any) -> str:
+            flat = _PROMETHEUS_FORBIDDEN.sub("_", name)
+            head = "" if flat in seen else f"# HELP {flat} {flat}\n# TYPE {flat} {kind}\n"
+            seen.add(flat)
+            if kind == "summary":
+                return head + _quantiles(flat, labels, value.aggregate())
+            shown = value if kind == "gauge" else value.aggregate().totals()[1]
+            return f"{head}{flat}{_braces(labels)} {_number(shown)}\n"
+
+        newest = self._newest
+        gauges = yield from self._shown(newest.gauges, partial(lines, "gauge"), is_gauge=True)
+        counters = yield from self._shown(newest.counters, partial(lines, "counter"))
+        return (
+            gauges + counters + (yield from self._shown(newest.samples, partial(lines, "summary")))
+        )
+
+    def _shown(
+        self,
+        series: dict[_Key, Any],
+        show: Callable[[str, Labels, Any], T],
+        *,
+        is_gauge: bool = False,
+    ) -> Steps[list[T]]:
+        """Shows the series that the settings allow, sorted by name and labels."""
+        keys = yield from mapped(
+            list(series), lambda key: (key, ()) if isinstance(key, str) else key
+        )
+        rows = []
+        for name, labels in (yield from ordered(keys)):
+            if (shown := self.names.of(name, is_gauge=is_gauge)) is not None:
+                rows.append(show(shown, labels, series[(name, labels) if labels else name]))
+            yield
+        return rows
+
+    def _count(self, name: str, value: float, labels: Labels, times: int) -> None:
+        self._counter((name, labels) if labels else name).add(value, times)
+
+    def _record(self, name: str, value: float, labels: Labels, times: int) -> None:
+        self._timer((name, labels) if labels else name).add(value, times)
+
+    def _counter(self, key: _Key) -> Series:
+        counters = self._interval().counters
+        return counters.get(key) or self._added(counters, self._newest.counters, key, Aggregate())
+
+    def _timer(self, key: _Key) -> Series:
+        samples = self._interval().samples
+        return samples.get(key) or self._added(
+            samples, self._newest.samples, key, Aggregate(keep_recent=True)
+        )
+
+    def _added(
+        self,
+        current: dict[_Key, Series],
+        newest: dict[_Key, Series],
+        key: _Key,
+        aggregate: Aggregate,
+    ) -> Series:
+        """Returns a new series that continues the key's earlier totals, and keeps it if there is room."""
+        new = Series(aggregate)
+        if len(current) >= SERIES_MAX:
+            self.dropped += 1
+            return new
+        with self._lock:  # another thread may add the same series
+            if current.setdefault(key, new) is new:
+                if (last := newest.get(key)) is not None:
+                    aggregate.earlier = last.aggregate().totals()
+                if last is not None or len(newest) < SERIES_MAX:
+                    newest[key] = new
+        return current[key]
+
+    def _interval(self) -> Interval:
+        now = self._wall()
+        # The clock may be set back, which must not stop the intervals, so any jump begins a new one.
+        if self._ends - INTERVAL_S <= now < self._ends:
+            return self._current
+        with self._lock:
+            fresh = Interval(self._align(now))
+            # Checked again, because another thread or a garbage collection may have ended the interval.
+            if not self._ends - INTERVAL_S <= now < self._ends:
+                done, self._current = self._current, fresh
+                self._ends = fresh.start + INTERVAL_S
+                self._finished.append(done)
+            return self._current
+
+    @staticmethod
+    def _align(now: float) -> float:
+        return now - now % INTERVAL_S
+
+
+def _quantiles(flat: str, labels: Labels, newest: Aggregate) -> str:
+    """Returns the lines of a summary for Prometheus."""
+    values, lines = sorted(newest.recent or ()), []
+    for quantile in _QUANTILES:
+        at = values[min(len(values) - 1, int(quantile * len(values)))] if values else math.nan
+        lines.append(f"{flat}{_braces((*labels, ('quantile', str(quantile))))} {_number(at)}\n")
+    (count, total), shown = newest.totals(), _braces(labels)
+    return f"{''.join(lines)}{flat}_sum{shown} {_number(total)}\n{flat}_count{shown} {count}\n"
+
+
+def _gauged(name: str, labels: Labels, value: float) -> dict[str, Any]:
+    return {"Name": name, "Value": _number(value), "Labels": dict(labels)}
+
+
+def _sampled(name: str, labels: Labels, series: Series) -> dict[str, Any]:
+    total = series.aggregate()
+    return {
+        "Name": name,
+        "Count": total.count,
+        "Rate": _number(total.sum / INTERVAL_S),
+        "Sum": _number(total.sum),
+        "Min": _number(total.least),
+        "Max": _number(total.greatest),
+        "Mean": _number(total.mean()),
+        "Stddev": _number(total.stddev()),
+        "Labels": dict(labels),
+    }
+
+
+def _number(value: float) -> float:
+    """Returns whole numbers without a fraction, as Go prints them."""
+    return int(value) if math.isfinite(value) and value == int(value) else value
+
+
+def _braces(labels: Labels) -> str:
+    if not labels:
+        return ""
+    shown = ",".join(
+        '{}="{}"'.format(
+            _PROMETHEUS_FORBIDDEN.sub("_", name),
+            value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n"),
+        )
+        for name, value in labels
+    )
+    return "{" + shown + "}"

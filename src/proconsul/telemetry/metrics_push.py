@@ -1,0 +1,134 @@
+"""Sends metrics to statsd, DogStatsD and statsite, like armon/go-metrics.
+
+Every ten seconds, the metrics of the last interval are sent: counters as sums, and timers as their stored
+values. If the receiver cannot be reached, this is logged, and the metrics of that interval are lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import Iterator
+from typing import Any
+
+from msgspec import Struct, field
+
+from proconsul.telemetry.metric_names import MetricNames
+from proconsul.telemetry.metrics import INTERVAL_S, Interval, Labels, Metrics
+
+log = logging.getLogger("proconsul.telemetry")
+
+PACKET_BYTES_MAX = 1400
+TIMEOUT_S = 5.0
+_CLEAN = str.maketrans({":": "_", " ": "_", "|": "_", "\n": "_"})
+_CLEAN_TAG = str.maketrans({",": "_", "|": "_", "\n": "_"})
+
+
+class Style(Struct, frozen=True):
+    """The form of the metrics for one receiver."""
+
+    names: MetricNames = field(default_factory=MetricNames)
+    has_tags: bool = False
+    """True to send labels as tags, for DogStatsD. Otherwise they become part of the name."""
+    tags: tuple[str, ...] = ()
+
+
+def lines(interval: Interval, style: Style) -> Iterator[str]:
+    """Yields the metrics of one interval in statsd's protocol."""
+    for key, value in list(interval.gauges.items()):
+        yield from _line(key, style, f"{value:.6f}|g", is_gauge=True)
+    for key, series in list(interval.counters.items()):
+        yield from _line(key, style, f"{series.aggregate().sum:.6f}|c")
+    for key, series in list(interval.samples.items()):
+        total = series.aggregate()
+        values = list(total.recent or ())
+        rate = f"|@{len(values) / total.count:.6f}" if len(values) < total.count else ""
+        for value in values:
+            yield from _line(key, style, f"{value:.6f}|ms{rate}")
+
+
+def _line(
+    key: str | tuple[str, Labels], style: Style, value: str, *, is_gauge: bool = False
+) -> Iterator[str]:
+    name, labels = (key, ()) if isinstance(key, str) else key
+    full = style.names.of(name, is_gauge=is_gauge)
+    if full is None:
+        return
+    tags = ""
+    if style.has_tags:
+        given = [*style.tags, *(f"{label}:{text}".translate(_CLEAN_TAG) for label, text in labels)]
+        tags = f"|#{','.join(given)}" if given else ""
+    else:
+        full = ".".join((full, *(text for _, text in labels)))
+    yield f"{full.translate(_CLEAN)}:{value}{tags}"
+
+
+def packets(found: Iterator[str]) -> Iterator[bytes]:
+    """Combines lines into datagrams."""
+    packet = b""
+    for line in found:
+        data = line.encode("utf-8", "replace") + b"\n"
+        if packet and len(packet) + len(data) > PACKET_BYTES_MAX:
+            yield packet
+            packet = b""
+        packet += data
+    if packet:
+        yield packet
+
+
+class MetricsPush:
+    """Sends to one address: `host:port` or `unix://PATH`."""
+
+    def __init__(
+        self, metrics: Metrics, address: str, style: Style, *, stream: bool = False
+    ) -> None:
+        """`stream` sends over TCP, which statsite needs."""
+        self._metrics, self._address, self._style, self._stream = metrics, address, style, stream
+        self._sent_until = 0.0
+
+    async def run(self) -> None:
+        """Sends every interval until it is cancelled."""
+        while True:
+            await asyncio.sleep(INTERVAL_S)
+            await self.push()
+
+    async def push(self) -> None:
+        """Sends the intervals that have ended since the last call."""
+        for interval in self._metrics.finished(self._sent_until):
+            self._sent_until = interval.start
+            try:
+                async with asyncio.timeout(TIMEOUT_S):
+                    await self._send(packets(lines(interval, self._style)))
+            except (OSError, ValueError) as error:  # TimeoutError is an OSError
+                log.warning("cannot send metrics: address=%s error=%s", self._address, error)
+
+    async def _send(self, found: Iterator[bytes]) -> None:
+        loop = asyncio.get_running_loop()
+        with await self._connected() as connection:
+            for packet in found:
+                if self._stream:
+                    await loop.sock_sendall(connection, packet)
+                else:
+                    connection.send(packet)
+                await asyncio.sleep(0)  # lets other tasks run
+
+    async def _connected(self) -> socket.socket:
+        """Opens a new connection each time, because addresses may change and receivers may restart."""
+        loop = asyncio.get_running_loop()
+        kind = socket.SOCK_STREAM if self._stream else socket.SOCK_DGRAM
+        target: Any
+        if self._address.startswith("unix://"):
+            family, target = socket.AF_UNIX, self._address.removeprefix("unix://")
+        else:
+            host, _, port = self._address.rpartition(":")
+            found = await loop.getaddrinfo(host.strip("[]") or "127.0.0.1", int(port), type=kind)
+            family, target = found[0][0], found[0][4]
+        connection = socket.socket(family, kind)
+        connection.setblocking(False)
+        try:
+            await loop.sock_connect(connection, target)
+        except BaseException:
+            connection.close()
+            raise
+        return connection

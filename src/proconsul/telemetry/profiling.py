@@ -1,0 +1,131 @@
+"""Measures where this process spends its time and memory, and what its tasks wait for."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import sys
+import threading
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from pathlib import Path
+from types import FrameType
+from typing import Any
+
+from proconsul.telemetry.runtime_metrics import resident_bytes
+from proconsul.util.steps import ROWS_PER_STEP, Steps
+from proconsul.wire.pprof import Frame, Stack
+
+PERIOD_S = 0.01
+DEPTH_MAX = 128
+_TASKS = Path("/proc/self/task")
+
+
+def cpu_samples(seconds: float, stop: threading.Event) -> dict[Stack, tuple[int, int]]:
+    """Returns (samples, nanoseconds of CPU time) by stack, after `seconds` or once `stop` is set.
+
+    Every thread except this one is sampled. A stack counts the CPU time that its thread has used since the
+    last sample, so waiting costs nothing. Sampling needs the interpreter's lock, which a busy event loop
+    releases in `select`. Up to a quarter of the time of earlier calls is therefore counted there.
+    """
+    found: defaultdict[Stack, list[int]] = defaultdict(lambda: [0, 0])
+    used: dict[int, int] = {}
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline and not stop.is_set():
+        stacks = _stacks()
+        for thread in threading.enumerate():
+            if thread.native_id is None:
+                continue
+            now_ns = _cpu_ns(thread.native_id)
+            spent_ns = now_ns - used.get(thread.native_id, now_ns)
+            used[thread.native_id] = now_ns
+            if spent_ns > 0 and (stack := stacks.get(thread.ident or 0)):
+                entry = found[stack]
+                entry[0] += 1
+                entry[1] += spent_ns
+        stop.wait(PERIOD_S)
+    return {stack: (count, spent) for stack, (count, spent) in found.items()}
+
+
+def _stacks() -> dict[int, Stack]:
+    """Returns the stacks of all other threads, by their identifiers.
+
+    Python 3.11 may collect garbage while it creates a frame's object. If another thread runs during the
+    collection and leaves that frame, the object points to freed memory, and the process can crash.
+    """
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        frames = sys._current_frames()  # noqa: SLF001 - documented for this purpose
+        del frames[threading.get_ident()]  # this frame would form a cycle with `frames`
+        return {ident: _stack_of(frame) for ident, frame in frames.items()}
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+def _cpu_ns(native_id: int) -> int:
+    """Returns the CPU time of a thread; 0 if it has ended, or if the system does not report it."""
+    try:
+        return int((_TASKS / str(native_id) / "schedstat").read_bytes().split()[0])
+    except (OSError, IndexError, ValueError):
+        return 0
+
+
+def _stack_of(frame: FrameType | None) -> Stack:
+    stack: list[Frame] = []
+    while frame is not None and len(stack) < DEPTH_MAX:
+        stack.append(_shown(frame))
+        frame = frame.f_back
+    return tuple(stack)
+
+
+def _shown(frame: FrameType) -> Frame:
+    code = frame.f_code
+    module = frame.f_globals.get("__name__", "")
+    return Frame(f"{module}.{code.co_qualname}", code.co_filename, frame.f_lineno or 0)
+
+
+def heap_samples() -> Steps[dict[Stack, tuple[int, int]]]:
+    """Returns (objects, bytes) by type, and one entry for everything that the garbage collector ignores."""
+    counts, sizes = Counter[type](), Counter[type]()
+    objects = gc.get_objects()  # without the frozen ones, so that the list is short
+    while objects:
+        if len(objects) % ROWS_PER_STEP == 0:
+            yield
+        value = objects.pop()
+        kind = type(value)
+        counts[kind] += 1
+        sizes[kind] += object.__sizeof__(value)
+    found: dict[Stack, tuple[int, int]] = {}
+    for kind, count in counts.items():
+        module = str(kind.__module__)  # for some types, this is a descriptor
+        frame = Frame(f"{module}.{kind.__qualname__}", module, 0)
+        before = found.get((frame,), (0, 0))
+        found[frame,] = before[0] + count, before[1] + sizes[kind]
+        yield
+    others = max(sys.getallocatedblocks() - counts.total(), 0)
+    others_bytes = max((resident_bytes() or 0) - sizes.total(), 0)
+    found[Frame("(not tracked by the garbage collector)", "", 0),] = others, others_bytes
+    return found
+
+
+def tasks() -> Iterator[tuple[str, Stack]]:
+    """Yields the name and the stack of each task on the running loop, unless it has ended meanwhile."""
+    left = asyncio.all_tasks()
+    while left:
+        task = left.pop()
+        if not task.done():
+            yield task.get_name(), _waiting(task.get_coro())
+
+
+def _waiting(awaited: Any) -> Stack:
+    """Returns the frames of a coroutine and of everything it awaits, innermost first."""
+    stack: list[Frame] = []
+    while awaited is not None and len(stack) < DEPTH_MAX:
+        frame = getattr(awaited, "cr_frame", None) or getattr(awaited, "gi_frame", None)
+        if frame is not None:
+            stack.append(_shown(frame))
+        awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "gi_yieldfrom", None)
+    return tuple(reversed(stack))

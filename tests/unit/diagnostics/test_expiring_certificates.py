@@ -1,0 +1,103 @@
+"""The list of certificates, from the agents' answers to the report."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from datetime import UTC, datetime
+from types import SimpleNamespace
+from typing import Any
+
+from proconsul.diagnostics.inventory.certificates import Inventory, report
+from proconsul.gossip.core.serf import MemberStatus
+from proconsul.domain import held_certificates as held
+from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
+from proconsul.domain.acl.rules import parse_rules
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.gossip.pool import QueryResult
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scheduler import Turns
+from proconsul.rpc.table import Call
+from proconsul.server.operator.census import CertificateCensus
+from proconsul.testing import virtual_time
+from proconsul.util.steps import finished
+
+
+def leaf(name: str, ends_s: int = 1000, signer: str = "new") -> held.HeldCertificate:
+    return held.HeldCertificate(name, held.LEAF, name, 0, ends_s, signer_key=signer)
+
+
+class Pool:
+    """An agent with many leaves, one that answers nonsense, and one of Consul."""
+
+    def __init__(self) -> None:
+        self.asked_pages: list[int] = []
+
+    def members(self) -> list[Any]:
+        tags = {"busy": {"proconsul": "1"}, "broken": {"proconsul": "1"}, "consul": {}}
+        return [
+            SimpleNamespace(name=name, tags=tags[name], status=MemberStatus.ALIVE) for name in tags
+        ]
+
+    async def query(self, _name: str, payload: bytes, *_: Any, **__: Any) -> QueryResult:
+        self.asked_pages.append(payload[0])
+        await asyncio.sleep(0.5)
+        page = held.encode_page([leaf(f"web-{number}") for number in range(80)], payload[0])
+        assert len(page) < 1024
+        return QueryResult(responses={"busy": page, "broken": b"\xc1"})
+
+
+def census(rules: str) -> dict[str, tuple[int, str]]:
+    pool: Any = Pool()
+    call = Call(PolicyAuthorizer(parse_rules(rules), default_allow=True), None)
+    found = virtual_time.run(
+        CertificateCensus(pool, Turns(), TaskScope("test").spawn).certificates(
+            DCSpecificRequest(), call
+        )
+    )
+    return {agent.node: (len(agent.certificates), agent.problem) for agent in found.agents or ()}
+
+
+def test_pages_are_joined_and_agents_without_an_answer_are_named() -> None:
+    assert census("") == {
+        "busy": (80, ""),
+        "broken": (0, "incomplete"),
+        "consul": (0, "unsupported"),
+    }
+
+
+def test_the_token_decides_which_nodes_and_leaves_are_shown() -> None:
+    assert "busy" not in census('node "busy" { policy = "deny" }')
+    assert census('service "web-7" { policy = "deny" }')["busy"] == (79, "")
+
+
+def test_callers_that_hang_up_cause_no_further_rounds_of_gossip() -> None:
+    pool: Any = Pool()
+
+    async def scenario() -> None:
+        async with TaskScope("test") as scope:
+            shared = CertificateCensus(pool, Turns(), scope.spawn)
+            for _ in range(5):
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(0.1):
+                        await shared.certificates(DCSpecificRequest(), Call(EVERYTHING, None))
+
+    virtual_time.run(scenario())
+    assert pool.asked_pages.count(0) == 1
+
+
+def test_a_rotation_is_not_done_while_a_leaf_has_the_old_signer() -> None:
+    roots = [
+        held.HeldCertificate(key, held.MESH_ROOT, key, 0, 9000, key=key) for key in ("new", "old")
+    ]
+    agent = held.AgentCertificates("n1", [leaf("web"), leaf("api", 120), leaf("db", 90, "old")])
+    inventories = {"dc1": Inventory([agent], roots, "new"), "dc2": None}
+    found = finished(report(inventories, "dc1", [], datetime.fromtimestamp(100, UTC)))
+    assert [(row.name, row.status, row.signed_by) for row in found.certificates] == [
+        ("db", "expired", "old"),
+        ("api", "ends-soon", "new"),
+        ("web", "ok", "new"),
+        ("new", "ok", ""),
+        ("old", "retired", ""),
+    ]
+    assert [(row.leaves, row.renewed, row.done) for row in found.rotation] == [(3, 2, False)]

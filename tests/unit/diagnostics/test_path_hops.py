@@ -1,0 +1,100 @@
+"""The path test ends at the hop that fails, and leaves calls between services to `mesh why`."""
+
+from __future__ import annotations
+
+import socket
+from typing import Any
+
+import pytest
+from survey_support import Servers, probe
+from why_support import NOW, TwoDatacenters, to_api
+
+from proconsul.agent.cache import Rpc
+from proconsul.diagnostics.probes.findings import Problem
+from proconsul.diagnostics.probes.path_ends import End
+from proconsul.diagnostics.probes.paths import PathTest
+from proconsul.diagnostics.probes.questions import Questions
+from proconsul.diagnostics.explanation.facts import Facts
+from proconsul.diagnostics.explanation.report import Report
+from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.errors import AclNotFoundError
+from proconsul.net.tcp import ConnectError
+from proconsul.runtime.scheduler import Turns
+from proconsul.federation.reports import Probe
+from proconsul.federation.status_causes import Cause, failure_of
+from proconsul.testing import virtual_time
+
+
+def follow(rpc: Rpc, source: str, to: str) -> Report:
+    ends, questions = (End.parse(source), End.parse(to)), Questions(rpc, "secret", "dc1")
+    test = PathTest(*ends, questions, lambda call: Facts(call, AllowAll(), True, NOW), Turns())
+    return virtual_time.run(test.run())
+
+
+@pytest.mark.parametrize(
+    ("hop", "cause", "passed"),
+    [
+        ("no gateway known", "no-gateway", "source route"),
+        ("dial", "name-not-resolved", "source dns"),
+        ("dial", "gateway-refused", "source dns tcp"),
+        ("SNI", "gateway-lacks-route", "source dns tcp sni"),
+        ("TLS", "remote-gateway-unreachable", "source dns tcp remote-gateway"),
+        ("TLS", "certificate-expired", "source dns tcp sni tls"),
+        ("ALPN", "no-common-protocol", "source dns tcp sni tls alpn"),
+        ("RPC", "rpc", "source dns tcp sni tls alpn rpc"),
+    ],
+)
+def test_a_path_ends_at_the_hop_that_fails(hop: str, cause: str, passed: str) -> None:
+    servers = Servers("dc1", "dc2")
+    servers.probes["dc2"]["dc1"] = probe("dc1", hop, cause)
+    report = follow(servers.rpc, "dc2", "dc1")
+    hops = report.paths[0].hops
+    assert " ".join(step.hop for step in hops) == passed
+    assert (report.verdict, report.problem, hops[-1].cause) == ("fails", hops[-1], cause)
+    assert follow(servers.rpc, "dc1", "dc2").verdict == "works"
+
+
+@pytest.mark.parametrize(
+    ("reason", "shown"),
+    [
+        ("the gateways do not answer", "The gateways do not answer."),
+        ("server.dc2.consul: timed out", "The connection fails: server.dc2.consul: timed out."),
+    ],
+)
+def test_reasons_become_sentences_and_names_keep_their_case(reason: str, shown: str) -> None:
+    assert Problem.of(Probe(reachable=False, reason=reason)).reason == shown
+
+
+def test_a_failed_lookup_has_a_cause_of_its_own() -> None:
+    error = ConnectError("dial tcp gateway.invalid:8443")
+    error.__cause__ = socket.gaierror()
+    assert failure_of(error).cause is Cause.UNRESOLVED
+
+
+def test_a_token_that_the_destination_does_not_know_fails_last() -> None:
+    servers = Servers("dc1", "dc2")
+    servers.errors["dc2"] = AclNotFoundError()
+    last = follow(servers.rpc, "dc1", "server:s1@dc2").paths[0].hops[-1]
+    assert (last.hop, last.verdict) == ("rights", "fails")
+
+
+def test_a_redirect_leads_to_a_service_in_the_named_datacenter() -> None:
+    mesh, servers = TwoDatacenters(), Servers("dc1", "dc2")
+    mesh.dc1.sidecar("web", to_api())
+    mesh.dc2.sidecar("api")
+    mesh.dc1.configure("service-resolver", "api", Redirect={"Datacenter": "dc2"})
+
+    async def rpc(method: str, request: Any) -> Any:
+        is_survey = method in {"Internal.FederationSurvey", "Operator.RaftGetConfiguration"}
+        return await (servers.rpc if is_survey else mesh.rpc)(method, request)
+
+    report = follow(rpc, "service:web", "service:api@dc2")
+    assert report.verdict == "works"
+    paths = [(path.target, path.role) for path in report.paths]
+    assert paths[:2] == [("api in dc2", "used"), ("server s1 in dc2", "extra")]
+
+
+@pytest.mark.parametrize("text", ["", "web@dc1", "server:", "service:web@", "10.0.0.1:22"])
+def test_a_malformed_end_is_answered_with_the_forms(text: str) -> None:
+    with pytest.raises(ValueError, match="server:NODE"):
+        End.parse(text)

@@ -1,0 +1,115 @@
+"""One blocking query follows the services of all datacenters. Time is virtual."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+from proconsul.diagnostics.inventory.service_list import (
+    FIRST_ANSWER_S,
+    IDLE_S,
+    LISTS_MAX,
+    Listing,
+    ServiceLists,
+)
+from proconsul.diagnostics.inventory.service_rows import ServiceRow, summarised
+from proconsul.cluster.rate import Signal
+from proconsul.domain import catalog
+from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
+from proconsul.domain.acl.rules import NO_RULES
+from proconsul.domain.errors import DomainError
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scheduler import Turns
+from proconsul.testing import virtual_time
+from proconsul.util.steps import finished
+
+
+def instance(name: str, status: str, **fields: Any) -> catalog.CheckServiceNode:
+    service = catalog.NodeService(id=name, service=name, **fields)
+    return catalog.CheckServiceNode(service=service, checks=[catalog.HealthCheck(status=status)])
+
+
+class Servers:
+    def __init__(self, scope: TaskScope) -> None:
+        self.states = {"dc1": "passing", "dc2": "passing"}
+        self.silent, self.changed = "", Signal()
+        self.lists, self._seen = ServiceLists("dc1", self._rpc, Turns(), scope), 0
+
+    async def _rpc(self, method: str, request: Any) -> Any:
+        if method == "Catalog.ListDatacenters":
+            return list(self.states)
+        if request.datacenter == self.silent:
+            await asyncio.Event().wait()
+        if request.min_query_index:
+            await self.changed.wait(request.max_query_time_ns / 1e9)
+        return catalog.ServiceDump(
+            index=1, nodes=[instance("api", self.states[request.datacenter])]
+        )
+
+    async def next(self) -> Listing:
+        listing = await self.lists.get("", EVERYTHING, self._seen, 100)
+        self._seen = listing.version
+        return listing
+
+
+def test_the_checks_of_a_sidecar_count_for_its_instance() -> None:
+    proxy = catalog.ConnectProxyConfig("api", "api")
+    sidecar = instance("proxy", "critical", kind=catalog.CONNECT_PROXY, proxy=proxy)
+    rows = finished(summarised("dc1", [sidecar, instance("api", "passing", tags=["v1"])]))
+    assert rows == {"api": ServiceRow("api", "", True, ["v1"], {"dc1": (0, 0, 1)})}
+
+
+def test_only_a_visible_change_makes_a_new_version() -> None:
+    async def scenario() -> None:
+        async with TaskScope("test") as scope:
+            servers = Servers(scope)
+            assert await servers.next() == await servers.next()
+            servers.states["dc2"] = "warning"
+            servers.changed.fire()
+            assert (await servers.next()).services[0].instances == {
+                "dc1": (1, 0, 0),
+                "dc2": (0, 1, 0),
+            }
+
+    virtual_time.run(scenario())
+
+
+def test_a_silent_datacenter_delays_nothing_and_keeps_its_last_rows() -> None:
+    async def scenario() -> None:
+        async with TaskScope("test") as scope:
+            servers = Servers(scope)
+            servers.silent = "dc2"
+            assert [dc.status for dc in (await servers.next()).datacenters] == ["ok", "loading"]
+            assert asyncio.get_running_loop().time() < FIRST_ANSWER_S + 0.1
+            assert (await servers.next()).datacenters[1].status == "unreachable"
+            servers.silent = ""
+            assert (await servers.next()).datacenters[1].status == "ok"
+            servers.silent = "dc2"
+            listing = await servers.next()
+            assert listing.datacenters[1].last_contact is not None
+            assert "dc2" in listing.services[0].instances
+
+    virtual_time.run(scenario())
+
+
+def test_the_agent_stops_following_when_nobody_asks() -> None:
+    async def scenario() -> None:
+        async with TaskScope("test") as scope:
+            await Servers(scope).next()
+            await asyncio.sleep(2 * IDLE_S)
+            assert len(scope) == 0
+
+    virtual_time.run(scenario())
+
+
+def test_invented_tokens_leave_room_for_those_with_rights() -> None:
+    async def scenario() -> None:
+        async with TaskScope("test") as scope:
+            servers, nothing = Servers(scope), PolicyAuthorizer(NO_RULES, default_allow=False)
+            for number in range(LISTS_MAX):
+                with suppress(DomainError):
+                    await servers.lists.get(f"invented-{number}", nothing, 0, 0)
+            assert (await servers.next()).datacenters
+
+    virtual_time.run(scenario())

@@ -1,0 +1,205 @@
+"""What-if and the list of calls, from facts that are made by hand."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from proconsul.diagnostics.inventory.calls import calls
+from proconsul.diagnostics.inventory.facts import Datacenter, Estate
+from proconsul.diagnostics.inventory.situation import Loss
+from proconsul.diagnostics.inventory.what_if import Prediction, UnknownPartError, what_if
+from proconsul.domain import catalog
+from proconsul.domain import prepared_query as q
+from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.config_entries.forms import from_map
+from proconsul.domain.intention import Intention
+from proconsul.domain.operator import RaftServer
+from proconsul.util.steps import finished
+
+NAMES = ("dc1", "dc2", "dc3")
+
+
+class Federation:
+    """Three datacenters with three servers and two gateways each. web in dc3 calls api in dc1."""
+
+    def __init__(self) -> None:
+        servers = [RaftServer(node=f"s{n}", voter=True, leader=n == 1) for n in (1, 2, 3)]
+        self.facts = {dc: Datacenter(dc, servers, [o for o in NAMES if o != dc]) for dc in NAMES}
+        self.estate = Estate({**self.facts}, "dc1", AllowAll(), True, [])
+        exposing = {catalog.META_WAN_FEDERATION: "1"}
+        for dc in NAMES:
+            for node in ("g1", "g2"):
+                self.register(dc, "gateway", node, kind=catalog.MESH_GATEWAY, meta=exposing)
+        self.configure(
+            "proxy-defaults", "global", MeshGateway={"Mode": "local"}, Config={"protocol": "http"}
+        )
+        self.service("dc1", "api")
+        self.service("dc2", "api")
+        self.service("dc3", "web", catalog.Upstream(destination_name="api", datacenter="dc1"))
+
+    def register(
+        self, dc: str, name: str, node: str, status: str = "passing", **fields: Any
+    ) -> None:
+        service = catalog.NodeService(id=name, service=name, **fields)
+        check = catalog.HealthCheck(check_id=catalog.SERF_CHECK_ID, status=status)
+        row = catalog.CheckServiceNode(catalog.Node(node=node), service, [check])
+        finished(self.facts[dc].fill([row], (), (), ()))
+
+    def service(self, dc: str, name: str, *upstreams: catalog.Upstream, node: str = "n1") -> None:
+        self.register(dc, name, node)
+        proxy = catalog.ConnectProxyConfig(name, upstreams=[*upstreams])
+        self.register(dc, f"{name}-proxy", node, kind=catalog.CONNECT_PROXY, proxy=proxy)
+
+    def configure(self, kind: str, name: str, **fields: Any) -> None:
+        for facts in self.facts.values():
+            finished(facts.fill((), [from_map({"Kind": kind, "Name": name, **fields})], (), ()))
+
+    def fail_over(self, **target: Any) -> None:
+        self.configure("service-resolver", "api", Failover={"*": target})
+
+    def intend(self, source: str, destination: str, action: str) -> None:
+        rule = Intention("", "", "default", source, "default", destination, action=action)
+        for facts in self.facts.values():
+            finished(facts.fill((), (), (), [rule]))
+
+    def without(self, **lost: str) -> Prediction:
+        loss = Loss(**{kind: frozenset(names.split()) for kind, names in lost.items()})
+        return finished(what_if(self.estate, loss))
+
+    def routes_without(self, **lost: str) -> list[tuple[str, str, str]]:
+        return [
+            (
+                " ".join(row.callers) or row.destination,
+                row.outcome,
+                row.after.datacenter if row.after else "",
+            )
+            for row in self.without(**lost).routes
+        ]
+
+
+@pytest.fixture
+def federation() -> Federation:
+    return Federation()
+
+
+def test_instances_elsewhere_do_not_help_without_a_failover(federation: Federation) -> None:
+    found = federation.without(datacenters="dc1")
+    assert found.verdict == "outage"
+    assert [(s.name, s.outcome, s.remains_in) for s in found.services] == [
+        ("api", "nowhere", ["dc2"])
+    ]
+
+
+def test_a_resolver_fails_over_to_the_first_datacenter_with_instances(
+    federation: Federation,
+) -> None:
+    federation.fail_over(Datacenters=["dc3", "dc2"])
+    assert federation.without(datacenters="dc1").verdict == "degraded"
+    assert federation.routes_without(datacenters="dc1") == [("web", "fails-over", "dc2")]
+    assert federation.routes_without(datacenters="dc1 dc2") == [("web", "nowhere", "")]
+
+
+def test_calls_need_a_gateway_at_both_ends(federation: Federation) -> None:
+    federation.fail_over(Datacenters=["dc2"])
+    assert federation.routes_without(gateways="dc1/g1") == []
+    assert federation.routes_without(gateways="dc1/g1 dc1/g2/gateway") == [
+        ("web", "fails-over", "dc2")
+    ]
+    assert federation.routes_without(gateways="dc3/g1 dc3/g2") == [("web", "nowhere", "")]
+
+
+def test_a_failover_that_intentions_deny_leads_nowhere(federation: Federation) -> None:
+    federation.service("dc2", "spare")
+    federation.fail_over(Service="spare", Datacenters=["dc2"])
+    federation.intend("web", "spare", "deny")
+    assert federation.routes_without(datacenters="dc1") == [("web", "nowhere", "")]
+
+
+def test_a_failover_to_a_silent_datacenter_is_unknown(federation: Federation) -> None:
+    federation.fail_over(Datacenters=["dc2"])
+    federation.estate.datacenters["dc2"] = None
+    assert federation.without(datacenters="dc1").verdict == "unknown"
+
+
+def test_only_instances_of_the_subset_count(federation: Federation) -> None:
+    federation.service("dc1", "api", node="s2")
+    assert federation.routes_without(servers="dc1/s2") == [("web", "reduced", "dc1")]
+    subsets = {"new": {"Filter": "Node.Node == s2"}}
+    federation.configure("service-resolver", "api", DefaultSubset="new", Subsets=subsets)
+    assert federation.routes_without(servers="dc1/s2") == [("web", "nowhere", "")]
+
+
+def test_ingress_gateways_call_through_terminating_gateways(federation: Federation) -> None:
+    federation.register("dc2", "in", "edge", kind=catalog.INGRESS_GATEWAY)
+    federation.register("dc2", "out", "exit", kind=catalog.TERMINATING_GATEWAY)
+    federation.register("dc2", "billing", "external")
+    federation.configure("terminating-gateway", "out", Services=[{"Name": "billing"}])
+    listener = {"Port": 80, "Protocol": "http", "Services": [{"Name": "*"}]}
+    federation.configure("ingress-gateway", "in", Listeners=[listener])
+    assert federation.routes_without(gateways="dc2/exit") == [("in", "nowhere", "")]
+
+
+@pytest.mark.parametrize(
+    ("nearest", "expected"), [(1, ("nowhere", "")), (2, ("fails-over", "dc2"))]
+)
+def test_a_lost_datacenter_still_counts_among_the_nearest_of_a_template(
+    federation: Federation, nearest: int, expected: tuple[str, str]
+) -> None:
+    query = q.PreparedQuery(
+        name="geo-",
+        template=q.QueryTemplateOptions(q.NAME_PREFIX_MATCH),
+        service=q.ServiceQuery("${name.suffix}", q.QueryDatacenterOptions(nearest)),
+    )
+    finished(federation.facts["dc3"].fill((), (), [query], ()))
+    assert ("geo-api", *expected) in federation.routes_without(datacenters="dc1")
+
+
+@pytest.mark.parametrize(
+    ("lost", "causes"),
+    [
+        ({"servers": "dc2/s1"}, "dc2 election, dc2 no-tolerance"),
+        ({"servers": "dc2/s1 dc2/s2 dc2/s3"}, "dc2 servers-lost"),
+        ({"servers": "dc1/s2 dc1/s3"}, "dc1 quorum-lost, dc2 primary-lost, dc3 primary-lost"),
+        ({"datacenters": "dc1"}, "dc2 primary-lost, dc3 primary-lost"),
+        ({"gateways": "dc2/g1"}, "dc2 fewer-gateways"),
+        ({"gateways": "dc2/g1 dc2/g2"}, "dc2 gateways-lost"),
+    ],
+)
+def test_consequences_are_named(federation: Federation, lost: dict[str, str], causes: str) -> None:
+    found = federation.without(**lost).consequences
+    assert ", ".join(f"{row.datacenter} {row.cause}" for row in found) == causes
+
+
+def test_a_server_that_has_already_failed_does_not_vote(federation: Federation) -> None:
+    federation.register("dc2", "consul", "s3", "critical")
+    assert federation.without(servers="dc2/s2").quorums[0].lost
+
+
+def test_an_unknown_name_is_refused_with_the_known_ones(federation: Federation) -> None:
+    with pytest.raises(UnknownPartError, match='"s1" is unknown; the token sees dc1/s1, '):
+        federation.without(servers="s1")
+
+
+def test_calls_name_the_intention_of_the_highest_precedence(federation: Federation) -> None:
+    federation.fail_over(Datacenters=["dc3", "dc2"])
+    federation.intend("web", "*", "allow")
+    federation.intend("*", "api", "deny")
+    (call,) = finished(calls(federation.estate, "api")).calls
+    assert [target.role for target in call.targets] == ["used", "skipped", "standby"]
+    assert {(t.decision, t.intention and t.intention.source) for t in call.targets} == {
+        ("deny", "*")
+    }
+
+
+def test_calls_fail_over_if_the_service_behind_a_terminating_gateway_is_lost(
+    federation: Federation,
+) -> None:
+    federation.register("dc1", "exit", "n2", kind=catalog.TERMINATING_GATEWAY)
+    federation.register("dc1", "db", "s3")
+    federation.service("dc2", "db")
+    federation.service("dc1", "job", catalog.Upstream(destination_name="db"))
+    federation.configure("terminating-gateway", "exit", Services=[{"Name": "db"}])
+    federation.configure("service-resolver", "db", Failover={"*": {"Datacenters": ["dc2"]}})
+    assert federation.routes_without(servers="dc1/s3") == [("job", "fails-over", "dc2")]

@@ -1,0 +1,159 @@
+"""Floods of datagrams and events: the queues are limited, and other work goes on."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from itertools import pairwise
+
+import pytest
+from test_gossip_pool import World, eventually, run
+
+from proconsul.gossip.core.serf import Member, MemberEvent, MemberStatus, UserEvent
+from proconsul.gossip.core.serf import MemberEventKind as Kind
+from proconsul.gossip import relay
+from proconsul.gossip.relay import EventRelay, PoolEvent
+from proconsul.net.stream import memory_pair
+from proconsul.runtime.scheduler import Turns, client
+from proconsul.testing.virtual_time import VirtualTimeLoop
+from proconsul.wire import serf as wire
+from proconsul.wire.memberlist_packet import make_compound
+from proconsul.wire.memberlist_stream import encode_push_pull
+
+
+def changed(kind: Kind, name: str, version: int = 0) -> MemberEvent:
+    return MemberEvent(kind, (Member(name, ("10.0.0.1", version), {}, MemberStatus.ALIVE),))
+
+
+def relayed(events: list[PoolEvent]) -> list[PoolEvent]:
+    """Returns what arrives if the receiver has time for one event in each turn of its loop."""
+    heard: list[PoolEvent] = []
+
+    async def test() -> None:
+        events_relay = EventRelay(heard.append, logging.getLogger("test"), slice_s=0.0)
+        for event in events:
+            events_relay.put(event)
+        await asyncio.sleep(0)
+        assert len(heard) == 2
+        await events_relay.caught_up()
+
+    asyncio.run(test())
+    return heard
+
+
+def test_ordinary_events_all_arrive_in_order() -> None:
+    events: list[PoolEvent] = []
+    for number in range(100):
+        events += (
+            changed(Kind.JOIN, "a"),
+            UserEvent(number, "e", b"", False),
+            changed(Kind.FAILED, "a"),
+        )
+    assert relayed(events) == events
+
+
+def test_in_a_flood_the_last_event_of_each_kind_arrives_for_each_member(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(relay, "EXACT_MAX", 2)
+    early: list[PoolEvent] = [changed(Kind.JOIN, name) for name in "abcd"]
+    flapping = [changed(kind, "x", n) for n in range(100) for kind in (Kind.JOIN, Kind.FAILED)]
+    last = changed(Kind.JOIN, "x", 100)
+    assert relayed([*early, *flapping, last]) == [*early, flapping[-1], last]
+
+
+def test_user_events_beyond_the_limit_are_dropped_but_no_member_event(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(relay, "WAITING_BYTES_MAX", 3 * 1201)
+    events: list[PoolEvent] = [UserEvent(number, "e", bytes(1000), False) for number in range(10)]
+    events.append(changed(Kind.FAILED, "a"))
+    assert relayed(events) == [*events[:4], events[-1]]
+
+
+def test_a_sender_of_many_datagrams_delays_only_itself() -> None:
+    def packet(name: str, count: int) -> bytes:
+        events = (wire.UserEventMessage(5, name, b"%d" % number) for number in range(count))
+        return make_compound([b"\x08" + wire.encode_user_event(event) for event in events])
+
+    async def scenario(world: World) -> None:
+        pool = await world.pool("a")
+        pump, ticks = pool._pump, iter(range(10**9))
+        assert pump is not None
+        pump._turns = Turns(slice_s=5, clock=lambda: next(ticks))
+        for number in range(20):
+            pump.packet(packet(f"flood{number}", 20), ("10.0.0.66", 1))
+        pump.packet(packet("honest", 1), ("10.0.0.2", 1))
+        assert client.get() == ""
+
+        def names() -> list[str]:
+            return [event.name for event in world.events[pool] if isinstance(event, UserEvent)]
+
+        assert len(names()) < 40
+        await eventually(lambda: len(names()) == 401, "all events")
+        assert names().index("honest") < 40
+
+    run(scenario)
+
+
+def test_gossip_goes_on_after_an_error_in_a_timer(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario(world: World) -> None:
+        pool = await world.pool("a")
+        calls: list[float] = []
+
+        def failing(now: float) -> None:
+            calls.append(now)
+            raise OverflowError
+
+        monkeypatch.setattr(pool._machine().memberlist._prober, "tick", failing)
+        await eventually(lambda: len(calls) >= 3, "further probes")
+
+    run(scenario)
+    assert "a timer of gossip failed" in caplog.text
+
+
+def test_gossip_rests_after_a_long_timer_although_the_next_one_is_due(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario(world: World) -> None:
+        serf, loop = (await world.pool("a"))._machine(), asyncio.get_running_loop()
+        assert isinstance(loop, VirtualTimeLoop)
+        spans: list[tuple[float, float]] = []
+
+        def long_work(now: float) -> None:
+            loop._virtual.now += 0.005
+            spans.append((now, loop.time()))
+
+        monkeypatch.setattr(serf, "handle_timer", long_work)
+        monkeypatch.setattr(serf, "get_timer", loop.time)
+        await eventually(lambda: len(spans) >= 5, "five timers")
+        monkeypatch.undo()
+        assert min(began - ended for (_, ended), (began, _) in pairwise(spans)) >= 0.0049
+
+    run(scenario)
+
+
+def test_peers_that_do_not_read_our_state_lose_their_streams_beyond_a_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("proconsul.gossip.pump.UNREAD_BYTES_MAX", 3_500_000)
+
+    async def scenario(world: World) -> None:
+        pump = (await world.pool("a"))._pump
+        assert pump is not None
+        for ltime in range(1, 112):  # the state now has a megabyte
+            event = wire.UserEventMessage(ltime, "e", random.Random(ltime).randbytes(9000))
+            pump.serf.node.hear_user_event(event)
+        peers, served = [], []
+        for _ in range(10):
+            peer, ours = memory_pair()
+            peers.append(peer)
+            served.append(asyncio.create_task(pump.accept(ours)))
+            await peer.write(encode_push_pull(False, [], b""))
+            await asyncio.sleep(0.5)
+        assert [task.done() for task in served] == [True] * 7 + [False] * 3
+
+    run(scenario)

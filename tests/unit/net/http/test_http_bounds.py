@@ -1,0 +1,480 @@
+"""What one client can ask of the HTTP server's time and memory."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import time
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+import uvloop
+from http_world import World, response, serve
+
+from proconsul.net.http import HttpServer, Request, Response
+from proconsul.net.http.protocol import LARGE_READ_S, TASK_S, HttpConnection
+from proconsul.net.http.server import AT_ONCE_S, TURN_S
+from proconsul.runtime.scheduler import UNTIMED
+from proconsul.testing.waiting import until
+
+GET = b"GET /%d HTTP/1.1\r\n\r\n"
+
+
+def test_the_loop_is_free_between_any_two_requests_that_came_together() -> None:
+    turns: list[int] = []
+
+    async def run() -> None:
+        loop = asyncio.get_running_loop()
+        turn = 0
+
+        def next_turn() -> None:
+            nonlocal turn
+            turn += 1
+            loop.call_soon(next_turn)
+
+        def handle(_request: Request) -> Response:
+            turns.append(turn)
+            return Response(200)
+
+        server = HttpServer(handle)
+        connection = HttpConnection(server)
+        connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
+        next_turn()
+        connection.data_received(b"".join(GET % number for number in range(200)))
+        assert len(turns) == 1  # an ordinary request is answered at once
+        await until(lambda: len(turns) == 200)
+        connection.connection_lost(None)
+        await server.aclose(0)
+
+    asyncio.run(run())
+    assert len(set(turns)) == 200
+
+
+def test_many_connections_with_much_to_do_share_one_turn_of_the_loop() -> None:
+    """Not all that wait are served in the same turn: others would have to wait for all of them."""
+
+    async def run() -> None:
+        def slow(_request: Request) -> Response:
+            busy_until = loop.time() + 0.001
+            while loop.time() < busy_until:
+                pass
+            answered.append(turn)
+            return Response(200)
+
+        answered: list[int] = []
+        turn = 0
+        loop = asyncio.get_running_loop()
+        server = HttpServer(slow)
+        connections = [HttpConnection(server) for _ in range(20)]
+        for connection in connections:
+            connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
+            connection.data_received(GET % 1 * 2)
+        answered.clear()
+        while len(answered) < 20:
+            turn += 1
+            await asyncio.sleep(0)
+        for connection in connections:
+            connection.connection_lost(None)
+        await server.aclose(0)
+        assert max(answered.count(one) for one in answered) <= 3
+
+    asyncio.run(run())
+
+
+def test_requests_that_come_at_once_do_not_keep_the_loop_for_all_of_them() -> None:
+    """On uvloop, whose clock goes on within a turn."""
+    request_s = 0.003
+    most = UNTIMED + AT_ONCE_S / request_s
+
+    async def run() -> None:
+        loop, turn = asyncio.get_running_loop(), 0
+        turns: list[int] = []
+
+        def next_turn() -> None:
+            nonlocal turn
+            turn += 1
+            loop.call_soon(next_turn)
+
+        def slow(_request: Request) -> Response:
+            busy_until = time.perf_counter() + request_s
+            while time.perf_counter() < busy_until:
+                pass
+            turns.append(turn)
+            return Response(200)
+
+        server = HttpServer(slow)
+        next_turn()
+        for _ in range(40):
+            connection = HttpConnection(server)
+            connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
+            connection.data_received(GET % 1)
+        assert len(turns) <= most
+        await until(lambda: len(turns) == 40)
+        await server.aclose(0)
+        assert max(turns.count(one) for one in turns) <= most + 1
+
+    uvloop.run(run())
+
+
+def test_the_tasks_of_requests_that_come_at_once_begin_in_several_turns() -> None:
+    async def run() -> None:
+        loop, turn = asyncio.get_running_loop(), 0
+        turns: list[int] = []
+
+        def next_turn() -> None:
+            nonlocal turn
+            turn += 1
+            loop.call_soon(next_turn)
+
+        async def later(_request: Request) -> Response:
+            turns.append(turn)
+            return Response(200)
+
+        server = HttpServer(later)
+        next_turn()
+        for _ in range(200):
+            connection = HttpConnection(server)
+            connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
+            connections.append(connection)
+        for connection in connections:
+            connection.data_received(GET % 1)
+        await until(lambda: len(turns) == 200)
+        await server.aclose(0)
+        assert max(map(turns.count, turns)) <= UNTIMED + (AT_ONCE_S + TURN_S) / TASK_S
+
+    connections: list[HttpConnection] = []
+    uvloop.run(run())
+
+
+def test_a_client_can_read_why_its_body_is_refused_while_it_still_sends_it() -> None:
+    """A reset would end `sendall`, and could destroy the answer."""
+
+    async def body(_world: World, _server: HttpServer, connect: Any) -> None:
+        reader, writer = await connect()
+        client = writer.get_extra_info("socket")
+        writer.write(b"PUT /refuse HTTP/1.1\r\nContent-Length: 5000000\r\n\r\n")
+        assert (await reader.read()).endswith(b"\r\n\r\nno")
+        for _ in range(50):
+            writer.write(bytes(100_000))
+            await writer.drain()
+        assert client.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == 0
+        writer.close()
+        await writer.wait_closed()
+
+    serve(body, linger_s=15)
+
+
+def test_refused_bodies_are_discarded_a_few_reads_in_each_turn_of_the_loop() -> None:
+    async def run() -> None:
+        server = HttpServer(lambda _: Response(200), admit=lambda _: Response(403))
+        transports = [
+            Mock(asyncio.Transport, get_extra_info=lambda _name: None, is_closing=lambda: False)
+            for _ in range(50)
+        ]
+        connections = [HttpConnection(server) for _ in transports]
+        for connection, transport in zip(connections, transports, strict=True):
+            connection.connection_made(transport)
+            connection.data_received(b"PUT / HTTP/1.1\r\nContent-Length: 5000000\r\n\r\n")
+        await until(lambda: all(transport.write_eof.called for transport in transports))
+        for connection in connections:
+            connection.data_received(bytes(256_000))
+        assert all(transport.pause_reading.called for transport in transports)
+        await asyncio.sleep(0)
+        resumed = sum(transport.resume_reading.called for transport in transports)
+        assert resumed <= 1 + TURN_S / LARGE_READ_S
+        await until(lambda: all(transport.resume_reading.called for transport in transports))
+        for connection in connections:
+            connection.connection_lost(None)
+        await server.aclose(0)
+
+    asyncio.run(run())
+
+
+def test_who_goes_on_sending_a_refused_body_is_cut_off() -> None:
+    async def body(_world: World, server: HttpServer, connect: Any) -> None:
+        reader, writer = await connect()
+        writer.write(b"PUT /refuse HTTP/1.1\r\nContent-Length: 5000000\r\n\r\n")
+        assert await reader.read()
+        await until(lambda: server.connections == 0)
+
+    serve(body, linger_s=0.05)
+
+
+def test_requests_behind_one_that_waits_are_bounded_in_bytes() -> None:
+    async def body(world: World, server: HttpServer, connect: Any) -> None:
+        _, writer = await connect()
+        writer.write(b"GET /wait HTTP/1.1\r\n\r\n")
+        await until(lambda: world.waiting == 1)
+        large = b"PUT /x HTTP/1.1\r\nContent-Length: 8000000\r\n\r\n" + bytes(8_000_000)
+        writer.write(large * 4)
+        (connection,) = server._connections
+        await until(lambda: connection._paused_reading)
+        held = connection._unread
+        assert held < 1_000_000
+        assert server._received.total == held
+        await asyncio.sleep(0.05)
+        assert connection._unread == held
+        assert len(world.requests) == 1
+
+    serve(body, read_ahead_bytes_max=100_000)
+
+
+def test_all_that_was_sent_ahead_is_answered_in_the_end() -> None:
+    size = 300_000
+
+    async def body(world: World, server: HttpServer, connect: Any) -> None:
+        reader, writer = await connect()
+        put = b"PUT /%d HTTP/1.1\r\nContent-Length: %d\r\n\r\n"
+        writer.write(b"GET /wait HTTP/1.1\r\n\r\n")
+        writer.writelines(put % (number, size) + bytes([number]) * size for number in range(9))
+        writer.write_eof()
+        await until(lambda: world.waiting == 1)
+        world.gate.set()
+        assert (await response(reader))[1] == b"waited"
+        for number in range(9):
+            assert (await response(reader))[1] == b"/%d|" % number + bytes([number]) * size
+        assert await reader.read() == b""
+        assert server._received.total == 0
+
+    serve(body, read_ahead_bytes_max=1000, half_close_grace_s=10)
+
+
+def test_unfinished_bodies_are_bounded_over_all_connections_and_the_largest_gives_way() -> None:
+    async def body(world: World, server: HttpServer, connect: Any) -> None:
+        announced = b"PUT /x HTTP/1.1\r\nContent-Length: 80000\r\n\r\n"
+        small, to_small = await connect()
+        to_small.write(announced + bytes(20_000))
+        await until(lambda: server._received.total >= 20_000)
+        large, to_large = await connect()
+        to_large.write(announced + bytes(60_000))
+        await until(lambda: server._received.total >= 80_000)
+        other, to_other = await connect()
+        to_other.write(announced + bytes(30_000))
+        assert (await large.read()).startswith(b"HTTP/1.1 503 ")
+        for reader, writer, missing in ((small, to_small, 60_000), (other, to_other, 50_000)):
+            writer.write(bytes(missing))
+            assert len((await response(reader))[1]) == 80_003
+        assert server._received.total == 0
+
+    serve(body, received_bytes_max=100_000)
+
+
+def test_bodies_of_requests_that_are_being_answered_count_too() -> None:
+    async def body(world: World, server: HttpServer, connect: Any) -> None:
+        reader, writer = await connect()
+        writer.write(b"PUT /wait HTTP/1.1\r\nContent-Length: 80000\r\n\r\n" + bytes(80_000))
+        await until(lambda: world.waiting == 1)
+        other, to_other = await connect()
+        to_other.write(b"PUT /x HTTP/1.1\r\nContent-Length: 90000\r\n\r\n" + bytes(50_000))
+        assert (await other.read()).startswith(b"HTTP/1.1 503 ")
+        world.gate.set()
+        assert (await response(reader))[1] == b"waited"
+
+    serve(body, received_bytes_max=100_000)
+
+
+def test_a_connection_whose_requests_were_dropped_ends_with_the_answer_under_way() -> None:
+    """What comes next would begin in the middle of a request."""
+
+    async def body(world: World, server: HttpServer, connect: Any) -> None:
+        reader, writer = await connect()
+        put = b"PUT /x HTTP/1.1\r\nContent-Length: 30000\r\n\r\n" + bytes(30_000)
+        writer.write(b"GET /wait HTTP/1.1\r\n\r\n")
+        await until(lambda: world.waiting == 1)
+        writer.write(put * 4)
+        (connection,) = server._connections
+        await until(lambda: connection._last)
+        world.gate.set()
+        answer = await reader.read()
+        assert answer.endswith(b"Connection: close\r\nContent-Length: 6\r\n\r\nwaited")
+        assert len(world.requests) == 1
+
+    serve(body, received_bytes_max=100_000, read_ahead_bytes_max=1 << 20)
+
+
+def test_a_body_sent_in_tiny_chunks_takes_no_more_memory_than_its_bytes() -> None:
+    async def run() -> None:
+        received: list[bytes] = []
+
+        def handle(request: Request) -> Response:
+            received.append(request.body)
+            return Response(200)
+
+        server = HttpServer(handle)
+        connection = HttpConnection(server)
+        connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
+        connection.data_received(b"PUT /x HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n")
+        for _ in range(50):
+            connection.data_received(b"1\r\nx\r\n" * 1000)
+            await until(lambda: connection._unread == 0)
+        assert connection._incoming.held == 50_000
+        connection.data_received(b"0\r\n\r\n")
+        await until(lambda: bool(received))
+        connection.connection_lost(None)
+        await server.aclose(0)
+        assert received == [b"x" * 50_000]
+
+    asyncio.run(run())
+
+
+def test_time_limits_hold_for_a_request_that_was_half_sent_behind_another() -> None:
+    async def body(world: World, server: HttpServer, connect: Any) -> None:
+        for half in (b"GET / HT", b"PUT / HTTP/1.1\r\nContent-Length: 9\r\n\r\nab"):
+            reader, writer = await connect()
+            world.gate.clear()
+            world.waiting = 0
+            writer.write(b"GET /wait HTTP/1.1\r\n\r\n" + half)
+            await until(lambda: world.waiting == 1)
+            world.gate.set()
+            assert (await response(reader))[1] == b"waited"
+            assert (await reader.read()).startswith(b"HTTP/1.1 408 ")
+
+    serve(body, header_timeout_s=0.2, body_timeout_s=0.2)
+
+
+def test_one_large_answer_for_many_clients_is_in_memory_once() -> None:
+    async def body(world: World, server: HttpServer, connect: Any) -> None:
+        for _ in range(5):
+            _, writer = await connect()
+            writer.transport.pause_reading()
+            writer.write(b"GET /big HTTP/1.1\r\n\r\n")
+        await until(lambda: len(server._unsent) == 5)
+        assert server._unsent.total == 8 << 20
+        for connection in server._connections:
+            transport: Any = connection._outgoing.transport
+            assert transport.get_write_buffer_size() <= (512 + 16) * 1024  # views, not copies
+
+    serve(body)
+
+
+def test_of_too_many_unread_answers_those_go_that_are_taken_most_slowly() -> None:
+    async def body(world: World, server: HttpServer, connect: Any) -> None:
+        async def ask() -> Any:
+            reader, writer = await connect()
+            writer.transport.pause_reading()
+            writer.write(b"GET /own HTTP/1.1\r\n\r\n")
+            return reader, writer
+
+        await ask()
+        await until(lambda: len(server._unsent) == 1)
+        (first,) = server._unsent._held
+        await until(lambda: first._outgoing.busy)
+        reader, writer = await ask()
+        await until(lambda: len(world.requests) == 2)
+        await until(lambda: first not in server._connections)
+        writer.transport.resume_reading()
+        assert (await response(reader))[1] == bytes(8 << 20)
+
+    serve(body, unsent_bytes_max=12 << 20)
+
+
+@pytest.mark.parametrize("limit", [0, -1])
+def test_a_limit_of_connections_that_is_not_positive_is_none(limit: int) -> None:
+    async def body(world: World, server: HttpServer, connect: Any) -> None:
+        for _ in range(3):
+            reader, writer = await connect()
+            writer.write(GET % 1)
+            assert (await response(reader))[1] == b"/1|"
+
+    serve(body, connections_per_client_max=limit)
+
+
+def test_large_answers_arrive_whole_in_portions_and_in_one_piece() -> None:
+    portions = tuple(bytes([number]) * 50_000 for number in range(100))
+
+    async def run() -> None:
+        def handle(request: Request) -> Response:
+            if request.target == b"/portions":
+                return Response(200, portions=portions)
+            return Response(200, b"".join(portions))
+
+        server = HttpServer(handle)
+        host, port = await server.listen_tcp("127.0.0.1", 0)
+        reader, writer = await asyncio.open_connection(host, port)
+        writer.write(b"HEAD /portions HTTP/1.1\r\n\r\n")
+        assert b"Content-Length: 5000000\r\n" in await reader.readuntil(b"\r\n\r\n")
+        for target in (b"/portions", b"/whole"):
+            writer.write(b"GET %b HTTP/1.1\r\n\r\n" % target * 2)
+            for _ in range(2):
+                assert (await response(reader))[1] == b"".join(portions)
+        writer.close()
+        await server.aclose(0)
+
+    uvloop.run(run())
+
+
+def test_a_fast_client_too_gets_a_large_answer_over_several_turns_of_the_loop() -> None:
+    """TLS encrypts all that it is given in one go."""
+
+    async def run() -> None:
+        written: list[int] = []
+        server = HttpServer(lambda _request: Response(200, bytes(8 << 20)))
+        connection = HttpConnection(server)
+        transport = Mock(asyncio.Transport, get_extra_info={"sslcontext": "TLS"}.get)
+        transport.writelines = lambda portions: written.append(sum(map(len, portions)))
+        connection.connection_made(transport)
+        connection.data_received(GET % 1)
+        while connection._outgoing.unfinished:
+            assert sum(written) <= 600_000
+            assert max(written) <= 65536
+            written.clear()
+            await asyncio.sleep(0)
+        connection.connection_lost(None)
+        await server.aclose(0)
+
+    asyncio.run(run())
+
+
+def test_a_client_with_many_connections_does_not_keep_another_one_waiting() -> None:
+    answered: list[str] = []
+
+    def handle(request: Request) -> Response:
+        answered.append(request.peer[0])
+        return Response(200)
+
+    async def run() -> None:
+        server = HttpServer(handle)
+        server.has_time = lambda: False
+        connections = []
+        for host in (*["greedy"] * 50, "modest"):
+            connection = HttpConnection(server)
+            peer = (host, 1)
+            transport = Mock(asyncio.Transport, get_extra_info=lambda _name, peer=peer: peer)
+            connection.connection_made(transport)
+            connection.data_received(GET % 1)
+            connections.append(connection)
+        assert answered == []
+        await until(lambda: len(answered) == 51)
+        for connection in connections:
+            connection.connection_lost(None)
+        await server.aclose(0)
+
+    asyncio.run(run())
+    assert answered.index("modest") == 1
+
+
+def test_the_tasks_of_requests_that_wake_together_continue_in_several_turns() -> None:
+    async def run() -> None:
+        gate, waiting, answered = asyncio.Event(), list[Request](), list[Request]()
+
+        async def slow(request: Request) -> Response:
+            waiting.append(request)
+            await gate.wait()
+            answered.append(request)
+            return Response(200)
+
+        server = HttpServer(slow)
+        server.pace.clock = lambda: len(answered) * 0.001
+        for _ in range(50):
+            connection = HttpConnection(server)
+            connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
+            connection.data_received(GET % 1)
+        await until(lambda: len(waiting) == 50)
+        gate.set()
+        while (before := len(answered)) < 50:
+            await asyncio.sleep(0)
+            assert len(answered) - before <= 4
+        await server.aclose(0)
+
+    uvloop.run(run())

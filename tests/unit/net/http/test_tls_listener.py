@@ -1,0 +1,201 @@
+"""HTTPS: handshakes share the loop's time and are bounded, and connections end cleanly."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import ssl
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import uvloop
+
+from proconsul.net.http import HttpLimits, HttpServer, Response
+from proconsul.testing.certs import TestAuthority, costly_hello
+from proconsul.testing.durations import assert_brief
+from proconsul.testing.waiting import until
+
+Dial = Callable[[], socket.socket]
+
+
+def serve(
+    directory: Path,
+    test: Callable[[HttpServer, int], Awaitable[None]],
+    *,
+    loop: Callable[..., Any] = uvloop.run,
+    handshake_timeout_s: float = 5.0,
+    body: bytes = b"",
+    **limits: Any,
+) -> None:
+    files = TestAuthority(directory).issue("agent", ["localhost"])
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.certificate, files.key)
+
+    async def run() -> None:
+        server = HttpServer(
+            lambda request: Response(200, body or request.peer[0].encode()),
+            limits=HttpLimits(**limits),
+        )
+        _, port = await server.listen_tcp(
+            "127.0.0.1", 0, tls=lambda: context, handshake_timeout_s=handshake_timeout_s
+        )
+        try:
+            async with asyncio.timeout(20):
+                await test(server, port)
+        finally:
+            await server.aclose(0)
+
+    loop(run())
+
+
+def client_context() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+@contextlib.contextmanager
+def connections(port: int, count: int) -> Iterator[list[socket.socket]]:
+    with contextlib.ExitStack() as stack:
+        yield [
+            stack.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in range(count)
+        ]
+
+
+@pytest.mark.parametrize("loop", [asyncio.run, uvloop.run])
+def test_requests_are_answered(tmp_path: Path, loop: Callable[..., Any]) -> None:
+    async def test(_server: HttpServer, port: int) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
+        writer.write(b"GET / HTTP/1.1\r\nConnection: close\r\n\r\n")
+        assert (await reader.read()).endswith(b"\r\n\r\n127.0.0.1")
+        writer.close()
+
+    serve(tmp_path, test, loop=loop)
+
+
+@pytest.mark.parametrize("loop", [asyncio.run, uvloop.run])
+def test_a_slow_client_gets_all_of_a_large_last_answer(
+    tmp_path: Path, loop: Callable[..., Any]
+) -> None:
+    body = bytes(range(256)) * 80_000
+
+    async def test(server: HttpServer, port: int) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
+        writer.write(b"GET / HTTP/1.1\r\nConnection: close\r\n\r\n")
+        await until(lambda: any(c._outgoing._drained for c in server._connections))
+        assert (await reader.read()).partition(b"\r\n\r\n")[2] == body
+        writer.close()
+        await until(lambda: server.connections == 0)
+
+    serve(tmp_path, test, loop=loop, body=body)
+
+
+def test_a_client_that_vanishes_during_its_answer_leaves_no_connection(tmp_path: Path) -> None:
+    async def test(server: HttpServer, port: int) -> None:
+        _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
+        writer.write(b"GET / HTTP/1.1\r\n\r\n")
+        await until(lambda: any(c._outgoing._drained for c in server._connections))
+        writer.transport.abort()
+        (listener,) = server._tls_listeners
+        await until(lambda: server.connections == listener.server.connections == 0)
+
+    serve(tmp_path, test, body=bytes(20 << 20))
+
+
+def test_a_client_that_closes_its_side_is_not_waited_for(tmp_path: Path) -> None:
+    """Go's clients cancel a blocking query in this way."""
+
+    async def test(server: HttpServer, port: int) -> None:
+        began, ended = asyncio.Event(), asyncio.Event()
+
+        async def wait(_request: object) -> Response:
+            began.set()
+            try:
+                return await asyncio.Future[Response]()
+            finally:
+                ended.set()
+
+        server.handler = wait
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
+        writer.write(b"GET / HTTP/1.1\r\n\r\n")
+        await began.wait()
+        writer.close()
+        await ended.wait()
+        await until(lambda: server.connections == 0)
+        assert await reader.read() == b""
+
+    serve(tmp_path, test, half_close_grace_s=3600)
+
+
+def test_many_handshakes_at_once_do_not_hold_the_loop(tmp_path: Path) -> None:
+    longest: list[float] = []
+
+    async def test(server: HttpServer, port: int) -> None:
+        first = costly_hello()
+        with connections(port, 100) as clients:
+            (listener,) = server._tls_listeners
+            await until(lambda: listener._pending.total() == 100)
+            for client in clients:
+                client.send(first)
+            longest_s, began = 0.0, time.thread_time()
+            answered: list[bytes] = []
+            while len(answered) < 100:
+                await asyncio.sleep(0)
+                longest_s = max(longest_s, time.thread_time() - began)
+                for client in clients[len(answered) :]:
+                    with contextlib.suppress(BlockingIOError):
+                        answered.append(client.recv(1, socket.MSG_DONTWAIT))
+                began = time.thread_time()
+        longest.append(longest_s)
+
+    def longest_turn() -> float:
+        serve(tmp_path, test)
+        return longest.pop()
+
+    assert_brief(longest_turn, 0.05)
+
+
+def test_a_client_has_only_so_many_unfinished_handshakes(tmp_path: Path) -> None:
+    async def test(_server: HttpServer, port: int) -> None:
+        with connections(port, 3) as clients:
+            assert await asyncio.to_thread(clients[2].recv, 1) == b""
+            clients[0].close()
+            clients[1].close()
+
+        async def served() -> bool:
+            try:
+                _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
+            except OSError:
+                return False
+            writer.close()
+            return True
+
+        while not await served():  # noqa: ASYNC110 - until the ends of the others are seen
+            await asyncio.sleep(0.01)
+
+    serve(tmp_path, test, connections_per_client_max=2)
+
+
+def test_who_says_nothing_is_not_waited_for(tmp_path: Path) -> None:
+    async def test(_server: HttpServer, port: int) -> None:
+        with connections(port, 1) as clients:
+            assert await asyncio.to_thread(clients[0].recv, 1) == b""
+
+    serve(tmp_path, test, handshake_timeout_s=0.05)
+
+
+@pytest.mark.parametrize("size", [0, 300_000])
+def test_plain_http_gets_a_400_that_says_so(tmp_path: Path, size: int) -> None:
+    async def test(_server: HttpServer, port: int) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(b"PUT / HTTP/1.1\r\nContent-Length: %d\r\n\r\n" % size + bytes(size))
+        assert await reader.readline() == b"HTTP/1.0 400 Bad Request\r\n"
+        assert b"HTTP request to an HTTPS server" in await reader.read()
+        writer.close()
+
+    serve(tmp_path, test)

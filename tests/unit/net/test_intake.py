@@ -1,0 +1,224 @@
+"""Received bytes are handled in portions, within the time of a turn, and hosts take turns."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+import struct
+from collections.abc import Callable
+from functools import partial
+from itertools import accumulate, pairwise
+from typing import Any
+
+import pytest
+import uvloop
+from hypothesis import given
+from hypothesis import strategies as st
+from typing_extensions import override
+
+from proconsul.net.intake import QUIET_S, SLICE_S, Backlog, Intake, running_intake
+from proconsul.net.stream import StreamError, memory_pair
+from proconsul.net.tcp import TcpStream, connect
+from proconsul.net.tcp_server import Server
+from proconsul.net.tls import TlsStream
+from proconsul.runtime.scheduler import client as current_client
+from proconsul.testing.waiting import until
+
+
+def test_a_host_that_begins_to_wait_overtakes_those_that_send_all_the_time() -> None:
+    order: list[str] = []
+
+    async def run() -> None:
+        intake = Intake()
+
+        def serve(host: str) -> None:
+            order.append(host)
+            intake.spend(0.0, SLICE_S, 0)
+
+        for host in [f"busy{number}" for number in range(20)] * 5:
+            intake.later(host, partial(serve, host))
+        while len(order) < 45:  # noqa: ASYNC110 - one is served in each turn
+            await asyncio.sleep(0)
+        order.clear()
+        intake.later("honest", partial(serve, "honest"))
+        await until(lambda: not intake._waiting)
+
+    asyncio.run(run())
+    assert order.index("honest") <= 1
+
+
+def portions(reads: list[bytes]) -> list[bytes]:
+    """Returns what a TLS stream gets if each read is handled before the next one comes."""
+
+    async def run() -> list[bytes]:  # noqa: ASYNC124 - streams need a running loop
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls, backlog, found = TlsStream(memory_pair()[0], context, server_side=True), Backlog(), []
+        for data in reads:
+            backlog.append(data)
+            while backlog.size:
+                found.append(backlog.take(tls))
+        return found
+
+    return asyncio.run(run())
+
+
+@given(st.lists(st.integers(0, 300), min_size=1, max_size=8), st.integers(1, 700))
+def test_no_portion_has_bytes_of_two_tls_records(sizes: list[int], read_bytes: int) -> None:
+    records = [b"\x17\x03\x03" + size.to_bytes(2, "big") + bytes(size) for size in sizes]
+    data = b"".join(records)
+    found = portions([data[at : at + read_bytes] for at in range(0, len(data), read_bytes)])
+    assert b"".join(found) == data
+    ends = set(accumulate(map(len, records))) | set(range(read_bytes, len(data), read_bytes))
+    assert set(accumulate(map(len, found))) == ends
+
+
+def test_a_record_of_ssl_2_cannot_hide_thousands_of_records_in_one_portion() -> None:
+    assert max(map(len, portions([b"\x80\x10\x01\xff\xff" + bytes(70_000)] * 2))) == 512
+
+
+class SlowReceiver:
+    """Takes one byte at a time, and each uses up the time of a turn."""
+
+    def __init__(self) -> None:
+        self.received: list[bytes | None] = []
+        self.clients: set[object] = set()
+        self.now = 0.0
+
+    def portion_end(self, _data: bytes, start: int) -> int:
+        return start + 1
+
+    def data_received(self, data: bytes) -> None:
+        self.received.append(data)
+        self.clients.add(current_client.get())
+        self.now += SLICE_S
+
+    def eof_received(self) -> None:
+        self.received.append(None)
+
+    def connection_lost(self, error: StreamError) -> None:
+        """Of no interest."""
+
+
+@pytest.mark.parametrize("loop", [asyncio.run, uvloop.run])
+def test_a_turn_handles_one_slow_portion_and_the_end_comes_last(loop: Callable[..., Any]) -> None:
+    receiver, counts = SlowReceiver(), [0]
+
+    async def handle(stream: TcpStream) -> None:
+        await stream.peek()  # buffered bytes must be delivered in portions, too
+        stream.attach(receiver)
+        await asyncio.Event().wait()
+
+    async def run() -> None:
+        running_intake().clock = lambda: receiver.now
+        server = Server(handle)
+        await server.start("127.0.0.1", 0)
+        client = await connect(server.address, asyncio.get_running_loop().time() + 30)
+        await client.write(bytes(range(100)))
+        await client.write_eof()
+        async with asyncio.timeout(30):
+            while None not in receiver.received:
+                await asyncio.sleep(0)
+                counts.append(len(receiver.received))
+        client.abort()
+        await server.aclose()
+
+    loop(run())
+    assert receiver.received == [*(bytes((byte,)) for byte in range(100)), None]
+    assert max(later - earlier for earlier, later in pairwise(counts)) <= 2
+
+
+def received_while_busy(receivers: list[SlowReceiver], *, resets: bool) -> None:
+    """Sends ten bytes to each receiver, whose connection was opened for a client of its own."""
+
+    async def attached(listener: socket.socket, receiver: SlowReceiver) -> TcpStream:
+        current_client.set(receiver)
+        stream = await connect(listener.getsockname(), asyncio.get_running_loop().time() + 30)
+        stream.attach(receiver)
+        return stream
+
+    async def run() -> None:
+        running_intake().clock = lambda: sum(receiver.now for receiver in receivers)
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            streams = await asyncio.gather(*(attached(listener, r) for r in receivers))
+            for _ in streams:
+                with listener.accept()[0] as peer:
+                    peer.setsockopt(
+                        socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0)
+                    )
+                    peer.send(b"0123456789")
+        await until(lambda: all(len(receiver.received) >= 10 for receiver in receivers))
+        for stream in streams:
+            stream.abort()
+
+    uvloop.run(run())
+
+
+def test_a_reset_does_not_overtake_bytes_that_wait() -> None:
+    receiver = SlowReceiver()
+    received_while_busy([receiver], resets=True)
+    assert receiver.received[:10] == [b"%d" % digit for digit in range(10)]
+
+
+def test_bytes_that_waited_are_handled_in_the_context_of_their_own_connection() -> None:
+    receivers = [SlowReceiver(), SlowReceiver()]
+    received_while_busy(receivers, resets=False)
+    assert [receiver.clients for receiver in receivers] == [{receiver} for receiver in receivers]
+
+
+@pytest.mark.parametrize(("pause_s", "is_carried"), [(QUIET_S / 10, True), (2 * QUIET_S, False)])
+def test_time_is_not_carried_over_a_quiet_period(pause_s: float, is_carried: bool) -> None:
+    async def run() -> None:
+        intake = Intake()
+        for number in range(10):
+            intake.spend(number * pause_s, number * pause_s + SLICE_S / 5, 100)
+        assert (intake.left_s <= 0) is is_carried
+
+    asyncio.run(run())
+
+
+async def detached_stream() -> TcpStream:
+    """Returns a stream whose transport is closed without telling it, so that a test can report the end."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        stream = await connect(listener.getsockname(), asyncio.get_running_loop().time() + 30)
+        stream.transport.set_protocol(asyncio.Protocol())
+        stream.transport.abort()
+    return stream
+
+
+def test_resets_beyond_the_time_of_a_turn_are_reported_in_later_turns() -> None:
+    lost: list[TcpStream] = []
+
+    async def run() -> list[int]:
+        running_intake().clock = lambda: len(lost) * SLICE_S
+        streams = [await detached_stream() for _ in range(20)]
+        for stream in streams:
+            stream.on_lost = partial(lost.append, stream)
+            stream.connection_lost(ConnectionResetError())
+        counts = [0, len(lost)]
+        async with asyncio.timeout(30):
+            while len(lost) < len(streams):
+                await asyncio.sleep(0)
+                counts.append(len(lost))
+        return [later - earlier for earlier, later in pairwise(counts)]
+
+    assert max(asyncio.run(run())) == 1
+
+
+def test_a_receiver_that_is_attached_while_a_reset_waits_is_told_once() -> None:
+    errors: list[StreamError] = []
+
+    class Receiver(SlowReceiver):
+        @override
+        def connection_lost(self, error: StreamError) -> None:
+            errors.append(error)
+
+    async def run() -> None:
+        stream, intake = await detached_stream(), running_intake()
+        intake.left_s = 0
+        stream.connection_lost(ConnectionResetError("reset by peer"))
+        stream.attach(Receiver())
+        await until(lambda: not intake._waiting)
+
+    asyncio.run(run())
+    assert [str(error).rpartition(": ")[2] for error in errors] == ["reset by peer"]

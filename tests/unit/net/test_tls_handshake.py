@@ -1,0 +1,100 @@
+"""A peer may make a handshake expensive. The event loop continues, and other hosts get their turn."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+import threading
+from pathlib import Path
+from typing import cast
+
+import pytest
+
+from proconsul.net.stream import memory_pair
+from proconsul.net.tls import client_handshake, server_handshake
+from proconsul.net.tls_handshake import (
+    HELD_BYTES_MAX,
+    HELD_RECORDS_MAX,
+    STEPS_OF_HOST_MAX,
+    handshake_step,
+)
+from proconsul.testing.certs import TestAuthority, costly_hello
+from proconsul.testing.waiting import until
+
+PATIENCE_S = 10
+
+
+class SlowServer:
+    """Its handshakes block within OpenSSL until `released` is set."""
+
+    def __init__(self, directory: Path) -> None:
+        files = TestAuthority(directory).issue("agent", ["localhost"])
+        self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self.context.load_cert_chain(files.certificate, files.key)
+        self.context.sni_callback = self._block
+        self.entered, self.released = threading.Event(), threading.Event()
+        self.blocked_the_loop = False
+
+    def _block(self, *_: object) -> None:
+        self.entered.set()
+        self.blocked_the_loop |= not self.released.wait(PATIENCE_S)
+
+
+def test_the_loop_continues_while_openssl_computes(tmp_path: Path) -> None:
+    server = SlowServer(tmp_path)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+
+    async def run() -> bytes:
+        near, far = memory_pair()
+        deadline = asyncio.get_running_loop().time() + 3 * PATIENCE_S
+        accepting = asyncio.create_task(server_handshake(far, server.context, deadline=deadline))
+        dialling = asyncio.create_task(client_handshake(near, context, deadline=deadline))
+        await until(server.entered.is_set)
+        server.released.set()
+        await (await dialling).write(b"right behind the handshake")
+        return await (await accepting).read()
+
+    assert asyncio.run(run()) == b"right behind the handshake"
+    assert not server.blocked_the_loop
+
+
+@pytest.mark.parametrize(("size", "held"), [(1, HELD_RECORDS_MAX), (HELD_BYTES_MAX, 1)])
+def test_reading_pauses_while_openssl_computes(
+    size: int, held: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server, pauses = SlowServer(tmp_path), list[None]()
+
+    async def run() -> None:
+        near, far = memory_pair()
+        monkeypatch.setattr(far, "pause_reading", lambda: pauses.append(None))
+        deadline = asyncio.get_running_loop().time() + 3 * PATIENCE_S
+        accepting = asyncio.create_task(server_handshake(far, server.context, deadline=deadline))
+        near.write_nowait(costly_hello())
+        await until(server.entered.is_set)
+        for _ in range(held):
+            assert not pauses
+            near.write_nowait(bytes(size))
+        accepting.cancel()
+        await asyncio.wait([accepting])
+        server.released.set()
+
+    asyncio.run(run())
+    assert pauses
+
+
+def test_a_host_with_many_handshakes_does_not_keep_another_one_waiting() -> None:
+    order: list[str] = []
+
+    class Connection:
+        def __init__(self, host: str) -> None:
+            self.do_handshake = lambda: order.append(host)
+
+    async def run() -> None:
+        hosts = ["greedy"] * 50 + ["modest"]
+        await asyncio.gather(
+            *(handshake_step(cast("ssl.SSLObject", Connection(host)), host) for host in hosts)
+        )
+
+    asyncio.run(run())
+    assert order.index("modest") == STEPS_OF_HOST_MAX

@@ -1,0 +1,94 @@
+"""A pipeline passes on answers in order, however they arrive, and gives up on a silent follower."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from proconsul.raft.connection import Connection
+from proconsul.raft.pipeline import Encoder, Pipeline
+from proconsul.net.stream import memory_pair
+from proconsul.testing import virtual_time
+from proconsul.wire.raft import (
+    AppendEntriesRequest,
+    AppendEntriesResponse,
+    Response,
+    encode_response,
+)
+
+TIMEOUT_S = 10.0
+REQUEST = AppendEntriesRequest(1, b"a:1")
+
+
+class Leader:
+    """A running pipeline, the follower's end of its stream, and the answers so far."""
+
+    def __init__(self) -> None:
+        ours, self.follower = memory_pair()
+        self.answers: list[Response | None] = []
+        self._pipeline = Pipeline(TIMEOUT_S, Encoder())
+        self.running = asyncio.create_task(self._pipeline.run(Connection(ours)))
+
+    async def send(self, count: int = 1) -> None:
+        for _ in range(count):
+            self._pipeline.put(REQUEST, self.answers.append)
+        await asyncio.sleep(0.001)
+
+
+def answer(last_log: int) -> AppendEntriesResponse:
+    return AppendEntriesResponse(1, last_log, success=True)
+
+
+def test_a_whole_answer_is_handled_without_a_turn_of_the_loop() -> None:
+    async def scenario() -> None:
+        leader = Leader()
+        await leader.send()
+        leader.follower.write_nowait(encode_response(answer(7)))
+        assert leader.answers == [answer(7)]
+
+    virtual_time.run(scenario())
+
+
+@pytest.mark.parametrize("size", [1, 10, len(encode_response(answer(1))), 100, 1000])
+@pytest.mark.parametrize("pause_s", [None, 0.001])
+def test_answers_keep_their_order_however_they_are_cut(size: int, pause_s: float | None) -> None:
+    answers = [answer(1), answer(1), answer(2), None, answer(3)]
+    data = b"".join(encode_response(each, "" if each else "the disk is full") for each in answers)
+
+    async def scenario() -> None:
+        leader = Leader()
+        await leader.send(len(answers))
+        for at in range(0, len(data), size):
+            leader.follower.write_nowait(data[at : at + size])
+            if pause_s is not None:
+                await asyncio.sleep(pause_s)
+        await asyncio.sleep(0.001)
+        assert leader.answers == answers
+
+    virtual_time.run(scenario())
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_an_answer_without_a_request_ends_the_pipeline(count: int) -> None:
+    async def scenario() -> None:
+        leader = Leader()
+        await leader.send(0)
+        leader.follower.write_nowait(encode_response(answer(1)) * count)
+        await asyncio.wait_for(leader.running, 1)
+
+    virtual_time.run(scenario())
+
+
+def test_the_time_limit_begins_with_the_request_or_with_the_previous_answer() -> None:
+    async def scenario() -> None:
+        leader, clock = Leader(), asyncio.get_running_loop().time
+        await asyncio.sleep(3.5 * TIMEOUT_S)
+        await leader.send(2)
+        await asyncio.sleep(0.9 * TIMEOUT_S)
+        leader.follower.write_nowait(encode_response(answer(1)))
+        answered_at = clock()
+        await asyncio.wait_for(leader.running, 2 * TIMEOUT_S)
+        assert clock() - answered_at == pytest.approx(TIMEOUT_S, abs=0.01)
+
+    virtual_time.run(scenario())

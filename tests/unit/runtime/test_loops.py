@@ -1,0 +1,74 @@
+"""Work on another thread's event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import threading
+import weakref
+from contextlib import suppress
+
+from proconsul.runtime.loops import EventLoop, LoopThread
+
+PATIENCE_S = 10.0
+
+
+def test_a_caller_who_is_cancelled_ends_though_the_work_ended_in_that_moment() -> None:
+    """A leader once went on with its duties after it had lost the leadership: both came together."""
+
+    async def run() -> None:
+        other, goes_on, has_ended = LoopThread("other"), threading.Event(), threading.Event()
+
+        async def work() -> None:  # noqa: ASYNC124 - what runs on another loop is a coroutine
+            goes_on.wait(PATIENCE_S)
+            asyncio.get_running_loop().call_soon(has_ended.set)
+            raise ValueError("the change was refused")
+
+        caller = asyncio.get_running_loop().create_task(other.run(work()))
+        await asyncio.sleep(0)
+        goes_on.set()
+        assert has_ended.wait(PATIENCE_S)  # this loop has not heard of it yet
+        caller.cancel()
+        await asyncio.wait([caller], timeout=PATIENCE_S)
+        assert caller.cancelled()
+        await other.stop()
+
+    asyncio.run(run())
+
+
+def test_a_caller_who_is_cancelled_does_not_wait_for_a_loop_that_has_ended() -> None:
+    async def run() -> None:
+        async def work() -> None:  # noqa: ASYNC124 - what runs on another loop is a coroutine
+            raise AssertionError("the loop never ran")
+
+        ended = asyncio.new_event_loop()
+        caller = asyncio.get_running_loop().create_task(EventLoop(ended).run(work()))
+        await asyncio.sleep(0)
+        ended.close()
+        caller.cancel()
+        await asyncio.wait([caller], timeout=PATIENCE_S)
+        assert caller.cancelled()
+
+    asyncio.run(run())
+
+
+def test_work_that_failed_is_freed_without_the_garbage_collector() -> None:
+    held = weakref.WeakSet[asyncio.Event]()
+
+    async def fail(value: asyncio.Event) -> None:
+        held.add(value)
+        await asyncio.sleep(0)
+        raise ValueError("refused")
+
+    async def main() -> None:
+        thread = LoopThread("test")
+        with suppress(ValueError):
+            await thread.run(fail(asyncio.Event()))
+        await thread.stop()
+
+    gc.disable()
+    try:
+        asyncio.run(main())
+        assert not held
+    finally:
+        gc.enable()

@@ -1,0 +1,160 @@
+"""Tasks that become ready together share the time of a turn."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import weakref
+from collections import Counter
+from typing import Any
+
+import pytest
+
+from proconsul.telemetry import profiling
+from proconsul.runtime.pace import CARRIED_S, READY_S, WAITED_S, TaskPace
+from proconsul.runtime.scheduler import client
+
+STEP_S = 0.001
+STEPS_MAX = (READY_S + WAITED_S + CARRIED_S) / STEP_S + 1
+
+
+class Tasks:
+    """Paced tasks whose steps advance a clock, and note their client and their turn of the loop."""
+
+    def __init__(self) -> None:
+        self.now, self.turn = 0.0, 0
+        self.pace, self.gate = TaskPace(lambda: self.now), asyncio.Event()
+        self.steps: list[tuple[str, int]] = []
+        self._count_turn()
+
+    def _count_turn(self) -> None:
+        self.turn += 1
+        asyncio.get_running_loop().call_soon(self._count_turn)
+
+    async def _work(self, name: str, step_s: float) -> str:
+        self.now += step_s
+        self.steps.append((name, self.turn))
+        try:
+            await self.gate.wait()
+        finally:
+            self.now += step_s
+            self.steps.append((name, self.turn))
+        return name
+
+    def start(self, count: int, name: str = "a", step_s: float = STEP_S) -> list[asyncio.Task[str]]:
+        client.set(name)
+        return [asyncio.create_task(self.pace.run(self._work(name, step_s))) for _ in range(count)]
+
+    async def until_steps(self, count: int) -> None:
+        while len(self.steps) < count:  # noqa: ASYNC110 - it counts turns
+            await asyncio.sleep(0)
+
+    def most_in_a_turn(self) -> int:
+        return max(Counter(turn for _, turn in self.steps).values())
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_tasks_that_begin_and_end_together_run_a_few_in_each_turn(is_cancelled: bool) -> None:
+    async def run() -> None:
+        tasks = Tasks()
+        started = tasks.start(100)
+        await tasks.until_steps(100)
+        for task in started if is_cancelled else ():
+            task.cancel()
+        tasks.gate.set()
+        await asyncio.wait(started)
+        assert {task.cancelled() for task in started} == {is_cancelled}
+        assert len(tasks.steps) == 200
+        assert tasks.most_in_a_turn() <= STEPS_MAX
+
+    asyncio.run(run())
+
+
+def test_a_host_does_not_wait_behind_another_one_although_both_are_one_client() -> None:
+    async def run() -> None:
+        tasks = Tasks()
+        tasks.gate.set()
+        hosts = ["greedy"] * 100 + ["modest"]
+        await asyncio.gather(*(tasks.pace.run(tasks._work(host, STEP_S), host) for host in hosts))
+        assert [name for name, _ in tasks.steps].index("modest") < 20
+
+    asyncio.run(run())
+
+
+def test_short_steps_do_not_wait() -> None:
+    async def run() -> None:
+        tasks = Tasks()
+        tasks.gate.set()
+        await asyncio.wait(tasks.start(50, step_s=0.00001))
+        assert tasks.most_in_a_turn() == 100
+
+    asyncio.run(run())
+
+
+def test_a_client_with_one_task_overtakes_a_client_with_a_hundred() -> None:
+    async def run() -> None:
+        tasks = Tasks()
+        started = tasks.start(100, "many") + tasks.start(1, "one")
+        await tasks.until_steps(10)
+        assert "one" in dict(tasks.steps)
+        tasks.gate.set()
+        await asyncio.wait(started)
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("turns_before", [0, 1, 2, 5])
+def test_a_task_that_is_cancelled_before_it_began_still_cleans_up(turns_before: int) -> None:
+    async def run() -> None:
+        tasks = Tasks()
+        started = tasks.start(50)
+        for _ in range(turns_before):
+            await asyncio.sleep(0)
+        for task in started:
+            task.cancel()
+        await asyncio.wait(started)
+        assert all(task.cancelled() and task.cancelling() == 1 for task in started)
+        assert len(tasks.steps) == 100
+        assert tasks.most_in_a_turn() <= 2 * STEPS_MAX
+
+    asyncio.run(run())
+
+
+def test_an_error_reaches_a_waiting_task_and_leaves_no_cycle() -> None:
+    class OwnError(Exception):
+        pass
+
+    async def waits(future: asyncio.Future[None]) -> Any:
+        try:
+            await future
+        except OwnError as error:
+            return weakref.ref(error)
+        finally:
+            del future
+        return None
+
+    async def run() -> Any:
+        tasks, future = Tasks(), asyncio.get_running_loop().create_future()
+        waiting = asyncio.create_task(tasks.pace.run(waits(future)))
+        await asyncio.sleep(0)
+        tasks.gate.set()
+        others = tasks.start(10)
+        future.set_exception(OwnError())
+        await asyncio.wait(others)
+        return await waiting
+
+    gc.disable()
+    try:
+        assert asyncio.run(run())() is None
+    finally:
+        gc.enable()
+
+
+def test_a_list_of_tasks_shows_where_a_paced_task_waits() -> None:
+    async def run() -> None:
+        tasks = Tasks()
+        (task,) = tasks.start(1)
+        await tasks.until_steps(1)
+        assert "_work" in str(dict(profiling.tasks())[task.get_name()])
+
+    asyncio.run(run())
