@@ -27,10 +27,10 @@ from pathlib import Path
 from bench.http_load import Connection
 from bench.raft_writes import HTTP_PORT, OURS, THEIRS, write_for
 
-from proconsul.raft.core.types import SnapshotMeta
 from proconsul.domain.base import encode
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
+from proconsul.raft.core.types import SnapshotMeta
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.state.snapshot import IndexEntry

@@ -21,14 +21,14 @@ from typing import Any
 import uvloop
 from bench.raft_restart import FIRST_INDEX, key, state
 
-from proconsul.raft.core.types import Config, HardState, Output, SnapshotMeta
 from proconsul.domain.kv import DirEntry, KVSRequest
 from proconsul.domain.messages import MessageType, encode_command
+from proconsul.net.stream import PushStream
+from proconsul.raft.core.types import Config, HardState, Output, SnapshotMeta
 from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.raft.transport import Transport
-from proconsul.net.stream import PushStream
 from proconsul.server.fsm import RaftFsm
 from proconsul.wire.raft import Configuration, Server, Suffrage
 

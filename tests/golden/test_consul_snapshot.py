@@ -30,7 +30,7 @@ from proconsul.interfaces.http.kv import entries_view
 from proconsul.interfaces.http.long_json import each, long_json
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 _DIRECTORY = Path(__file__).parent / "consul"
 SNAPSHOT = (_DIRECTORY / "state.bin").read_bytes()
@@ -111,25 +111,25 @@ def _answer(store: Store, path: str) -> tuple[int, object]:
     catalog = store.catalog
     name = path.rsplit("/", 1)[1]
     many: dict[str, Any] = {
-        "catalog/nodes": lambda: (finished(catalog.nodes()), views.nodes),
+        "catalog/nodes": lambda: (run_to_completion(catalog.nodes()), views.nodes),
         "catalog/service": lambda: (
-            finished(catalog.service_nodes(name)),
+            run_to_completion(catalog.service_nodes(name)),
             each(views.service_node),
         ),
-        "health/node": lambda: (finished(catalog.node_checks(name)), views.checks),
-        "health/checks": lambda: (finished(catalog.service_checks(name)), views.checks),
-        "health/state": lambda: (finished(catalog.checks_in_state(name)), views.checks),
+        "health/node": lambda: (run_to_completion(catalog.node_checks(name)), views.checks),
+        "health/checks": lambda: (run_to_completion(catalog.service_checks(name)), views.checks),
+        "health/state": lambda: (run_to_completion(catalog.checks_in_state(name)), views.checks),
         "health/service": lambda: (
-            finished(catalog.check_service_nodes(name)),
+            run_to_completion(catalog.check_service_nodes(name)),
             views.check_service_nodes,
         ),
         "internal/federation-states": lambda: (store.federation.all(), _each(_federation_state)),
-        "internal/ui": lambda: (finished(catalog.node_dump()), _each(_node_with_all)),
-        "kv/?recurse": lambda: (finished(store.kv.entries("")), entries_view),
-        "kv/?keys": lambda: (finished(store.kv.keys("")), list),
-        "catalog/services": lambda: (finished(catalog.services()), dict),
+        "internal/ui": lambda: (run_to_completion(catalog.node_dump()), _each(_node_with_all)),
+        "kv/?recurse": lambda: (run_to_completion(store.kv.entries("")), entries_view),
+        "kv/?keys": lambda: (run_to_completion(store.kv.keys("")), list),
+        "catalog/services": lambda: (run_to_completion(catalog.services()), dict),
         "coordinate/nodes": lambda: (
-            finished(store.coordinates.all()),
+            run_to_completion(store.coordinates.all()),
             _each(views.node_coordinate),
         ),
         "coordinate/node": lambda: (
@@ -154,7 +154,7 @@ def _answer(store: Store, path: str) -> tuple[int, object]:
 
 
 def _federation_state(row: FederationState) -> object:
-    return json.loads(b"".join(finished(long_json(state_tree(row)))))
+    return json.loads(b"".join(run_to_completion(long_json(state_tree(row)))))
 
 
 def _node_with_all(one: NodeInfo) -> dict[str, Any]:
@@ -170,7 +170,7 @@ def _each(view: Callable[[Any], object]) -> Callable[[Iterable[Any]], list[objec
 
 
 def _node_answer(store: Store, name: str, *, listed: bool) -> tuple[int, object]:
-    index, found, _ = finished(store.catalog.node_services(name))
+    index, found, _ = run_to_completion(store.catalog.node_services(name))
     if found is None:
         return index, {"Node": None, "Services": None} if listed else None
     by_id = {key: views.service(one) for key, one in sorted((found.services or {}).items())}

@@ -7,8 +7,8 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from proconsul.pki.mesh_keys import generate
 from proconsul.pki.certificates import key_pem_of
+from proconsul.pki.mesh_keys import generate
 
 
 def new_key(key_type: str = "ec", bits: int = 256) -> str:

@@ -14,11 +14,11 @@ import pytest
 import uvloop
 from agent_support import until
 
-from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.locator import Gateway
 from proconsul.federation.status_causes import Cause
 from proconsul.federation.status_probe import Outcome, Prober
+from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.dialer import Destination, Hop, Purpose
 from proconsul.testing import peers
 from proconsul.testing.certs import CertificateFiles, TestAuthority

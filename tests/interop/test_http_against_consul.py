@@ -26,9 +26,9 @@ from http_fake_agent import FakeAgent
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import DomainError
-from proconsul.net.http import Request, Response
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
+from proconsul.net.http import Request, Response
 from proconsul.rpc.methods import METHODS
 from proconsul.testing.ports import free_port
 

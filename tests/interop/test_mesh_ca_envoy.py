@@ -29,8 +29,8 @@ from mesh_ca_support import new_key
 
 from proconsul.cli.envoy.bootstrap import envoy_argv
 from proconsul.domain.spiffe import SigningId
-from proconsul.pki.mesh_keys import generate
 from proconsul.pki.ca import create_root
+from proconsul.pki.mesh_keys import generate
 from proconsul.testing.ports import free_port
 
 pytestmark = pytest.mark.peer

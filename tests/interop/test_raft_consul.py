@@ -23,15 +23,14 @@ from typing import BinaryIO
 
 import pytest
 
-from proconsul.raft.core.types import Config
-from proconsul.net import tcp
-from proconsul.net import tcp_server
+from proconsul.net import tcp, tcp_server
+from proconsul.net.stream import PushStream
 from proconsul.raft.applier import Replace
+from proconsul.raft.core.types import Config
 from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.raft.transport import Transport
-from proconsul.net.stream import PushStream
 from proconsul.testing.ports import free_ports
 from proconsul.util.steps import Steps
 

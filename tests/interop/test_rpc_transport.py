@@ -28,10 +28,10 @@ from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.errors import DeadlineError, TransportError
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.yamux.session import YamuxSession
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.testing.ports import free_ports
 from proconsul.util.errors import RemoteError
-from proconsul.telemetry.metrics import Metrics
 
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))

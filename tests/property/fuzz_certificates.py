@@ -10,10 +10,10 @@ from datetime import UTC, datetime
 from fuzz_inputs import Target
 
 from proconsul.domain import ca_config, spiffe
-from proconsul.pki.mesh_keys import generate
 from proconsul.pki import certificates as certs
 from proconsul.pki.ca import Subject, authority_request, create_root, leaf_request
 from proconsul.pki.certificates import CertificateError, SigningRequestError
+from proconsul.pki.mesh_keys import generate
 
 _CLUSTER = spiffe.SigningId("11111111-2222-3333-4444-555555555555")
 _SERVICE = spiffe.ServiceId(_CLUSTER.host, "default", "dc1", "web")

@@ -10,16 +10,16 @@ from typing import Any
 
 from fuzz_inputs import GOLDEN, Target
 
-from proconsul.net.http import HttpServer
-from proconsul.net.http.protocol import HttpConnection
-from proconsul.raft.transport import Transport
-from proconsul.net.stream import StreamError, memory_pair
 from proconsul.federation.wan_transport import WanTransport
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
-from proconsul.util.errors import WireError
+from proconsul.net.http import HttpServer
+from proconsul.net.http.protocol import HttpConnection
+from proconsul.net.stream import StreamError, memory_pair
+from proconsul.raft.transport import Transport
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.steps import finished
+from proconsul.util.errors import WireError
+from proconsul.util.steps import run_to_completion
 from proconsul.wire import raft
 
 _SOURCE = ("127.0.0.9", 7946)
@@ -153,7 +153,7 @@ def _xds() -> Target:
     def run(data: bytes) -> None:
         subscriptions = Subscriptions()
         for _ in range(2):
-            subscriptions.handle(finished(request_steps(data))[1])
+            subscriptions.handle(run_to_completion(request_steps(data))[1])
             subscriptions.poll(1.0)
 
     messages = [

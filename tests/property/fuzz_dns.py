@@ -15,14 +15,13 @@ from proconsul.domain.query_template import (
     UnsupportedTemplate,
     compile_template,
 )
-from proconsul.net import dns_exchange
-from proconsul.net import dns_resolver
-from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings
-from proconsul.util.errors import WireError
+from proconsul.net import dns_exchange, dns_resolver
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.steps import finished
+from proconsul.util.errors import WireError
+from proconsul.util.steps import run_to_completion
 from proconsul.wire import dns
 
 
@@ -63,7 +62,7 @@ def _dns_server() -> Callable[[bytes], object]:
         async def rpc(self, _method: str, _request: Any) -> Any: ...
 
         @property
-        def turns(self) -> Turns:
+        def scheduler(self) -> Scheduler:
             raise AssertionError("there is nothing that takes long")
 
     settings = DnsSettings("dc1", "here", (b"consul",), (b"alt",))
@@ -81,8 +80,10 @@ def _template(data: bytes) -> object:
     text = data.decode("utf-8", "surrogateescape")
     service = ServiceQuery(service=text, tags=[text])
     template = QueryTemplateOptions(type="name_prefix_match", regexp="^a-(.*)$")
-    compiled = finished(compile_template(PreparedQuery(template=template, service=service)))
-    return finished(compiled.render(text))
+    compiled = run_to_completion(
+        compile_template(PreparedQuery(template=template, service=service))
+    )
+    return run_to_completion(compiled.render(text))
 
 
 def _dns_samples() -> list[bytes]:

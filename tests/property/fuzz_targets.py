@@ -28,10 +28,6 @@ from proconsul.cluster.discovery import args
 from proconsul.cluster.server_meta import parse_server
 from proconsul.config.errors import SettingError
 from proconsul.config.sources import parse_text
-from proconsul.gossip.core.memberlist import MemberlistConfig
-from proconsul.gossip.core.serf import Serf, SerfConfig
-from proconsul.gossip.core.serf.snapshot import parse_address, replay
-from proconsul.rpc.yamux.core import Session, YamuxConfig
 from proconsul.domain.acl.authorizers import authorizer
 from proconsul.domain.acl.rules import RulesError, Syntax, parse_rules
 from proconsul.domain.acl.translate import translate_legacy_rules
@@ -50,12 +46,16 @@ from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.regexps.regexps import RegexpError, compile_regexp
 from proconsul.gossip import keyring_file
+from proconsul.gossip.core.memberlist import MemberlistConfig
+from proconsul.gossip.core.serf import Serf, SerfConfig
+from proconsul.gossip.core.serf.snapshot import parse_address, replay
 from proconsul.interfaces.http.acl import views as acl_views
+from proconsul.rpc.yamux.core import Session, YamuxConfig
 from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
 from proconsul.util import gobase64, goduration
 from proconsul.util.errors import ConfigError
-from proconsul.util.steps import Effort, finished
+from proconsul.util.steps import Effort, run_to_completion
 from proconsul.wire import (
     gotime,
     lzw,
@@ -103,11 +103,11 @@ def _text_of(decoder: Callable[[str], object]) -> Callable[[bytes], object]:
 
 
 def _filter(text: str) -> object:
-    return finished(filter_in_steps(text, CheckServiceNode))
+    return run_to_completion(filter_in_steps(text, CheckServiceNode))
 
 
 def _groups(text: str) -> object:
-    return finished(compile_regexp(text).groups(text, Effort(10**6)))
+    return run_to_completion(compile_regexp(text).groups(text, Effort(10**6)))
 
 
 # --- gossip
@@ -223,7 +223,9 @@ def _serf() -> list[Target]:
     snapshot = b"alive: a 127.0.0.1:1\nclock: 5\nnot-alive: a\nevent-clock: 3\nleave\n"
     return [
         *found,
-        Target("serf state", lambda data: finished(serf_state.decode_state(data)), captured),
+        Target(
+            "serf state", lambda data: run_to_completion(serf_state.decode_state(data)), captured
+        ),
         Target("serf snapshot file", _text_of(lambda t: replay(t.splitlines())), [snapshot]),
         Target("serf address", _text_of(parse_address), [b"127.0.0.1:80", b"[::1]:80"]),
         Target(
@@ -274,7 +276,7 @@ def _rpc() -> list[Target]:
     return [
         Target(
             "large RPC request",
-            lambda d: finished(decode_steps(d, RegisterRequest)),
+            lambda d: run_to_completion(decode_steps(d, RegisterRequest)),
             [encode(_REGISTRATION)],
         ),
         Target("RPC requests", _all_of(netrpc.request_decoder), [call, call * 3]),
@@ -406,7 +408,7 @@ _ENTRIES = [
 
 def _config_entry(data: bytes) -> None:
     """Decoded, normalised, validated, shown, sent and received."""
-    entry = normalize(from_map(finished(float_steps(parse_json(data)))))
+    entry = normalize(from_map(run_to_completion(float_steps(parse_json(data)))))
     to_json(view(entry))
     validate(entry)
     request = ConfigEntryRequest("upsert", "dc1", entry)

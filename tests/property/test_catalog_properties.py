@@ -26,7 +26,7 @@ from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.store import Store
 from proconsul.state.tables import EXTINCTION, Tables
 from proconsul.state.transaction import Transaction
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 _SETTINGS = settings(max_examples=150, deadline=None)
 
@@ -56,12 +56,12 @@ def _store(world: list[tuple[str, NodeService, str]]) -> Store:
         def fill(
             tx: Transaction, node: str = node, service: NodeService = service, check: str = check
         ) -> None:
-            finished(catalog.ensure_node(tx, Node(node=node, address="10.0.0.9")))
-            finished(catalog.ensure_service(tx, node, service))
+            run_to_completion(catalog.ensure_node(tx, Node(node=node, address="10.0.0.9")))
+            run_to_completion(catalog.ensure_service(tx, node, service))
             if check:
                 of = service.id if check == "service" else ""
                 row = HealthCheck(node=node, check_id=f"c{of}", service_id=of, status="passing")
-                finished(catalog.ensure_check(tx, row))
+                run_to_completion(catalog.ensure_check(tx, row))
                 sessions.create(tx, Session(id=f"s{tx.index}", node=node, checks=[f"c{of}"]))
 
         store.write(at, fill)
@@ -80,10 +80,10 @@ def _contents(tables: Tables) -> dict[str, Any]:
 
 def _delete_one_by_one(tx: Transaction) -> None:
     for service in list(tx.t.services.get("n", {}).values()):
-        finished(catalog.delete_service(tx, "n", service.id))
+        run_to_completion(catalog.delete_service(tx, "n", service.id))
     for check in list(tx.t.checks.get("n", {}).values()):
-        finished(catalog.delete_check(tx, "n", check.check_id))
-    finished(catalog.delete_node(tx, "n"))
+        run_to_completion(catalog.delete_check(tx, "n", check.check_id))
+    run_to_completion(catalog.delete_node(tx, "n"))
 
 
 @_SETTINGS
@@ -93,7 +93,7 @@ def test_a_node_goes_with_all_that_it_has(world: list[tuple[str, NodeService, st
     assert _contents(at_once.tables) == _contents(untouched.tables)
 
     def fail(tx: Transaction) -> None:
-        finished(catalog.delete_node(tx, "n"))
+        run_to_completion(catalog.delete_node(tx, "n"))
         raise InterruptedError
 
     with pytest.raises(InterruptedError):
@@ -103,7 +103,7 @@ def test_a_node_goes_with_all_that_it_has(world: list[tuple[str, NodeService, st
     touched = [
         store.write(100, lambda tx, delete=delete: (delete(tx), tx.touched)[1])  # type: ignore[misc]
         for store, delete in (
-            (at_once, lambda tx: finished(catalog.delete_node(tx, "n"))),
+            (at_once, lambda tx: run_to_completion(catalog.delete_node(tx, "n"))),
             (one_by_one, _delete_one_by_one),
         )
     ]
@@ -129,7 +129,7 @@ def test_a_session_gives_back_all_its_locks(behavior: str, locks: list[tuple[str
         made = Store()
 
         def fill(tx: Transaction) -> None:
-            finished(catalog.ensure_node(tx, Node(node="n", address="10.0.0.9")))
+            run_to_completion(catalog.ensure_node(tx, Node(node="n", address="10.0.0.9")))
             for name in ("s1", "s2"):
                 sessions.insert(tx, Session(id=name, node="n", behavior=behavior))
 
@@ -137,7 +137,9 @@ def test_a_session_gives_back_all_its_locks(behavior: str, locks: list[tuple[str
         for at, (key, session) in enumerate(locks, start=3):
             write = kv.lock if session else kv.set_entry
             made.write(at, partial(_swapped, write, DirEntry(key=key, session=session)))
-        assert finished(made.kv.entries("a")).index  # the newest index of every chunk is known
+        assert run_to_completion(
+            made.kv.entries("a")
+        ).index  # the newest index of every chunk is known
         return made
 
     def one_by_one(tx: Transaction) -> None:
@@ -148,21 +150,21 @@ def test_a_session_gives_back_all_its_locks(behavior: str, locks: list[tuple[str
             row = tx.t.kvs.get(key)
             assert row is not None
             kv.set_entry(tx, replace(row, session=""), update_session=True)
-        finished(sessions.destroy(tx, ["s1"]))
+        run_to_completion(sessions.destroy(tx, ["s1"]))
 
     def fail(tx: Transaction) -> None:
-        finished(sessions.destroy(tx, ["s1"]))
+        run_to_completion(sessions.destroy(tx, ["s1"]))
         raise InterruptedError
 
     at_once, expected, untouched = store(), store(), store()
     with pytest.raises(InterruptedError):
         at_once.write(98, fail)
     assert _contents(at_once.tables) == _contents(untouched.tables)
-    at_once.write(99, lambda tx: finished(sessions.destroy(tx, ["s1"])))
+    at_once.write(99, lambda tx: run_to_completion(sessions.destroy(tx, ["s1"])))
     expected.write(99, one_by_one)
     assert _contents(at_once.tables) == _contents(expected.tables)
     for prefix in ("a", "b", "a/", "/"):
-        found, wanted = (finished(one.kv.entries(prefix)) for one in (at_once, expected))
+        found, wanted = (run_to_completion(one.kv.entries(prefix)) for one in (at_once, expected))
         assert (found.index, found.value) == (wanted.index, wanted.value)
 
 

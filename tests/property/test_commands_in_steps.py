@@ -31,7 +31,7 @@ from proconsul.state.fsm import Fsm
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import Tables
 from proconsul.state.txn import Outcome
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 
 _NODE, _NAME = st.sampled_from(["n1", "n2", "N2"]), st.sampled_from(["a", "b"])
 _KEY, _SESSION = st.sampled_from(["k", "k1", "k2", "l"]), st.sampled_from(["s1", "s2"])
@@ -152,7 +152,9 @@ def _seen(fsm: Fsm) -> dict[str, Any]:
     }
     catalog = fsm.store.catalog
     return seen | {
-        "dumps": [finished(query())[:2] for query in (catalog.node_dump, catalog.service_dump)]
+        "dumps": [
+            run_to_completion(query())[:2] for query in (catalog.node_dump, catalog.service_dump)
+        ]
     }
 
 
@@ -200,7 +202,7 @@ def test_readers_see_nothing_before_the_last_step_and_everything_after_it(
             except StopIteration as done:
                 result = done.value
         for queries in filter(None, begun):
-            assert [finished(query)[:2] for query in queries] == before["dumps"]
+            assert [run_to_completion(query)[:2] for query in queries] == before["dumps"]
         assert _comparable(result) == _comparable(expected)
         assert _seen(in_steps) == _seen(at_once)
 

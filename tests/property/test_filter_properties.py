@@ -13,7 +13,7 @@ from proconsul.domain.filters.fields import Fields, Mapping, Record, Sequence, f
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.filters.grammar import parse
 from proconsul.domain.filters.tree import Both, Either, Expression, Match, Not, Operator
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 FALSE_WHERE_MISSING = {Operator.EQUAL, Operator.IS_NOT_EMPTY, Operator.IN}
 
@@ -131,7 +131,7 @@ def compare(operator: Operator, found: Any, wanted: str | None) -> bool:
 def test_many_rows_at_once_are_judged_like_each_alone(
     expression: str, rows: list[c.CheckServiceNode]
 ) -> None:
-    tree, fields = finished(parse(expression)), fields_of(c.CheckServiceNode)
+    tree, fields = run_to_completion(parse(expression)), fields_of(c.CheckServiceNode)
     wanted = [row for row in rows if holds(tree, row, fields)]
-    compiled = finished(filter_in_steps(expression, c.CheckServiceNode))
-    assert finished(compiled.rows_in_steps(rows)) == wanted
+    compiled = run_to_completion(filter_in_steps(expression, c.CheckServiceNode))
+    assert run_to_completion(compiled.rows_in_steps(rows)) == wanted

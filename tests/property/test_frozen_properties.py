@@ -17,9 +17,9 @@ from proconsul.domain.messages import MessageType, encode_command
 from proconsul.state import catalog_queries, catalog_results, snapshot
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
-from proconsul.state.watch import Answer
+from proconsul.state.watch import QueryResult
 from proconsul.util import steps
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 
 _NODE, _ID = st.sampled_from(["n1", "N2", "n3"]), st.sampled_from(["", "a", "B"])
 _COMMANDS = st.one_of(
@@ -88,7 +88,7 @@ def test_a_snapshot_is_of_one_moment(
         snapshot._CHUNK_BYTES = size
 
 
-_QUERIES: dict[str, Callable[[Store], Steps[Answer[Any]]]] = {
+_QUERIES: dict[str, Callable[[Store], Steps[QueryResult[Any]]]] = {
     "entries": lambda store: store.kv.entries("k"),
     "keys": lambda store: store.kv.keys("", "1"),
     "nodes": lambda store: store.catalog.nodes(),
@@ -102,11 +102,11 @@ _QUERIES: dict[str, Callable[[Store], Steps[Answer[Any]]]] = {
 }
 
 
-def _one_step(query: Steps[Answer[Any]]) -> Answer[Any] | None:
+def _one_step(query: Steps[QueryResult[Any]]) -> QueryResult[Any] | None:
     try:
         next(query)
     except StopIteration as done:
-        answer: Answer[Any] = done.value
+        answer: QueryResult[Any] = done.value
         return answer
     return None
 
@@ -126,12 +126,12 @@ def test_a_query_in_steps_gives_what_it_would_have_given_at_once(
         fsm = Fsm()
         for index, command in enumerate(before, start=2):
             fsm.apply(index, command)
-        running: list[tuple[Steps[Answer[Any]], Answer[Any]]] = []
+        running: list[tuple[Steps[QueryResult[Any]], QueryResult[Any]]] = []
         for index, (command, begun) in enumerate(
             [(before[0], sorted(_QUERIES)), *meanwhile] if before else meanwhile, start=100
         ):
             for name in begun:
-                expected = finished(_QUERIES[name](fsm.store))
+                expected = run_to_completion(_QUERIES[name](fsm.store))
                 query = _QUERIES[name](fsm.store)
                 if _one_step(query) is None:
                     running.append((query, expected))
@@ -142,7 +142,7 @@ def test_a_query_in_steps_gives_what_it_would_have_given_at_once(
                     assert answer[:2] == expected[:2]
                     running.remove((query, expected))
         for query, expected in running:
-            assert finished(query)[:2] == expected[:2]
+            assert run_to_completion(query)[:2] == expected[:2]
 
 
 @settings(max_examples=200, deadline=None)
@@ -150,7 +150,7 @@ def test_a_query_in_steps_gives_what_it_would_have_given_at_once(
 def test_sorting_in_steps_is_sorting(rows: list[tuple[int, int]]) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(steps, "SORTED_AT_ONCE", 16)
-        by_first = finished(steps.ordered(rows, key=lambda row: row[0]))
+        by_first = run_to_completion(steps.ordered(rows, key=lambda row: row[0]))
         assert by_first == sorted(rows, key=lambda row: row[0])
 
 

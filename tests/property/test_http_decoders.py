@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 
 from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
-from proconsul.net.http import Request, Response
 from proconsul.interfaces.http.query import clean_path
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
+from proconsul.net.http import Request, Response
 
 QUICK = settings(max_examples=150, deadline=None)
 JSON = st.recursive(

@@ -31,15 +31,15 @@ from proconsul.domain.connect import CAConfiguration
 from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.federation import FederationState
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.pki.mesh_keys import generate
 from proconsul.federation.replicator import FOREIGN_PRIMARY
 from proconsul.pki.certificates import key_pem_of
+from proconsul.pki.mesh_keys import generate
 from proconsul.state.config_graph import compiled
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
 SERVICES = ("shop", "spare", "db", "web")
@@ -128,7 +128,9 @@ class History:
         trial.apply(1 << 40, encode_command(MessageType.CONFIG_ENTRY, request))
         with suppress(ProconsulError):
             for service in SERVICES:
-                finished(compiled(service, ChainEntries.of(trial.store.config_entries.find)))
+                run_to_completion(
+                    compiled(service, ChainEntries.of(trial.store.config_entries.find))
+                )
             method = "ConfigEntry.Apply" if op == "upsert" else "ConfigEntry.Delete"
             await self.pair.primary.call(method, request)
 
@@ -139,7 +141,7 @@ class History:
     async def protocols(self) -> None:
         """Removes the links between services, changes their protocol, and writes the links again."""
         stored, protocol = self.pair.primary.store.config_entries, self.rng.choice(PROTOCOLS)
-        links = [entry for kind in LINKING for entry in finished(stored.all(kind)).value]
+        links = [entry for kind in LINKING for entry in run_to_completion(stored.all(kind)).value]
         for entry in links:
             keeps = entry.kind != "service-splitter" and self.rng.random() < 0.5
             blank = from_map({"Kind": entry.kind, "Name": entry.name})
@@ -152,7 +154,7 @@ class History:
 
     async def intention(self) -> None:
         rng, primary = self.rng, self.pair.primary
-        rows = finished(primary.store.intentions.stored()).value.rows
+        rows = run_to_completion(primary.store.intentions.stored()).value.rows
         op = rng.choice((ixn.CREATE, ixn.CREATE, ixn.UPDATE, ixn.DELETE)) if rows else ixn.CREATE
         row = ixn.Intention(
             id="" if op == ixn.CREATE else rng.choice(sorted(rows, key=lambda row: row.sides)).id,

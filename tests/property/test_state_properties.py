@@ -12,7 +12,7 @@ from proconsul.domain.kv import DirEntry, KVSRequest
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 _SETTINGS = settings(max_examples=150, deadline=None)
 
@@ -52,15 +52,17 @@ def test_kv_against_a_model(ops: list[tuple[str, str, bytes, int]], watched: lis
     for at, op in enumerate(ops, start=2):
         kind, key, value, expected = op
         before = dict(rows)
-        indexes = {one: finished(fsm.store.kv.entries(one)).index for one in watched}
+        indexes = {one: run_to_completion(fsm.store.kv.entries(one)).index for one in watched}
         woken: set[tuple[str, str]] = set()
         for one in watched:
             fsm.store.kv.get(one).watch.add(_recorder(woken, ("key", one)))
-            finished(fsm.store.kv.entries(one)).watch.add(_recorder(woken, ("prefix", one)))
+            run_to_completion(fsm.store.kv.entries(one)).watch.add(
+                _recorder(woken, ("prefix", one))
+            )
         request = KVSRequest(op=kind, dir_ent=DirEntry.of(key, value, modify_index=expected))
         fsm.apply(at, encode_command(MessageType.KVS, request))
         _model(rows, op, at)
-        entries = finished(fsm.store.kv.entries("")).value
+        entries = run_to_completion(fsm.store.kv.entries("")).value
         assert {row.key: (row.value, row.modify_index) for row in entries} == rows
         assert [row.key for row in entries] == sorted(rows)
         changed = {one for one in {*before, *rows} if before.get(one) != rows.get(one)}
@@ -71,7 +73,7 @@ def test_kv_against_a_model(ops: list[tuple[str, str, bytes, int]], watched: lis
             if (one in changed if how == "key" else any(c.startswith(one) for c in changed))
         }
         for one in watched:  # never backwards, and onwards whenever something changed
-            now = finished(fsm.store.kv.entries(one)).index
+            now = run_to_completion(fsm.store.kv.entries(one)).index
             assert now >= 1
             if ("prefix", one) in woken:
                 assert now > indexes[one] or now == at

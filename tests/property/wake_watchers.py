@@ -20,8 +20,8 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.messages import MessageType as Type
-from proconsul.runtime.scope import TaskScope
 from proconsul.rpc.methods import METHODS
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
 
 WRITE_S, RESTORE_S = 0.6, 5.0

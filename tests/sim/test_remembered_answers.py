@@ -22,8 +22,8 @@ from proconsul.domain.base import NIL, raw_bytes
 from proconsul.domain.coordinate import Coordinate, CoordinateUpdateRequest
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import Session, SessionRequest
-from proconsul.net.http import Response
 from proconsul.interfaces.http import health, long_json
+from proconsul.net.http import Response
 from proconsul.rpc.limits import Rates
 from proconsul.state.tables import Tables
 from proconsul.wire.gotime import encode_time

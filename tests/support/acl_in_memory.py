@@ -9,9 +9,9 @@ from typing import Any
 
 from endpoint_support import ServerInMemory
 
+from proconsul.acl.settings import AclSettings
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
-from proconsul.acl.settings import AclSettings
 from proconsul.server.acl.source import resolver
 from proconsul.server.acl.system import AclSystem
 

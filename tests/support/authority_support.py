@@ -17,10 +17,10 @@ from proconsul.domain import connect as ca
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.spiffe import AgentId, ServiceId
-from proconsul.pki.mesh_keys import generate
 from proconsul.federation.replicator import Source
 from proconsul.pki.ca import Subject, leaf_request
 from proconsul.pki.certificates import key_pem_of
+from proconsul.pki.mesh_keys import generate
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.secondary import SecondaryCa
 from proconsul.server.ca.signing import LeafSigner

@@ -8,20 +8,20 @@ from collections.abc import Awaitable
 from types import FrameType
 from typing import Any
 
-from proconsul.runtime.scheduler import Turns
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.util.steps import Steps
 
 LINE_S = 2e-6
-"""A slice of `Turns` has a thousand lines, and its budgets are not reached."""
+"""A slice of `Scheduler` has a thousand lines, and its budgets are not reached."""
 
 
 class Lines:
-    """Counts the lines that this thread runs. `turns` uses that number as its clock."""
+    """Counts the lines that this thread runs. `scheduler` uses that number as its clock."""
 
     def __init__(self, *ignored: str) -> None:
         """Lines do not count in files whose paths end with one of `ignored`."""
         self.count, self._ignored = 0, ignored
-        self.turns = Turns(clock=self.clock)
+        self.scheduler = Scheduler(clock=self.clock)
 
     def clock(self) -> float:
         return self.count * LINE_S

@@ -15,25 +15,25 @@ from proconsul.domain.acl.authorizer import AllowAll, Authorizer, Scope
 from proconsul.domain.acl.authorizers import PolicyAuthorizer, authorizer
 from proconsul.domain.acl.rules import parse_rules
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
-from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.table import Call, EndpointTable
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.server.catalog.endpoints import catalog
 from proconsul.server.config import ServerConfig
 from proconsul.server.federation_states.endpoints import federation_states
+from proconsul.server.in_flight import WritesUnderWay
 from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.large_values import LargeValues
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.replication.primary import Primary
 from proconsul.server.sessions.endpoints import sessions
-from proconsul.server.in_flight import WritesUnderWay
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
-from proconsul.util.errors import ProconsulError
 from proconsul.telemetry.metrics import Metrics
+from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import Configuration, Server, Suffrage
 
 
@@ -80,7 +80,7 @@ class ServerInMemory:
 
     def __init__(self) -> None:
         self.fsm, self.index = Fsm(), 10
-        self.metrics, self.rng, self.turns = Metrics(), random.Random(0), Turns()
+        self.metrics, self.rng, self.scheduler = Metrics(), random.Random(0), Scheduler()
         self.large_values = LargeValues()
         self.writers = Writers(WritesUnderWay(self.consistent_read))
         address, identity = ("127.0.0.1", 8300), Identity("s1", "i", "dc1", "dc1")
@@ -106,7 +106,7 @@ class ServerInMemory:
             router=Router("dc1", self.rng),
         )
         views = RaftViews(self.raft, lambda _peers: [])
-        self.subjects = {
+        self.subsystems = {
             "catalog": catalog(context, None, list),
             "kv": key_value_store(context),
             "sessions": sessions(context),
@@ -114,7 +114,7 @@ class ServerInMemory:
             "federation": federation_states(context, SimpleNamespace(replicator=None)),  # type: ignore[arg-type]
         }
         self.table = EndpointTable(
-            endpoint for subject in self.subjects.values() for endpoint in subject.endpoints
+            endpoint for subsystem in self.subsystems.values() for endpoint in subsystem.endpoints
         )
 
     @property

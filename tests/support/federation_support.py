@@ -21,11 +21,11 @@ from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener
 from proconsul.rpc.server_session import RpcServerSession
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.testing.certs import CertificateFiles
 from proconsul.testing.ports import free_port
 from proconsul.testing.sni_gateway import SniGateway
-from proconsul.telemetry.metrics import Metrics
 
 Address = tuple[str, int]
 

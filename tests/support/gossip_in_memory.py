@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 
 from proconsul.gossip.transport import OnPacket, OnStream, TransportError
-from proconsul.runtime.scope import TaskScope
 from proconsul.net.stream import PeerInfo, Stream, StreamError, memory_pair
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address
 
 

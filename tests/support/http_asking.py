@@ -8,10 +8,10 @@ from typing import Any
 
 from http_fake_agent import FakeAgent
 
-from proconsul.net.http import Request, Response
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
+from proconsul.net.http import Request, Response
 
 
 def make(agent: FakeAgent | None = None, **config: Any) -> tuple[HttpApi, FakeAgent]:

@@ -9,19 +9,19 @@ from typing import Any
 from endpoint_support import ServerInMemory
 from msgspec.structs import replace
 
+from proconsul.acl.settings import AclSettings
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.server_core import ServerCore
 from proconsul.domain import kv
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.net.http import Request, Response
 from proconsul.interfaces.http.response_cache import BYTES_MAX, RememberedAnswers
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
+from proconsul.net.http import Request, Response
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.rpc.table import EndpointTable
 from proconsul.server.acl.endpoints import access_control
-from proconsul.acl.settings import AclSettings
 from proconsul.server.acl.source import resolver
 from proconsul.server.ca.endpoints import certificate_authority
 from proconsul.server.config_entries.endpoints import config_entries
@@ -46,7 +46,7 @@ class HttpInMemory:
         if has_all_reads:
             self._add_other_subjects()
         self.resolve_token, self.resolve_token_later = tokens.known, tokens.resolve
-        self.turns, self.metrics = self.context.turns, self.context.metrics
+        self.scheduler, self.metrics = self.context.scheduler, self.context.metrics
         self.is_leader = self.whole = True
         self.is_leaving = False
         self.age_ns, self.default_token = 0, ""
@@ -68,7 +68,7 @@ class HttpInMemory:
             context=self.context,
         )  # fmt: skip
         agent: Any = SimpleNamespace(
-            metrics=self.metrics, turns=self.turns, rpc=core.rpc, try_rpc=core.try_rpc,
+            metrics=self.metrics, scheduler=self.scheduler, rpc=core.rpc, try_rpc=core.try_rpc,
             contact_if_unchanged=core.contact_if_unchanged, counts_calls=core.counts_calls,
             access=SimpleNamespace(has_been_valid=bool),
         )  # fmt: skip
@@ -86,7 +86,7 @@ class HttpInMemory:
             intentions(context),
             prepared_queries(context, self.tokens, list),
         )
-        added = [endpoint for subject in others for endpoint in subject.endpoints]
+        added = [endpoint for subsystem in others for endpoint in subsystem.endpoints]
         context.table = EndpointTable([*context.table, *added])
 
     # -- what the forwarder asks

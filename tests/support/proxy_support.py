@@ -23,10 +23,10 @@ from proconsul.domain.discovery_chain import types as chains
 from proconsul.domain.discovery_chain.compile import compile_chain
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.intention import IndexedIntentionMatches
-from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.scheduler import Turns
 from proconsul.envoy.resources import ResourceSet
-from proconsul.util.steps import finished
+from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scope import TaskScope
+from proconsul.util.steps import run_to_completion
 
 SURROUNDINGS = Surroundings("dc1", ("consul",), "10.0.0.1", False, lambda _sidecar: ())
 
@@ -35,7 +35,9 @@ def chain_of(service: str, *entries: Any, mode: str = "") -> chains.CompiledDisc
     """Returns the chain that the servers of dc1 compile from these config entries."""
     by_name = {(entry.kind, entry.name): entry for entry in entries}
     request = chains.CompileRequest(service, "dc1", "t.consul", "dc1", mode)
-    return finished(compile_chain(request, chains.ChainEntries.of(lambda *key: by_name.get(key))))
+    return run_to_completion(
+        compile_chain(request, chains.ChainEntries.of(lambda *key: by_name.get(key)))
+    )
 
 
 def sidecar_row(service: str, host: str, **fields: Any) -> c.CheckServiceNode:
@@ -105,7 +107,7 @@ class Agent:
         self.servers: Any = Servers()
         self.state, self._scope = LocalState("n", 0.0), scope
         self.authorizer: Callable[[], Any] = lambda: EVERYTHING
-        self.queries = Queries("dc1", self.servers, self.servers, Turns(), scope)
+        self.queries = Queries("dc1", self.servers, self.servers, Scheduler(), scope)
         self.source = ProxySource(
             SURROUNDINGS, self.queries, self.state, lambda: "default", self._resolve
         )

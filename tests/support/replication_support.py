@@ -17,6 +17,7 @@ from uuid import UUID
 from endpoint_support import ServerInMemory
 from msgspec.structs import replace
 
+from proconsul.acl.settings import AclSettings
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
 from proconsul.domain import intention as ixn
@@ -29,7 +30,6 @@ from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import EndpointTable
 from proconsul.server.acl.endpoints import access_control
-from proconsul.acl.settings import AclSettings
 from proconsul.server.acl.source import resolver
 from proconsul.server.ca.endpoints import certificate_authority
 from proconsul.server.config_entries.endpoints import config_entries
@@ -41,7 +41,7 @@ from proconsul.server.replication.endpoints import replication
 from proconsul.server.routes import ServerRoutes
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.util.errors import ProconsulError, RemoteError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 RULES = 'acl = "write"\noperator = "write"\nservice_prefix "" { policy = "read" }\n'
@@ -69,25 +69,25 @@ class Datacenter(ServerInMemory):
         tokens = resolver(context)
         self.resolve_token, self.resolve_token_later = tokens.known, tokens.resolve
         network: Any = SimpleNamespace(gossip=None, dialer=None, federation=None)
-        self._subjects = [
+        self._subsystems = [
             access_control(context, tokens),
             certificate_authority(context, None),
             config_entries(context),
             intentions(context),
             federation_states(context, FederationPort(context, network, context, None)),
         ]
-        self.loops = {kind: loop for s in self._subjects for kind, loop in s.replicators.items()}
-        serving = [*self._subjects, self.subjects["operator"], replication(context, self.loops)]
-        table = EndpointTable(endpoint for subject in serving for endpoint in subject.endpoints)
+        self.loops = {kind: loop for s in self._subsystems for kind, loop in s.replicators.items()}
+        serving = [*self._subsystems, self.subsystems["operator"], replication(context, self.loops)]
+        table = EndpointTable(endpoint for subsystem in serving for endpoint in subsystem.endpoints)
         settings = ForwardConfig(name, "dc1", 0.0, self.config.acl.enabled)
         self.forwarder = Forwarder(settings, context, table, self.metrics, self.rng)
         self.call_datacenter = self.forwarder.call_datacenter
         self._tasks: list[asyncio.Future[None]] = []
 
     async def start(self) -> None:
-        for subject in self._subjects:
-            if subject.prepare:
-                await subject.prepare()
+        for subsystem in self._subsystems:
+            if subsystem.prepare:
+                await subsystem.prepare()
         self._tasks = [asyncio.ensure_future(loop.run()) for loop in self.loops.values()]
 
     async def stop(self) -> None:
@@ -108,13 +108,13 @@ class Datacenter(ServerInMemory):
         """Returns the contents of all replicated rows, by kind and key."""
         store, tables = self.store, self.store.tables
         rows: dict[Any, Any] = {key: content(row) for key, row in tables.config_entries.items()}
-        for row in finished(store.intentions.stored()).value.rows:
+        for row in run_to_completion(store.intentions.stored()).value.rows:
             rows["intention", row.id] = row.source_name, row.destination_name, row.action
-        for policy in finished(store.acl.all(POLICIES)).value:
+        for policy in run_to_completion(store.acl.all(POLICIES)).value:
             rows["policy", policy.id] = policy.name, policy.description, policy.rules
-        for role in finished(store.acl.all(ROLES)).value:
+        for role in run_to_completion(store.acl.all(ROLES)).value:
             rows["role", role.id] = role.name, role.policies or None
-        for token in finished(store.acl.tokens(local=False, global_=True)).value:
+        for token in run_to_completion(store.acl.tokens(local=False, global_=True)).value:
             links = token.policies or None, token.roles or None
             if self.config.acl.token_replication:
                 rows["token", token.accessor_id, token.secret_id] = token.description, links

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 
 import uvloop
 
-from proconsul.runtime.loops import EventLoop, LoopThread
 from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.net.tcp import connect
 from proconsul.net.tls import client_handshake
@@ -18,9 +17,10 @@ from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener
 from proconsul.rpc.server_session import RpcServerSession
+from proconsul.runtime.loops import EventLoop, LoopThread
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.certs import CertificateFiles
 from proconsul.util.errors import ProconsulError
-from proconsul.telemetry.metrics import Metrics
 
 
 def run(test: Callable[[], Awaitable[None]]) -> None:

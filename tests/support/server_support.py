@@ -17,9 +17,9 @@ from proconsul.gossip.core.memberlist.config import consul_lan_config
 from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.server.config import ServerConfig
 from proconsul.server.server import Server
-from proconsul.testing.ports import free_port
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.steps import finished
+from proconsul.testing.ports import free_port
+from proconsul.util.steps import run_to_completion
 
 LOOPBACK = "127.0.0.1"
 
@@ -84,4 +84,7 @@ async def running(*cores: Server | Client) -> AsyncIterator[None]:
 
 def statuses(server: Server, node: str) -> dict[str, str]:
     """Check id to status of one node, from the server's state."""
-    return {k.check_id: k.status for k in finished(server.store.catalog.node_checks(node)).value}
+    return {
+        k.check_id: k.status
+        for k in run_to_completion(server.store.catalog.node_checks(node)).value
+    }

@@ -10,10 +10,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from endpoint_support import ServerInMemory, registration
 from msgspec.structs import replace
 
-from proconsul.diagnostics.explanation import collector, facts
-from proconsul.diagnostics.explanation.report import Report
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
+from proconsul.diagnostics.explanation import collector, facts
+from proconsul.diagnostics.explanation.report import Report
 from proconsul.domain import catalog, connect, intention
 from proconsul.domain.acl import enforce
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
@@ -24,9 +24,9 @@ from proconsul.domain.federation import FederationState, FederationStateRequest
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.spiffe import SigningId
-from proconsul.runtime.scheduler import Turns
 from proconsul.pki.ca import create_root
 from proconsul.rpc.table import Call, EndpointTable
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.server.config_entries.endpoints import config_entries
 from proconsul.server.intentions.endpoints import intentions
 
@@ -111,7 +111,7 @@ class TwoDatacenters:
         """Asks an agent of dc1 about calls to `api`."""
         call = facts.Call(source, "api", datacenter, upstream)
         known = facts.Facts(call, self.dc1.authorizer, self.default_allows, NOW)
-        report = asyncio.run(collector.explain(known, "secret", self.rpc, Turns()))
+        report = asyncio.run(collector.explain(known, "secret", self.rpc, Scheduler()))
         assert not known.missing
         assert (report.problem is None) == (report.verdict == "works")
         return report

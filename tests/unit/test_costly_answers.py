@@ -13,6 +13,7 @@ from unittest.mock import Mock
 import pytest
 from http_in_memory import HttpInMemory
 
+from proconsul.agent.checks.network import http_probe
 from proconsul.app.watch_bodies import formed_list
 from proconsul.domain import catalog as c
 from proconsul.domain.config_entries.forms import view
@@ -27,12 +28,7 @@ from proconsul.domain.golang.json import to_json
 from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import check_node_meta
 from proconsul.domain.watches import parse_watch
-from proconsul.telemetry import logs
-from proconsul.telemetry import profiling
-from proconsul.net.http import Request
-from proconsul.agent.checks.network import http_probe
 from proconsul.interfaces.http import catalog_rows, federation, profiler, txn, views
-from proconsul.interfaces.http.responses import indented
 from proconsul.interfaces.http.long_json import (
     PORTION_BYTES,
     free_form_tree,
@@ -41,8 +37,11 @@ from proconsul.interfaces.http.long_json import (
     short_json,
 )
 from proconsul.interfaces.http.request_log import REASON_CHARS_MAX, failed_request
+from proconsul.interfaces.http.responses import indented
+from proconsul.net.http import Request
 from proconsul.server.catalog.near import nearest_first
-from proconsul.util.steps import ROWS_PER_STEP, finished
+from proconsul.telemetry import logs, profiling
+from proconsul.util.steps import ROWS_PER_STEP, run_to_completion
 
 log = logging.getLogger("proconsul.costly")
 
@@ -70,8 +69,10 @@ TRANSACTION: Any = SimpleNamespace(results=[RESULT] * 5, errors=None)
 def test_nested_settings_are_weighed_by_their_values(tree: Any) -> None:
     assert short_json(tree) is None
     assert len(list(long_json(tree))) >= 100
-    assert b"".join(finished(long_json(tree))) == to_json(plain(tree))
-    assert b"".join(finished(long_json(tree, pretty=True))) == indented(to_json(plain(tree)))
+    assert b"".join(run_to_completion(long_json(tree))) == to_json(plain(tree))
+    assert b"".join(run_to_completion(long_json(tree, pretty=True))) == indented(
+        to_json(plain(tree))
+    )
 
 
 def test_a_long_discovery_chain_is_encoded_in_portions() -> None:
@@ -90,7 +91,7 @@ def test_a_proxy_in_steps_has_the_same_bytes_as_at_once() -> None:
     config = {"z": [1e-7, 2.0, "<", {}] * 500, "": None, "b": NESTED}
     upstreams = [c.Upstream(config=config), c.Upstream(), c.Upstream(config={"b": 1.0, "a": []})]
     row = c.NodeService(proxy=c.ConnectProxyConfig(config=config, upstreams=upstreams))
-    portions = finished(long_json(catalog_rows.services([row])))
+    portions = run_to_completion(long_json(catalog_rows.services([row])))
     assert b"".join(portions) == to_json([views.service(row)])
 
 
@@ -153,7 +154,7 @@ def test_each_task_of_a_profile_is_a_step() -> None:
         await asyncio.sleep(0)
         assert len(list(profiler._task_counts())) > len(waiting)
         assert len(list(profiler._task_text())) > len(waiting)
-        portions = finished(profiler._task_text())
+        portions = run_to_completion(profiler._task_text())
         assert portions[0] == b"1001 tasks\n"
         assert max(map(len, portions)) < 2 * PORTION_BYTES
 
@@ -192,7 +193,7 @@ def test_a_watch_converts_an_instance_with_thousands_of_checks_in_steps(
         c.CheckServiceNode(node=INSTANCE.node, service=PROXY, checks=checks),
         INSTANCE,
     ]
-    portions = finished(long_json(catalog_rows.instances(rows), pretty=pretty))
+    portions = run_to_completion(long_json(catalog_rows.instances(rows), pretty=pretty))
     watch = parse_watch({"type": "service", "service": "s"})
     expected = to_json(watch.form(json.loads(to_json(views.check_service_nodes(rows))))) + b"\n"
     decode, parsed = json.JSONDecoder.raw_decode, list[int]()
@@ -202,7 +203,7 @@ def test_a_watch_converts_an_instance_with_thousands_of_checks_in_steps(
         return decode(decoder, text, at)
 
     monkeypatch.setattr(json.JSONDecoder, "raw_decode", counted)
-    pieces = finished(formed_list(watch, portions))
+    pieces = run_to_completion(formed_list(watch, portions))
     assert b"".join(pieces) == expected
     assert max(parsed) < len(checks) / 2
     assert max(map(len, pieces)) < 2 * PORTION_BYTES

@@ -10,20 +10,20 @@ from typing import Any
 import msgpack
 import pytest
 
+from proconsul.agent.checks import network as probes
 from proconsul.domain.acl.names import MAY_READ, Names
 from proconsul.domain.acl.rules import Rule, RulesError
 from proconsul.domain.acl.translate import translate_legacy_rules, translation_steps
 from proconsul.domain.filters import grammar
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.regexps.regexps import RegexpError, compile_regexp, matching
-from proconsul.agent.checks import network as probes
-from proconsul.net import tcp
 from proconsul.gossip.targets import TargetError, parse_target, resolve
+from proconsul.net import tcp
 from proconsul.net.stream import memory_pair
 from proconsul.net.tls import client_handshake
 from proconsul.util.address import excess_in_target, is_resolvable
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Effort, finished
+from proconsul.util.steps import Effort, run_to_completion
 from proconsul.wire import dns, hcl
 from proconsul.wire.msgpack import unpack, unpack_text
 
@@ -68,9 +68,9 @@ def test_only_the_first_records_of_a_long_answer_are_decoded() -> None:
 
 
 def test_a_selector_has_a_limited_number_of_parts() -> None:
-    finished(grammar.parse(".".join("a" * 64) + " == 1"))
+    run_to_completion(grammar.parse(".".join("a" * 64) + " == 1"))
     with pytest.raises(FilterError, match="more than 64 parts"):
-        finished(grammar.parse(".".join("a" * 65) + " == 1"))
+        run_to_completion(grammar.parse(".".join("a" * 65) + " == 1"))
 
 
 @pytest.mark.parametrize("key", [1, 1.5, msgpack.Timestamp(1, 1)])
@@ -156,7 +156,7 @@ def test_json_is_read_in_steps_before_its_error_is_found() -> None:
     steps = hcl.parse_in_steps('{"a":[' + "1," * 1000 + "!")
     assert len(list(islice(steps, 1000))) == 1000
     with pytest.raises(hcl.HclError, match="Expecting value: line 1 column 2007"):
-        finished(steps)
+        run_to_completion(steps)
 
 
 def test_a_name_is_not_sliced_for_each_length_of_the_prefixes() -> None:
@@ -165,7 +165,9 @@ def test_a_name_is_not_sliced_for_each_length_of_the_prefixes() -> None:
         __getitem__ = None  # type: ignore[assignment]  # slicing raises TypeError
 
     names = Names()
-    finished(names.fill((), [Rule("a" * n, "read" if n == 500 else "deny") for n in range(1000)]))
+    run_to_completion(
+        names.fill((), [Rule("a" * n, "read" if n == 500 else "deny") for n in range(1000)])
+    )
     assert names(Unsliced("a" * 500 + "b")) == MAY_READ
 
 

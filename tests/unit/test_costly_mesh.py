@@ -40,7 +40,7 @@ from proconsul.envoy.terminating_gateway import (
     TerminatingGatewaySnapshot,
     terminating_gateway_resources,
 )
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 TRUST, LEAF = tls.Trust("x.consul", "roots"), tls.Leaf("web", "chain", "key")
 BIND = Bind("public", "127.0.0.1", 1)
@@ -63,7 +63,7 @@ def _allowing(count: int) -> Access:
 
 def _sidecar(protocol: str, access: Access, config: Mapping[str, Any] | None = None) -> ResourceSet:
     snapshot = SidecarSnapshot(TRUST, LEAF, BIND, Endpoint("::1", 2), protocol, access, config)
-    return finished(sidecar_resources(snapshot, Assembly()))
+    return run_to_completion(sidecar_resources(snapshot, Assembly()))
 
 
 def _listener(resources: ResourceSet) -> Any:
@@ -127,9 +127,9 @@ def test_the_splits_behind_each_route_count_towards_the_size_of_a_chain() -> Non
     }
     entries = ChainEntries.of(lambda kind, name: stored.get((kind, name)))
     graph = Graph("web", "dc1", entries, effort_max=EFFORT_MAX)
-    start = finished(graph.assemble())
+    start = run_to_completion(graph.assemble())
     with pytest.raises(ChainTooLargeError):
-        finished(graph.spend_on_routes(start))
+        run_to_completion(graph.spend_on_routes(start))
 
 
 def test_splicing_gives_the_bytes_and_the_version_of_protobuf() -> None:
@@ -137,19 +137,21 @@ def test_splicing_gives_the_bytes_and_the_version_of_protobuf() -> None:
     whole = Listener(name="a", filter_chains=chains, stat_prefix="b", traffic_direction="INBOUND")
     rest = Listener(name="a", stat_prefix="b", traffic_direction="INBOUND")
     pieces = [*map(encoded, whole.filter_chains)]
-    assert finished(spliced(rest, filter_chains=pieces)) == encoded(whole)
-    assert finished(large_resource("a", rest, filter_chains=pieces)) == Resource.of("a", whole)
+    assert run_to_completion(spliced(rest, filter_chains=pieces)) == encoded(whole)
+    assert run_to_completion(large_resource("a", rest, filter_chains=pieces)) == Resource.of(
+        "a", whole
+    )
 
 
 def test_policies_are_in_the_order_of_protobuf() -> None:
     names = ("a", "ab", "a-", "b", "é", "Z")
     grant = REPEATED_DENIALS[-1:]
-    allowed = finished(rules(Access(dict.fromkeys(names, grant), others=True)))
+    allowed = run_to_completion(rules(Access(dict.fromkeys(names, grant), others=True)))
     assert allowed == encoded(RBAC.FromString(allowed))
 
 
 def test_a_denied_name_with_a_slash_does_not_deny_its_prefix() -> None:
-    (matcher,) = finished(allowed_identities(Access({"a/b": False}, others=True)))
+    (matcher,) = run_to_completion(allowed_identities(Access({"a/b": False}, others=True)))
     assert "|a(?:[^/?#/][^/?#]*)?|" in matcher["safe_regex"]["regex"]
 
 
@@ -187,7 +189,7 @@ def test_many_subsets_behind_a_gateway_have_one_chain_each() -> None:
     subsets = dict.fromkeys((f"v{number}" for number in range(300)), ())
     service = ExternalService(GatewayService(), LEAF, "tcp", _allowing(20), subsets)
     snapshot = TerminatingGatewaySnapshot("dc1", TRUST, (BIND,), (service,))
-    resources = finished(terminating_gateway_resources(snapshot, Assembly()))
+    resources = run_to_completion(terminating_gateway_resources(snapshot, Assembly()))
     assert [text.partition(" is left out")[0] for text in resources.problems] == [
         "the filter chain of each caller of web"
     ]
@@ -197,7 +199,7 @@ def test_many_subsets_behind_a_gateway_have_one_chain_each() -> None:
 def test_a_gateway_leaves_out_its_largest_service_and_keeps_the_others() -> None:
     pieces = {"api": [b"a"], "huge": [bytes(RESOURCE_BYTES_MAX)], "web": [b"w"]}
     assembly = Assembly()
-    assert finished(assembly.fitting(pieces)) == [b"a", b"w"]
+    assert run_to_completion(assembly.fitting(pieces)) == [b"a", b"w"]
     assert assembly.finish().problems[0].startswith("huge is left out")
 
 

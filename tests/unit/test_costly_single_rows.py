@@ -23,7 +23,7 @@ from proconsul.interfaces.http import views
 from proconsul.server.reads import RequestError
 from proconsul.state import catalog
 from proconsul.state.store import Store
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 from proconsul.wire.pprof import Frame, profile_steps
 
 WEB = c.NodeService(id="web", service="web", kind=c.CONNECT_PROXY)
@@ -74,7 +74,7 @@ def test_all_long_parts_of_a_service_count_in_answers_by_rpc(fields: dict[str, A
     answer = c.IndexedCheckServiceNodes(
         nodes=[c.CheckServiceNode(service=replace(WEB, **fields))] * 16
     )
-    parts = finished(encode_steps(answer))
+    parts = run_to_completion(encode_steps(answer))
     assert max(map(len, parts)) < 256 * 1024
     assert b"".join(parts) == encode(answer)
 
@@ -106,4 +106,4 @@ def test_a_profile_has_a_step_for_each_stack_and_each_text() -> None:
         return profile_steps([("samples", "count")], samples, unix_ns=1)
 
     assert Lines().busiest_step(profile()) < 10_000
-    assert b"function3999" in gzip.decompress(finished(profile()))
+    assert b"function3999" in gzip.decompress(run_to_completion(profile()))

@@ -26,7 +26,7 @@ from proconsul.state import catalog
 from proconsul.state.store import Store
 from proconsul.util import steps
 from proconsul.util.distinct import DistinctTexts
-from proconsul.util.steps import Steps, finished, ordered
+from proconsul.util.steps import Steps, ordered, run_to_completion
 
 
 class Counted(str):
@@ -68,7 +68,7 @@ def _most_bytes(work: Steps[Any]) -> int:
 
 def _register(store: Store, service: c.NodeService) -> None:
     request, index = registration(service=service), store.last_index() + 1
-    finished(store.write_steps(index, lambda tx: catalog.ensure_registration(tx, request)))
+    run_to_completion(store.write_steps(index, lambda tx: catalog.ensure_registration(tx, request)))
 
 
 @pytest.mark.parametrize("count", [1024, 5000])
@@ -80,7 +80,7 @@ def test_long_names_are_compared_a_few_at_a_time(
 ) -> None:
     names = _long_names(count)
     assert _most_comparisons(ordered(names, key) if key else ordered(names)) < 1000
-    assert finished(ordered(names, key)) == sorted(names)
+    assert run_to_completion(ordered(names, key)) == sorted(names)
 
 
 @settings(max_examples=100, deadline=None)
@@ -89,7 +89,9 @@ def test_rows_with_equal_long_keys_keep_their_order(rows: list[tuple[str, int]])
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(steps, "SORTED_AT_ONCE", 32)
         patch.setattr(steps, "SORTED_CHARS_MAX", 8)
-        assert finished(ordered(rows, lambda row: row[0])) == sorted(rows, key=lambda row: row[0])
+        assert run_to_completion(ordered(rows, lambda row: row[0])) == sorted(
+            rows, key=lambda row: row[0]
+        )
 
 
 def test_the_long_ids_of_one_node_are_sorted_in_steps() -> None:
@@ -103,7 +105,7 @@ def test_the_long_keys_of_a_proxys_settings_are_sorted_in_steps() -> None:
     config = dict.fromkeys(map(str, _long_names(500)), 1)
     tree = free_form_tree(config)
     assert isinstance(tree, Rows)
-    assert b"".join(finished(long_json(tree))) == to_json(free_form(config))
+    assert b"".join(run_to_completion(long_json(tree))) == to_json(free_form(config))
 
 
 def test_the_datacenters_of_a_repeated_identity_are_sorted_once() -> None:
@@ -127,7 +129,7 @@ def test_distinct_texts_are_sorted_and_have_no_duplicates(count: int) -> None:
     texts, distinct = list(map(str, range(count))), DistinctTexts()
     for part in (texts[::2], texts, texts[::3]):
         distinct.add(part)
-    assert finished(distinct.take_sorted()) == sorted(texts)
+    assert run_to_completion(distinct.take_sorted()) == sorted(texts)
 
 
 @pytest.mark.parametrize("reader", ["catalog", "ui", "federation"])
@@ -136,7 +138,7 @@ def test_the_table_of_a_services_tags_does_not_grow_in_one_step(reader: str) -> 
     for number in range(40):
         tags = [f"{number}-{tag}" for tag in range(1000)]
         _register(store, c.NodeService(id=f"web-{number}", service="web", tags=tags))
-    instances = finished(store.catalog.service_dump()).value
+    instances = run_to_completion(store.catalog.service_dump()).value
     readers: dict[str, Steps[Any]] = {
         "catalog": store.catalog.services(),
         "ui": ui._summarised(instances, {}),
@@ -152,4 +154,4 @@ def test_lists_of_services_with_many_tags_are_compared_to_their_ends(
     def rows(tags: int) -> dict[str, ServiceRow]:
         return {"web": ServiceRow("web", "", False, list(map(str, range(tags))), {})}
 
-    assert finished(differ(rows(2048), rows(count))) is differs
+    assert run_to_completion(differ(rows(2048), rows(count))) is differs

@@ -21,7 +21,7 @@ from proconsul.server.reads import RequestError
 from proconsul.state import catalog, gateways, txn
 from proconsul.state.store import Store
 from proconsul.state.transaction import Transaction
-from proconsul.util.steps import SORTED_AT_ONCE, Steps, finished, ordered
+from proconsul.util.steps import SORTED_AT_ONCE, Steps, ordered, run_to_completion
 
 
 def _counted(steps: Steps[Any]) -> tuple[int, Any]:
@@ -37,7 +37,7 @@ def _counted(steps: Steps[Any]) -> tuple[int, Any]:
 
 def _register(store: Store, **fields: Any) -> None:
     request, index = registration(**fields), store.last_index() + 1
-    finished(store.write_steps(index, lambda tx: catalog.ensure_registration(tx, request)))
+    run_to_completion(store.write_steps(index, lambda tx: catalog.ensure_registration(tx, request)))
 
 
 def _web(number: int, **fields: Any) -> c.NodeService:
@@ -45,7 +45,9 @@ def _web(number: int, **fields: Any) -> c.NodeService:
 
 
 def _filtered(expression: str, rows: list[c.CheckServiceNode]) -> tuple[int, Any]:
-    return _counted(finished(filter_in_steps(expression, c.CheckServiceNode)).rows_in_steps(rows))
+    return _counted(
+        run_to_completion(filter_in_steps(expression, c.CheckServiceNode)).rows_in_steps(rows)
+    )
 
 
 @pytest.mark.parametrize("expression", ["Checks.Name == last", 'Checks.Name matches "l.st"'])
@@ -106,7 +108,7 @@ def test_long_tags_are_also_sorted_with_a_filter() -> None:
 @pytest.mark.parametrize("prefix", ["", "x" * 200])
 def test_texts_have_the_same_order_however_they_are_sorted(count: int, prefix: str) -> None:
     texts = [f"{prefix}{number * 7919 % 1000}" for number in range(count)]
-    assert finished(ordered(texts)) == sorted(texts)
+    assert run_to_completion(ordered(texts)) == sorted(texts)
 
 
 @pytest.mark.parametrize(
@@ -122,7 +124,7 @@ def test_texts_have_the_same_order_however_they_are_sorted(count: int, prefix: s
 )
 def test_every_long_text_of_a_check_counts_when_an_answer_is_encoded(check: c.HealthCheck) -> None:
     answer = c.IndexedCheckServiceNodes(nodes=[c.CheckServiceNode(checks=[check] * 4)] * 4)
-    parts = finished(encode_steps(answer))
+    parts = run_to_completion(encode_steps(answer))
     assert b"".join(parts) == encode(answer)
     assert max(map(len, parts)) < 200_000
 
@@ -131,7 +133,7 @@ def test_instances_with_many_tags_are_found_by_tag_without_an_index_of_each() ->
     store, many = Store(), [f"tag-{number}" for number in range(1000)]
     for number, tags in enumerate([[*many, "V1"], ["v1"], many, ["v2"]]):
         _register(store, service=_web(number, tags=tags))
-    found = finished(store.catalog.check_service_nodes("web", tags=["v1"])).value
+    found = run_to_completion(store.catalog.check_service_nodes("web", tags=["v1"])).value
     assert [row.service.id for row in found] == ["web-0", "web-1"]
     assert len(store.tables.service_tags) == 3
 
@@ -165,7 +167,7 @@ def test_a_service_behind_many_listeners_is_removed_in_steps() -> None:
     store, every = Store(), [kinds.IngressService(name="*")]
     listeners = [kinds.IngressListener(port=port, services=every) for port in range(1, 1001)]
     entry = kinds.IngressGatewayConfigEntry(name="gateway", listeners=listeners)
-    finished(store.write_steps(1, lambda tx: gateways.entry_written(tx, None, entry, 1)))
+    run_to_completion(store.write_steps(1, lambda tx: gateways.entry_written(tx, None, entry, 1)))
     _register(store, service=_web(0))
     steps, _ = _counted(catalog.delete_service(Transaction(store.tables, 9), "ok-node", "web-0"))
     assert "web" not in store.tables.gateway_names
@@ -223,7 +225,7 @@ def test_an_order_that_misleads_the_sample_is_still_sorted_in_short_steps() -> N
         most = max(most, len(keys_read))
         keys_read.clear()
     assert most <= 2 * SORTED_AT_ONCE
-    assert finished(ordered(rows)) == sorted(rows)
+    assert run_to_completion(ordered(rows)) == sorted(rows)
 
 
 def test_the_datacenter_of_a_node_is_limited_like_its_name() -> None:

@@ -12,15 +12,15 @@ from busiest_turn import Lines
 from http_fake_agent import FakeAgent
 
 from proconsul.agent.access import Access
+from proconsul.agent.events import UserEvent, UserEvents
+from proconsul.agent.services.local import LocalState
+from proconsul.diagnostics.explanation import instances, source
+from proconsul.diagnostics.explanation.report import Hop
 from proconsul.diagnostics.inventory.facts import Datacenter, Estate
 from proconsul.diagnostics.inventory.service_list import Listing
 from proconsul.diagnostics.inventory.service_rows import ServiceRow, merged, summarised
 from proconsul.diagnostics.inventory.situation import Loss
 from proconsul.diagnostics.inventory.what_if import what_if
-from proconsul.agent.events import UserEvent, UserEvents
-from proconsul.agent.services.local import LocalState
-from proconsul.diagnostics.explanation import instances, source
-from proconsul.diagnostics.explanation.report import Hop
 from proconsul.domain import catalog as c
 from proconsul.domain import gateways
 from proconsul.domain.acl import requests as r
@@ -28,14 +28,14 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.operator import RaftServer
 from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
-from proconsul.net.http import Request, Response
 from proconsul.interfaces.dns import parents
 from proconsul.interfaces.http import catalog_rows
 from proconsul.interfaces.http.api import complete
 from proconsul.interfaces.http.long_json import short_json
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
-from proconsul.util.steps import finished
+from proconsul.net.http import Request, Response
+from proconsul.util.steps import run_to_completion
 
 LINES_MAX = 12_000
 """The most lines of Python in one step or turn. The rows of each test need several times as many."""
@@ -52,7 +52,7 @@ def sharing_checks(name: str = "web", **fields: Any) -> list[c.CheckServiceNode]
 def read(agent: Any, path: str) -> tuple[int, Any]:
     """Returns the most lines that ran in one turn of the loop, and the decoded answer."""
     lines, answers = Lines(), list[Response]()
-    agent.turns = lines.turns
+    agent.scheduler = lines.scheduler
     api = build_api(agent, HttpApiConfig("dc1", "n1", lambda: "", acls_enabled=True))
 
     async def ask() -> None:
@@ -149,7 +149,7 @@ def test_the_rights_to_local_services_and_checks_are_judged_in_steps(listing: An
         local.add_service(c.NodeService(id=name, service=name))
         local.add_check(c.HealthCheck(check_id=name, service_id=name), now=0)
     without_acls: Any = SimpleNamespace(settings=SimpleNamespace(enabled=False))
-    access = Access("n1", without_acls, without_acls, local, lines.turns)
+    access = Access("n1", without_acls, without_acls, local, lines.scheduler)
     assert asyncio.run(lines.busiest_turn(listing(access, ""))) < LINES_MAX
 
 
@@ -158,7 +158,7 @@ def test_the_tags_for_the_filter_of_an_event_are_collected_in_steps() -> None:
     events = UserEvents("n1", lambda: services, None)
     event = UserEvent(service_filter="web", tag_filter="1023")
     assert len(list(events._meant(event))) >= len(services)
-    assert finished(events._meant(event))
+    assert run_to_completion(events._meant(event))
 
 
 def test_mesh_why_judges_instances_by_the_number_of_their_checks() -> None:
@@ -190,9 +190,9 @@ def test_the_tags_of_all_instances_are_sorted_and_merged_in_steps() -> None:
         c.CheckServiceNode(service=c.NodeService(tags=part)) for part in (tags[:4000], tags[3000:])
     ]
     assert len(list(summarised("dc1", rows))) > 100
-    datacenters = [finished(summarised("dc1", [row])) for row in rows]
+    datacenters = [run_to_completion(summarised("dc1", [row])) for row in rows]
     assert len(list(merged(datacenters))) >= 100
-    assert finished(merged(datacenters))[0].tags == sorted(tags)
+    assert run_to_completion(merged(datacenters))[0].tags == sorted(tags)
 
 
 def test_a_service_with_many_tags_is_encoded_in_steps() -> None:
@@ -214,5 +214,5 @@ def test_a_service_with_many_tags_is_encoded_in_steps() -> None:
 def test_dns_indexes_the_tags_of_instances_by_the_number_of_their_checks() -> None:
     lines = Lines()
     settings: Any = SimpleNamespace(only_passing=False)
-    names = parents.Parents(settings, lambda: lines.turns, lines.clock)
+    names = parents.Parents(settings, lambda: lines.scheduler, lines.clock)
     assert lines.busiest_step(parents._parents(names._tags, sharing_checks())) < LINES_MAX

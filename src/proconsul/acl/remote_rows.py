@@ -14,6 +14,7 @@ import math
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from proconsul.acl.settings import AclSettings
 from proconsul.domain import errors
 from proconsul.domain.acl.requests import (
     ACLPolicyBatchGetRequest,
@@ -21,11 +22,10 @@ from proconsul.domain.acl.requests import (
     ACLTokenGetRequest,
 )
 from proconsul.domain.acl.types import ID_SECRET, ACLPolicy, ACLRole, ACLToken
-from proconsul.runtime.scheduler import Turns
-from proconsul.acl.settings import AclSettings
+from proconsul.runtime.scheduler import Scheduler
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.defaults import ANONYMOUS_SECRET, QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
-from proconsul.telemetry.metrics import Metrics
 
 log = logging.getLogger("proconsul.acl")
 
@@ -52,7 +52,7 @@ class Environment(NamedTuple):
     monotonic: Callable[[], float]
     unix_ns: Callable[[], int]
     metrics: Metrics
-    turns: Turns
+    scheduler: Scheduler
     """Time of the event loop, for long rules."""
 
 

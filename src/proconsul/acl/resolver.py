@@ -12,6 +12,9 @@ import logging
 from collections.abc import Hashable
 from weakref import WeakValueDictionary
 
+from proconsul.acl.remote_rows import AclRemoteError, Environment, RemoteRows, Until
+from proconsul.acl.settings import AclSettings
+from proconsul.acl.token_rows import TokenRows, TokenSource, computed
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer, authorizer_in_steps
@@ -25,9 +28,6 @@ from proconsul.domain.acl.rules import (
 )
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.rpc.token_watches import TokenWatches
-from proconsul.acl.remote_rows import AclRemoteError, Environment, RemoteRows, Until
-from proconsul.acl.settings import AclSettings
-from proconsul.acl.token_rows import TokenRows, TokenSource, computed
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.steps import ROWS_PER_STEP, Steps
@@ -189,16 +189,16 @@ class TokenResolver:
 
     async def _compiled(self, policies: list[ACLPolicy]) -> Authorizer:
         # The order matters: of rules that contradict each other in levels like "Read", the first one counts.
-        turns, are_few = self._env.turns, len(policies) <= ROWS_PER_STEP
+        scheduler, are_few = self._env.scheduler, len(policies) <= ROWS_PER_STEP
         key: Hashable = (
             tuple((policy.rules, policy.syntax) for policy in policies)
             if are_few
-            else await computed(turns, _digest(policies), is_short=False)
+            else await computed(scheduler, _digest(policies), is_short=False)
         )
         found = self._in_use.get(key)
         if found is None:
             is_short = are_few and sum(len(row.rules) for row in policies) <= SHORT_RULES_CHARS
-            made = await computed(turns, self._made(policies), is_short=is_short)
+            made = await computed(scheduler, self._made(policies), is_short=is_short)
             if len(self._authorizers) >= POLICIES_MAX:
                 self._authorizers.clear()
             found = self._in_use.setdefault(key, made)  # others may have been faster

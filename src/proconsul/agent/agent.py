@@ -36,16 +36,16 @@ from proconsul.agent.sync.anti_entropy import AntiEntropy
 from proconsul.agent.sync.catalog_writer import NodeIdentity
 from proconsul.agent.tokens import KIND_BY_URL, AgentTokens, Kind
 from proconsul.cluster.tags import NEW_LEADER_EVENT
-from proconsul.gossip.core.serf import MemberEvent, MemberEventKind, QueryEvent, UserEvent
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
-from proconsul.runtime.clock import SystemClock
+from proconsul.gossip.core.serf import MemberEvent, MemberEventKind, QueryEvent, UserEvent
 from proconsul.gossip.pool import PoolEvent
+from proconsul.runtime.clock import SystemClock
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.slices import in_slices
 from proconsul.server.catalog.reconcile import server_of
-from proconsul.util.errors import ProconsulError
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.steps import finished
+from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import run_to_completion
 
 if TYPE_CHECKING:
     from proconsul.diagnostics.inventory.service_list import ServiceLists
@@ -86,7 +86,7 @@ class Agent:
         self.stopped = asyncio.Event()
         """Set once the agent was told to leave: the process ends."""
         # Calls of HTTP and DNS clients go to the core without a step in between: they are many.
-        self.turns, self.rpc, self.try_rpc = core.turns, core.rpc, core.try_rpc
+        self.scheduler, self.rpc, self.try_rpc = core.scheduler, core.rpc, core.try_rpc
         self.state_version, self.snapshot = core.state_version, core.snapshot
         self.contact_if_unchanged, self.counts_calls = core.contact_if_unchanged, core.counts_calls
         core.on_lan_event = self._lan_event
@@ -107,7 +107,7 @@ class Agent:
         self.local = LocalState(
             node, settings.check_update_interval_s, discard_output=settings.discard_check_output
         )
-        self.access = Access(node, core.acl, tokens, self.local, self.turns)
+        self.access = Access(node, core.acl, tokens, self.local, self.scheduler)
         self.anti_entropy = AntiEntropy(
             NodeIdentity.of(settings),
             self.local,
@@ -158,7 +158,9 @@ class Agent:
         """The services of all datacenters. Most agents are never asked for them."""
         from proconsul.diagnostics.inventory.service_list import ServiceLists
 
-        return ServiceLists(self.settings.identity.datacenter, self.rpc, self.turns, self._scope)
+        return ServiceLists(
+            self.settings.identity.datacenter, self.rpc, self.scheduler, self._scope
+        )
 
     def reconfigure(self, settings: AgentSettings) -> None:
         """Applies those of the settings that a reload may change."""
@@ -190,7 +192,7 @@ class Agent:
         `services` and `checks` are those of the configuration.
         """
         await self.core.start()
-        finished(self.configured.apply(services, checks))
+        run_to_completion(self.configured.apply(services, checks))
         self.registrations.restore()
         supervise = self._scope.supervise
         self._synchronising = supervise("anti-entropy", self._synchronise)
@@ -294,7 +296,9 @@ class Agent:
         """What each token has seen of all datacenters. Most agents never load this code."""
         from proconsul.diagnostics.probes.viewers import Viewers
 
-        return Viewers(self.settings.identity.datacenter, self.rpc, self._scope.spawn, self.turns)
+        return Viewers(
+            self.settings.identity.datacenter, self.rpc, self._scope.spawn, self.scheduler
+        )
 
     async def reload(self, token: str) -> None:
         """Read the configuration again. Raises `ProconsulError`."""

@@ -30,14 +30,14 @@ from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import ACL_NOT_FOUND, DomainError, is_permission_denied
 from proconsul.domain.options import QueryMeta, QueryOptions
+from proconsul.rpc.blocking import AHEAD_S
 from proconsul.runtime.pace import TaskPace
+from proconsul.runtime.scheduler import client
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.slices import SLICE_S
-from proconsul.runtime.scheduler import client
-from proconsul.rpc.blocking import AHEAD_S
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.clock import Rng
 from proconsul.util.defaults import QUERY_RETRY_S
-from proconsul.telemetry.metrics import Metrics
 
 UNASKED_MAX = 3
 """An entry is forgotten after so many new answers that nobody asked for."""

@@ -16,6 +16,9 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from proconsul.acl.remote_rows import Environment
+from proconsul.acl.resolver import TokenResolver
+from proconsul.acl.token_rows import NothingKnown
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.config import ClientConfig
 from proconsul.agent.mesh.certificates import Use, agent_certificate
@@ -23,17 +26,14 @@ from proconsul.cluster.pools import make_pool
 from proconsul.cluster.router import AREA_LAN, Router
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import client_tags, lan_merge
-from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.domain import errors
 from proconsul.domain.base import encode
 from proconsul.domain.definitions import DefinitionError
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
+from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import SocketTransport
-from proconsul.runtime.loops import LoopThread
-from proconsul.runtime.scope import TaskScope
 from proconsul.net.tls_config import TlsConfig, TlsContexts
-from proconsul.runtime.scheduler import BusyError, Turns
 from proconsul.rpc.cross_dc import CALL_S
 from proconsul.rpc.dialer import HopError
 from proconsul.rpc.direct_dialer import DirectDialer
@@ -44,13 +44,13 @@ from proconsul.rpc.methods import METHODS
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.snapshot_stream import Answer, SnapshotRelay
-from proconsul.acl.remote_rows import Environment
-from proconsul.acl.resolver import TokenResolver
-from proconsul.acl.token_rows import NothingKnown
+from proconsul.runtime.loops import LoopThread
+from proconsul.runtime.scheduler import BusyError, Scheduler
+from proconsul.runtime.scope import TaskScope
 from proconsul.server.catalog.reconcile import server_of
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError
-from proconsul.telemetry.metrics import Metrics
 from proconsul.util.throttle import News
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ class Client:
         secured = tls.has_ca or tls.has_certificate or config.auto_encrypt
         self.tls = TlsContexts(tls) if secured else None
         self._rng = random.SystemRandom()
-        self.turns = Turns()
+        self.scheduler = Scheduler()
         self.router = Router(identity.datacenter, self._rng)
         self.router.add_area(AREA_LAN)
         dialer = DirectDialer(self.tls, identity.domain, config.rpc_source)
@@ -124,7 +124,7 @@ class Client:
             time.monotonic,
             time.time_ns,
             self.metrics,
-            self.turns,
+            self.scheduler,
         )
         return TokenResolver(self.config.acl, NothingKnown(), environment, may_be_disabled=True)
 
@@ -223,7 +223,7 @@ class Client:
             if server is not None:
                 try:
                     answer = await self.pool.rpc(server.destination, method, body, deadline)
-                    return await decoded_answer(self.turns, signature, answer)
+                    return await decoded_answer(self.scheduler, signature, answer)
                 except BusyError:  # this agent is busy, and the server is not to blame
                     raise
                 except ProconsulError as error:

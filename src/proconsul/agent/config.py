@@ -8,11 +8,11 @@ from typing import Any, ClassVar
 
 from msgspec import Struct, field
 
+from proconsul.acl.settings import AclSettings
 from proconsul.agent.cache import CacheOptions
 from proconsul.agent.checks.probes import AgentTls, GrpcProbe
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
-from proconsul.acl.settings import AclSettings
 from proconsul.util import defaults
 from proconsul.util.section import Section
 

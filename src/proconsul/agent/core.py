@@ -10,18 +10,18 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
+from proconsul.acl.resolver import TokenResolver
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.mesh.certificates import Use
 from proconsul.cluster.router import Router
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.net.tls_config import TlsContexts
-from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.grounds import Grounds
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.snapshot_stream import Answer
-from proconsul.acl.resolver import TokenResolver
+from proconsul.runtime.scheduler import Scheduler
 
 if TYPE_CHECKING:
     from proconsul.server.federation_states.federation import Federation
@@ -32,7 +32,7 @@ class AgentCore(Protocol):
 
     tls: TlsContexts | None
     """For connections between agents; None if they are not encrypted."""
-    turns: Turns
+    scheduler: Scheduler
     """The shared time of the event loop, for answers that take long to compute."""
     router: Router
     pool: ConnectionPool

@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterable
 import msgspec
 from msgspec import Raw, field
 
-from proconsul.gossip.core.serf import UserEvent as GossipEvent
 from proconsul.domain.base import NIL, bytes_of, decode, raw_bytes
 from proconsul.domain.catalog import NodeService
 from proconsul.domain.errors import DomainError
@@ -27,7 +26,8 @@ from proconsul.domain.regexps.regexps import (
     matching_in_steps,
     regexp_in_steps,
 )
-from proconsul.runtime.scheduler import Turns
+from proconsul.gossip.core.serf import UserEvent as GossipEvent
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps
 
@@ -118,7 +118,7 @@ class UserEvents:
         self._changed = asyncio.Event()
         self._waiting: deque[HeardEvent] = deque()
         """Events in the order of their arrival. The filters of the first one are being applied."""
-        self._turns = Turns()
+        self._scheduler = Scheduler()
 
     def recent(self) -> list[HeardEvent]:
         """Oldest first."""
@@ -151,7 +151,7 @@ class UserEvents:
         else:
             self._waiting.append(heard)
             if len(self._waiting) == 1:
-                self._turns.slice_by_slice(self._filtered())
+                self._scheduler.slice_by_slice(self._filtered())
 
     def _filtered(self) -> Steps[None]:
         """Applies the filters of the waiting events in order, and in steps, since they may be slow."""

@@ -6,8 +6,8 @@ import logging
 
 from proconsul.agent.access import Access
 from proconsul.agent.core import AgentCore
-from proconsul.gossip.core.serf import Member, SerfError
 from proconsul.domain.definitions import DefinitionError
+from proconsul.gossip.core.serf import Member, SerfError
 from proconsul.gossip.pool import GossipPool
 from proconsul.util.steps import chosen
 
@@ -26,7 +26,7 @@ class Membership:
         pool = self._core.wan if wan else self._core.lan
         members = pool.members() if pool is not None else ()
         visible = chosen(members, lambda member: authorizer.node_read(member.name))
-        return await self._core.turns.run(visible)
+        return await self._core.scheduler.run(visible)
 
     async def join(self, address: str, wan: bool, token: str) -> None:
         """Join the pool of the agent at `address`. Raises `SerfError`."""

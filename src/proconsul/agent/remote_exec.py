@@ -30,8 +30,8 @@ from proconsul.domain.kv import (
     KeyRequest,
     KVSRequest,
 )
-from proconsul.runtime.subprocesses import CommandFailed, shell_command, start_command
 from proconsul.rpc.caller import RpcCaller
+from proconsul.runtime.subprocesses import CommandFailed, shell_command, start_command
 from proconsul.util.errors import ProconsulError, WireError
 
 log = logging.getLogger("proconsul.agent")

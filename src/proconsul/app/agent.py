@@ -35,15 +35,14 @@ from proconsul.app.xds import serve_xds
 from proconsul.config.load import load_config
 from proconsul.config.model import AgentConfig
 from proconsul.config.reload import reloadable
-from proconsul.telemetry import logs
-from proconsul.runtime import memory
-from proconsul.runtime import systemd
-from proconsul.telemetry.host_metrics import HostMetrics
+from proconsul.runtime import memory, systemd
 from proconsul.runtime.open_files import AGENT_FILES, allow_open_files
-from proconsul.telemetry.runtime_metrics import RuntimeMetrics, collect_while_busy
 from proconsul.runtime.scope import TaskScope
-from proconsul.util.errors import ConfigError, ProconsulError
+from proconsul.telemetry import logs
+from proconsul.telemetry.host_metrics import HostMetrics
 from proconsul.telemetry.metrics import Metrics
+from proconsul.telemetry.runtime_metrics import RuntimeMetrics, collect_while_busy
+from proconsul.util.errors import ConfigError, ProconsulError
 
 if TYPE_CHECKING:
     from proconsul.agent.mesh.auto_encrypt import AutoEncrypt

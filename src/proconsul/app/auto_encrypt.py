@@ -14,8 +14,8 @@ from proconsul.app import build
 from proconsul.cluster.retry_join import Resolver
 from proconsul.config.model import AgentConfig
 from proconsul.net.dns_exchange import DnsError, lookup_host
-from proconsul.runtime.scope import TaskScope
 from proconsul.rpc.insecure import InsecureCaller
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address
 
 log = logging.getLogger("proconsul.agent.auto-config")

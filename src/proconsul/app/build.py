@@ -9,6 +9,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from proconsul import CONSUL_VERSION
+from proconsul.acl.settings import AclSettings
 from proconsul.agent.cache import CacheOptions
 from proconsul.agent.checks.probes import AgentTls
 from proconsul.agent.config import AgentSettings, ClientConfig
@@ -18,14 +19,13 @@ from proconsul.app.gossip import lan_settings, wan_settings
 from proconsul.cluster.identity import Identity
 from proconsul.config.model import AgentConfig
 from proconsul.config.tls import openssl_ciphers
-from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
 from proconsul.domain.golang.decode import decode_service_definition, decode_struct
 from proconsul.domain.operator import AutopilotConfig
-from proconsul.runtime.loading import load
 from proconsul.net.tls_config import TlsConfig, TlsContexts
+from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.rpc.limits import Rates
-from proconsul.acl.settings import AclSettings
+from proconsul.runtime.loading import load
 from proconsul.server.config import ServerConfig
 from proconsul.util import defaults
 

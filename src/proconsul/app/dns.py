@@ -14,10 +14,10 @@ from collections.abc import Callable
 
 from proconsul.agent.agent import Agent
 from proconsul.config.model import AgentConfig
-from proconsul.net.dns_exchange import exchange
-from proconsul.net.dns_server import DnsListener
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings, Recursor
+from proconsul.net.dns_exchange import exchange
+from proconsul.net.dns_server import DnsListener
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
 from proconsul.wire import dns

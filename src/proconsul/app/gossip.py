@@ -10,9 +10,9 @@ from msgspec.structs import asdict, replace
 
 from proconsul.cluster.pools import GossipSettings
 from proconsul.config.model import AgentConfig, GossipTuning, Join
+from proconsul.gossip import keyring_file
 from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.memberlist.config import consul_lan_config, consul_wan_config
-from proconsul.gossip import keyring_file
 from proconsul.util.address import Address
 from proconsul.wire.memberlist_crypto import Keyring
 

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts
 from proconsul.config.model import AgentConfig, ListenAddress
-from proconsul.net.http import HttpLimits, HttpServer
-from proconsul.runtime.scope import TaskScope
 from proconsul.interfaces.http.api import Route
 from proconsul.interfaces.http.response_cache import RememberedAnswers
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
+from proconsul.net.http import HttpLimits, HttpServer
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
 

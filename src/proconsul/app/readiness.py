@@ -16,13 +16,13 @@ from itertools import islice
 from proconsul.agent.agent import Agent
 from proconsul.agent.sync.delivery import WAIT_S_MAX
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
-from proconsul.gossip.core.serf import MemberStatus
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog import PASSING, SERF_CHECK_ID
 from proconsul.domain.options import DCSpecificRequest, NodeSpecificRequest
+from proconsul.gossip.core.serf import MemberStatus
 from proconsul.server.catalog.reconcile import servers_of
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 log = logging.getLogger("proconsul.agent")
 
@@ -75,7 +75,7 @@ def _other_servers(agent: Agent) -> list[ServerMeta]:
     claiming = (member for member in lan.members() if member.tags.get("role") == "consul")
     return [
         server
-        for member, server in finished(servers_of(islice(claiming, SERVERS_MAX)))
+        for member, server in run_to_completion(servers_of(islice(claiming, SERVERS_MAX)))
         if member.status is MemberStatus.ALIVE and member.name != lan.local().name
     ]
 

@@ -15,14 +15,14 @@ from urllib.parse import quote, urlencode
 import msgspec
 from msgspec import Struct
 
+from proconsul.agent.checks.network import ProbeError, http_probe
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.watches import Progress, Watch, WatchError, parse_watch
-from proconsul.runtime.subprocesses import CommandFailed, shell_command, start_command
+from proconsul.interfaces.http.api import HttpApi
 from proconsul.net.http import Request, Response
-from proconsul.agent.checks.network import ProbeError, http_probe
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.slices import in_slices
-from proconsul.interfaces.http.api import HttpApi
+from proconsul.runtime.subprocesses import CommandFailed, shell_command, start_command
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.goduration import parse_duration
 from proconsul.util.goquote import go_quote

@@ -35,7 +35,7 @@ async def serve_xds(
 
     settings = _settings(config, secure)
     async with TaskScope("proxies") as scope:
-        server = XdsServer(settings, _source(agent, config, scope).watch, agent.turns)
+        server = XdsServer(settings, _source(agent, config, scope).watch, agent.scheduler)
         await server.start()
         addresses = ", ".join([*settings.binds, *settings.tls_binds])
         log.info("Started gRPC server: addresses=%s tls=%s", addresses, bool(settings.tls_binds))
@@ -69,7 +69,7 @@ def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
         default_allows=not identity.acls_enabled or config.acl.default_policy != "deny",
         exposed_checks=agent.registrations.exposed.paths,
     )
-    queries = Queries(identity.datacenter, agent.core, agent.connect.leaves, agent.turns, scope)
+    queries = Queries(identity.datacenter, agent.core, agent.connect.leaves, agent.scheduler, scope)
     return ProxySource(
         surroundings, queries, agent.local, lambda: agent.tokens.default, agent.access.authorizer
     )

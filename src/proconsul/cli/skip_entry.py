@@ -10,9 +10,9 @@ from typing import Any
 
 from proconsul.cli.command import Command, CommandError, columnize, out
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
-from proconsul.raft.core.types import Output, RaftError
 from proconsul.domain.config_entries.messages import open_request
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
+from proconsul.raft.core.types import Output, RaftError
 from proconsul.raft.snapshots import FileSnapshotStore, sync_directory
 from proconsul.raft.store import LmdbStore
 from proconsul.util.errors import WireError

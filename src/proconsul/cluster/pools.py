@@ -14,15 +14,15 @@ from typing import ClassVar
 
 from msgspec import Struct
 
+from proconsul.gossip import keyring_file
 from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.serf import Member, SerfConfig
-from proconsul.gossip import keyring_file
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import GossipTransport
 from proconsul.runtime.loops import EventLoop
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
-from proconsul.telemetry.metrics import Metrics
 from proconsul.util.section import Section
 
 SERF_RECONNECT_S = 3 * 24 * 3600.0

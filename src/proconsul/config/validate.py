@@ -18,8 +18,8 @@ from proconsul.config.merge import Merged
 from proconsul.config.model import AgentConfig, ListenAddress
 from proconsul.config.providers import check_providers
 from proconsul.domain.validate import check_node_meta, is_uuid
-from proconsul.telemetry.log_outputs import FACILITIES
 from proconsul.runtime.open_files import AGENT_FILES, possible_open_files
+from proconsul.telemetry.log_outputs import FACILITIES
 from proconsul.util.address import host_port
 
 _DATACENTER = re.compile(r"[a-z0-9_-]+")

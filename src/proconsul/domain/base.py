@@ -25,7 +25,7 @@ from msgspec import UNSET, Raw, UnsetType
 
 from proconsul.util.errors import WireError
 from proconsul.util.naming import go_name
-from proconsul.util.steps import Steps, Tally, finished
+from proconsul.util.steps import Steps, Tally, run_to_completion
 from proconsul.wire.msgpack import unpack_large, unpack_text
 
 T = TypeVar("T")
@@ -66,7 +66,7 @@ class SelfMarshalled(GoStruct, frozen=True, gc=False):
     @classmethod
     def from_wire(cls, data: bytes | memoryview) -> Self:
         """Decodes the result of `to_wire`. Raises `WireError`. A subclass implements this or `wire_steps`."""
-        return finished(cls.wire_steps(data))
+        return run_to_completion(cls.wire_steps(data))
 
     @classmethod
     def wire_steps(cls, data: bytes | memoryview) -> Steps[Self]:

@@ -10,7 +10,7 @@ from collections.abc import Container, Iterable, Mapping
 from typing import Any, NamedTuple, TypeAlias
 
 from proconsul.domain.golang.decode import has_too_many_fields
-from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
+from proconsul.util.steps import ROWS_PER_STEP, Steps, run_to_completion
 
 WITHOUT_EFFECT = {
     "locality": "instances nearby are not preferred by region and zone",
@@ -87,7 +87,7 @@ def without_later_fields(service: Mapping[str, Any]) -> Steps[Known]:
 def without_field(service: Mapping[str, Any], path: str) -> tuple[Mapping[str, Any], bool]:
     """Returns the definition without a field, and whether the field requested something."""
     wanted: set[str] = set()
-    return finished(_cut(service, _tree([path]), wanted, ())), bool(wanted)
+    return run_to_completion(_cut(service, _tree([path]), wanted, ())), bool(wanted)
 
 
 def _with_one_port(service: Mapping[str, Any]) -> Steps[Mapping[str, Any]]:

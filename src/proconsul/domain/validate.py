@@ -20,7 +20,7 @@ from proconsul.domain.catalog import (
 from proconsul.domain.golang.parse import NESTING_MAX
 from proconsul.util.address import host_port
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
+from proconsul.util.steps import ROWS_PER_STEP, Steps, run_to_completion
 
 _RESERVED_PREFIX = "consul-"
 _PAIRS_MAX = 64
@@ -116,7 +116,7 @@ def free_form_problem(value: object, path: str, *, nulls: bool = True) -> str | 
     If a Consul server finds such data in the log, it stops, and stops again after every start. Without
     `nulls`, null is also an error, as in the settings of proxies (`lib.MapWalk`).
     """
-    return finished(free_form_steps(value, path, nulls=nulls))
+    return run_to_completion(free_form_steps(value, path, nulls=nulls))
 
 
 def free_form_steps(value: object, path: str, *, nulls: bool = True) -> Steps[str | None]:

@@ -23,7 +23,7 @@ from google.protobuf.wrappers_pb2 import BoolValue, UInt32Value
 
 from proconsul.envoy.endpoints import Endpoint, Priority, assignment
 from proconsul.envoy.resources import FROM_AGENT, Resource, packed
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 
 CONNECT_TIMEOUT_S = 5.0
 """Consul's default."""
@@ -148,7 +148,7 @@ def local_cluster(
     """Returns the cluster for a port of a sidecar's own application."""
     cluster = new_cluster(name, connect_timeout_s, protocol)
     cluster.ClearField("outlier_detection")
-    endpoints, has_name = finished(assignment(name, (Priority((endpoint,)),)))
+    endpoints, has_name = run_to_completion(assignment(name, (Priority((endpoint,)),)))
     cluster.load_assignment.MergeFromString(endpoints.body)
     if has_name:
         _resolve_by_dns(cluster)

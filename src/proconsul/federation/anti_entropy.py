@@ -22,10 +22,10 @@ from proconsul.domain.federation import (
     FederationStateRequest,
     raw_time,
 )
-from proconsul.runtime.slices import in_slices
 from proconsul.federation.ports import FederationServer
 from proconsul.federation.replicator import token_hint
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
+from proconsul.runtime.slices import in_slices
 from proconsul.util import steps
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, Tally

@@ -15,10 +15,10 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, cast
 
 from proconsul.domain.server_names import server_name
-from proconsul.runtime.scope import TaskScope
 from proconsul.federation.locator import Gateway, GatewayLocator
 from proconsul.federation.names import ANY_NODE
 from proconsul.rpc.dialer import Destination, Dialer, Hop, HopError, Purpose
+from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:

@@ -19,8 +19,8 @@ from proconsul.domain.federation import (
     FederationState,
     FederationStateRequest,
 )
-from proconsul.runtime.slices import in_slices
 from proconsul.federation.replicator import ForeignPrimaryError, Pace, Progress, Replicator, Source
+from proconsul.runtime.slices import in_slices
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 

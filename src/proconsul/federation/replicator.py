@@ -18,8 +18,8 @@ from msgspec import Struct
 
 from proconsul.cluster.rate import Backoff, RateLimiter, Signal
 from proconsul.domain.errors import ACL_NOT_FOUND, PERMISSION_DENIED
-from proconsul.util.errors import ProconsulError
 from proconsul.telemetry.metrics import Metrics
+from proconsul.util.errors import ProconsulError
 
 Rows = TypeVar("Rows")
 

@@ -39,8 +39,6 @@ from msgspec import Struct
 
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.federation import FederationState
-from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.slices import in_slices
 from proconsul.federation.locator import (
     Gateway,
     GatewayLocator,
@@ -60,6 +58,8 @@ from proconsul.federation.status_judge import Judge
 from proconsul.federation.status_probe import Outcome, Prober, TlsConnect
 from proconsul.federation.status_rows import replication_json, state_json, unusable_json
 from proconsul.rpc.dialer import Destination, Dialer
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.slices import in_slices
 from proconsul.util.defaults import STATUS_S
 from proconsul.util.steps import Steps, chosen, ordered
 

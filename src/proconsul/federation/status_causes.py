@@ -14,6 +14,7 @@ from typing import Any
 from msgspec import Struct, field
 
 from proconsul.domain.errors import ACL_NOT_FOUND, NO_LEADER, PERMISSION_DENIED
+from proconsul.federation.replicator import TOKEN_RULES
 from proconsul.net.tcp import ConnectError
 from proconsul.net.tls_errors import (
     TlsAlpnError,
@@ -25,7 +26,6 @@ from proconsul.net.tls_errors import (
     TlsTimeoutError,
     TlsUnknownAuthorityError,
 )
-from proconsul.federation.replicator import TOKEN_RULES
 from proconsul.rpc.dialer import Hop, HopError
 from proconsul.rpc.errors import DeadlineError
 from proconsul.util.errors import RemoteError

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, cast
 from msgspec import Struct
 
 from proconsul.domain.server_names import server_name
-from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.federation.locator import Gateway
 from proconsul.federation.status_causes import Failure, failure_of
+from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.util.address import host_port

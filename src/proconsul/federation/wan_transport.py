@@ -16,19 +16,19 @@ from collections.abc import Awaitable, Callable
 from operator import countOf
 from typing import TYPE_CHECKING
 
+from proconsul.federation.names import NodeNameError, split_wan_name
+from proconsul.net.stream import Stream, StreamError
+from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.runtime.channel import Channel, Overflow
 from proconsul.runtime.scope import TaskScope
-from proconsul.net.stream import Stream, StreamError
-from proconsul.federation.names import NodeNameError, split_wan_name
-from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError
 from proconsul.util.throttle import Throttle
 from proconsul.wire.memberlist_packet import PACKET_BYTES_MAX
 
 if TYPE_CHECKING:
-    from proconsul.gossip.transport import GossipTransport
     from proconsul.federation.routed import RoutedDatacenters
+    from proconsul.gossip.transport import GossipTransport
     from proconsul.telemetry.metrics import Metrics
 
 log = logging.getLogger("proconsul.wanfed")

@@ -49,12 +49,12 @@ from proconsul.gossip.targets import (
     resolve,
 )
 from proconsul.gossip.transport import GossipTransport
+from proconsul.net.stream import Stream
 from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import TaskScope
-from proconsul.net.stream import Stream
+from proconsul.telemetry.metrics import Labels, Metrics
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
-from proconsul.telemetry.metrics import Labels, Metrics
 
 JOINS_AT_ONCE = 8
 

@@ -23,13 +23,13 @@ from proconsul.gossip.core.serf.events import SerfOutput
 from proconsul.gossip.core.serf.machine import Output
 from proconsul.gossip.streams import GossipStream
 from proconsul.gossip.transport import GossipTransport
-from proconsul.runtime.scope import TaskScope
 from proconsul.net.stream import Stream, StreamError
-from proconsul.runtime.scheduler import BusyError, Turns, client
+from proconsul.runtime.scheduler import BusyError, Scheduler, client
+from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.unsent import Unsent
+from proconsul.telemetry.metrics import Labels, Metrics
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
-from proconsul.telemetry.metrics import Labels, Metrics
 from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.memberlist")
@@ -70,7 +70,7 @@ class Pump:
         self._accepted: dict[int, Stream] = {}
         self._unread: Unsent[Stream] = Unsent()
         self._accepted_sid = 1
-        self._turns = Turns()
+        self._scheduler = Scheduler()
 
     def start(self) -> None:
         """Runs the machine's first step."""
@@ -154,11 +154,11 @@ class Pump:
         if self.closed:
             return
         self._metrics.incr("consul.memberlist.udp.received", len(data), self._labels)
-        if len(self._turns) and len(data) > WAITING_PACKET_BYTES_MAX:
+        if len(self._scheduler) and len(data) > WAITING_PACKET_BYTES_MAX:
             return
         previous_client = client.set(source[0])
         try:
-            _ = self._turns.begin(self._handled(data, source))
+            _ = self._scheduler.begin(self._handled(data, source))
         except BusyError:
             return  # It is lost, as it would be in a full socket buffer.
         finally:
@@ -232,7 +232,7 @@ class Pump:
                 self.serf.stream_eof(sid, self._loop.time())
                 self.run()
 
-        stream = self._streams[sid] = GossipStream(data, eof, self._turns.one_by_one)
+        stream = self._streams[sid] = GossipStream(data, eof, self._scheduler.one_by_one)
         return stream
 
     def _stream_failed(self, sid: int, reason: str) -> None:

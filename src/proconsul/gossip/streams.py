@@ -6,8 +6,8 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
 
-from proconsul.runtime.scope import TaskScope
 from proconsul.net.stream import Stream, StreamError
+from proconsul.runtime.scope import TaskScope
 
 READ_BYTES = 64 * 1024
 PENDING_BYTES_MAX = 64 * 1024 * 1024

@@ -16,8 +16,7 @@ from typing import Any, Protocol, cast
 
 from typing_extensions import override
 
-from proconsul.net import tcp
-from proconsul.net import tcp_server
+from proconsul.net import tcp, tcp_server
 from proconsul.net.stream import Stream
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError

@@ -20,8 +20,8 @@ from typing import Any, cast
 from typing_extensions import override
 
 from proconsul.runtime.pace import TaskPace
-from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.scheduler import SLICE_S, Crowd, TurnTime, client
+from proconsul.runtime.scope import TaskScope
 
 log = logging.getLogger("proconsul.dns")
 

@@ -20,8 +20,8 @@ from proconsul.net.intake import (
     Portioned,
     running_intake,
 )
-from proconsul.runtime.loops import EventLoop
 from proconsul.net.stream import PeerInfo, Receiver
+from proconsul.runtime.loops import EventLoop
 from proconsul.util.address import HOST_CHARS_MAX, host_port, is_resolvable
 
 READ_HIGH_WATER = 256 * 1024

@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable
 from typing import cast
 
 from proconsul.net.buffer import StreamError
-from proconsul.runtime.scope import TaskScope
 from proconsul.net.tcp import TcpStream
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port
 
 log = logging.getLogger("proconsul.tcp")

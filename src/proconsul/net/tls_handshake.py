@@ -14,8 +14,8 @@ from concurrent.futures import ThreadPoolExecutor
 from weakref import WeakKeyDictionary
 
 from proconsul.net.buffer import StreamError, WaiterSet
-from proconsul.runtime.fair_slots import FairSlots
 from proconsul.net.stream import PushStream
+from proconsul.runtime.fair_slots import FairSlots
 
 STEPS_MAX, STEPS_OF_HOST_MAX = 8, 2
 """How many steps may be queued at the thread: in total, and for the connections of one host."""

@@ -14,7 +14,6 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, BinaryIO
 
 from proconsul.raft.core.types import Diverged, LeadershipLost, RaftError
-from proconsul.runtime.loops import EventLoop, settle
 from proconsul.raft.state_machine import (
     Committed,
     FrozenState,
@@ -23,6 +22,7 @@ from proconsul.raft.state_machine import (
     Restored,
     StateMachine,
 )
+from proconsul.runtime.loops import EventLoop, settle
 
 if TYPE_CHECKING:
     from proconsul.raft.core.log import Log

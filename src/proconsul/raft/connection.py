@@ -13,8 +13,8 @@ from collections.abc import AsyncIterator, Callable
 from functools import partial
 
 from proconsul.net.stream import EndOfStream, PushStream, StreamError
-from proconsul.runtime.scheduler import SLICE_S, Crowd, TurnTime
 from proconsul.net.unfinished import Unfinished
+from proconsul.runtime.scheduler import SLICE_S, Crowd, TurnTime
 from proconsul.util.errors import RemoteError, WireError
 from proconsul.wire.msgpack import as_text, unpack_small
 from proconsul.wire.msgpack_long import LongList

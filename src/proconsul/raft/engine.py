@@ -13,6 +13,7 @@ from typing import Any, cast
 
 from msgspec import Struct
 
+from proconsul.raft.applier import Applier
 from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.types import (
     Channel,
@@ -28,15 +29,14 @@ from proconsul.raft.core.types import (
     Transferred,
     Verified,
 )
-from proconsul.runtime.loops import EventLoop, settle
-from proconsul.raft.applier import Applier
 from proconsul.raft.errors import Halted, WriteHeldUp
 from proconsul.raft.store import DiskFull, Store
 from proconsul.raft.transport import Transport
+from proconsul.runtime.loops import EventLoop, settle
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.worker import Worker
-from proconsul.util.errors import ProconsulError
 from proconsul.telemetry.metrics import Metrics
+from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     InstallSnapshotRequest,

@@ -11,8 +11,8 @@ import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from proconsul.runtime.burst import Burst
 from proconsul.raft.requests import Proposal
+from proconsul.runtime.burst import Burst
 
 GATHER_S = 0.03
 """How long a proposal may wait for others, as long as more of them keep coming."""

@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 
 from msgspec import Struct, field
 
+from proconsul.net.stream import PushStream
+from proconsul.raft import stats
+from proconsul.raft.applier import Applier, Fsm
 from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.membership import Change
 from proconsul.raft.core.types import Config, NotLeader, RaftError, Role
-from proconsul.runtime.loops import EventLoop
-from proconsul.raft import stats
-from proconsul.raft.applier import Applier, Fsm
 from proconsul.raft.engine import Engine, Hooks
 from proconsul.raft.group_commit import Gathering
 from proconsul.raft.loading import load
@@ -30,8 +30,8 @@ from proconsul.raft.snapshots import FileSnapshotStore, Snapshot
 from proconsul.raft.snapshotter import Snapshotter
 from proconsul.raft.store import DiskFull, Store
 from proconsul.raft.transport import Transport
+from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import TaskScope
-from proconsul.net.stream import PushStream
 from proconsul.telemetry.metrics import Metrics
 from proconsul.wire.raft import (
     Configuration,

@@ -7,9 +7,9 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 
+from proconsul.net.stream import PushStream, StreamError
 from proconsul.raft.connection import Connection
 from proconsul.runtime.scope import TaskScope
-from proconsul.net.stream import PushStream, StreamError
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
 from proconsul.wire.raft import AppendEntriesRequest, Response, encode_request
 

@@ -13,14 +13,14 @@ from proconsul.raft.core.membership import check, of_entry
 from proconsul.raft.core.types import Output, RaftError, SnapshotMeta
 from proconsul.raft.errors import EntryNotApplied
 from proconsul.raft.loading import load
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 from proconsul.wire.raft import Configuration, LogType
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from proconsul.raft.core.log import Log
     from proconsul.raft.applier import Fsm
+    from proconsul.raft.core.log import Log
     from proconsul.raft.snapshots import FileSnapshotStore
     from proconsul.raft.store import Store
 
@@ -65,7 +65,7 @@ def recover(
         term = entry.term
         if entry.type is LogType.COMMAND:
             try:
-                finished(fsm.apply_steps(index, entry.data, entry.extensions, entry.term))
+                run_to_completion(fsm.apply_steps(index, entry.data, entry.extensions, entry.term))
             except Exception as error:
                 raise EntryNotApplied(index, error) from error
     sink = snapshots.create(SnapshotMeta(index, term, configuration, 1))

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any
 from msgspec import Struct
 
 from proconsul.raft.core.types import ChangePending, RaftError
-from proconsul.runtime.loops import settle
 from proconsul.raft.errors import ApplyTimeout
+from proconsul.runtime.loops import settle
 from proconsul.wire.raft import Configuration, LogType, Server
 
 if TYPE_CHECKING:

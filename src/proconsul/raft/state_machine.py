@@ -16,8 +16,8 @@ from msgspec import Struct
 
 from proconsul.raft.core.membership import of_entry
 from proconsul.raft.core.types import Diverged, SnapshotMeta
-from proconsul.runtime.loops import settle
 from proconsul.raft.errors import EntryNotApplied
+from proconsul.runtime.loops import settle
 from proconsul.runtime.worker_steps import finished_on_worker
 from proconsul.util.steps import Steps
 from proconsul.wire.raft import Configuration, LogType

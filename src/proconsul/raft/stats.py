@@ -14,8 +14,8 @@ from proconsul.wire.raft import (
 )
 
 if TYPE_CHECKING:
-    from proconsul.raft.core.state import State
     from proconsul.raft.applier import Applier
+    from proconsul.raft.core.state import State
 
 
 def collect(state: State, applier: Applier, last_contact_s: float | None) -> dict[str, str]:

@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import lmdb
 
+from proconsul.raft import journal
 from proconsul.raft.core.log import MemoryLogStore
 from proconsul.raft.core.types import HardState, Output, RaftError
-from proconsul.raft import journal
 from proconsul.raft.records import (
     FORMAT,
     FORMAT_KEY,

@@ -11,11 +11,11 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Protocol
 
-from proconsul.raft.core.pre_vote import sign_of_life
+from proconsul.net.stream import PushStream, StreamError
 from proconsul.raft.connection import Answers, Connection, Inbound
+from proconsul.raft.core.pre_vote import sign_of_life
 from proconsul.raft.pipeline import Encoder, Pipeline
 from proconsul.runtime.scope import TaskScope
-from proconsul.net.stream import PushStream, StreamError
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
 from proconsul.wire.raft import (

@@ -11,11 +11,11 @@ from typing import Generic, TypeVar
 from proconsul.domain.decode_steps import AT_ONCE_BYTES_MAX
 from proconsul.net.buffer import StreamError, joined
 from proconsul.net.stream import PushStream
-from proconsul.runtime.time_limit import TimeLimit
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.expansion import charge_answer
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream, write_message
+from proconsul.runtime.time_limit import TimeLimit
 from proconsul.util.errors import RemoteError, WireError
 from proconsul.wire.netrpc import PART_BYTES, encode_request, response_decoder
 

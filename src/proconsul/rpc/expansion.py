@@ -26,13 +26,13 @@ from proconsul.domain.decode_steps import (
     token_in_steps,
 )
 from proconsul.domain.loose_fields import check_loose_fields
-from proconsul.runtime.fair_slots import FairSlots
-from proconsul.runtime.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
-from proconsul.runtime.slices import in_slices
-from proconsul.runtime.scheduler import Turns, caller, client, set_if_changed
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
-from proconsul.util.steps import Steps, Tally, finished
+from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
+from proconsul.runtime.scheduler import Scheduler, caller, client, set_if_changed
+from proconsul.runtime.slices import in_slices
+from proconsul.util.steps import Steps, Tally, run_to_completion
 
 T = TypeVar("T")
 
@@ -63,7 +63,7 @@ class Admission:
 
     def __init__(
         self,
-        turns: Turns,
+        scheduler: Scheduler,
         cached_authorizer: Callable[[str], Authorizer | None],
         resolve_authorizer: Callable[[str], Awaitable[Authorizer]],
         *,
@@ -73,7 +73,7 @@ class Admission:
 
         `resolve_authorizer` may ask other servers, and may raise `DomainError`.
         """
-        self._turns, self._acls = turns, acls
+        self._scheduler, self._acls = scheduler, acls
         self._cached_authorizer, self._resolve_authorizer = cached_authorizer, resolve_authorizer
         self._memory, self._waiting = Quota(REQUESTS_BYTES_MAX), Quota(WAITING_BYTES_MAX)
         self._unidentified = Quota(UNIDENTIFIED_BYTES_MAX)
@@ -91,13 +91,13 @@ class Admission:
             if _is_counted(method, body) or not is_plain(body):
                 request = await self._decoded(method, body, host, account)
             else:  # A short, plain body is decoded at once. The tasks of streams are paced already.
-                request = finished(_checked(body, method, None))
+                request = run_to_completion(_checked(body, method, None))
             self._identify(host, getattr(request, "token", ""))
             if not account.size or not getattr(request, "min_query_index", 0):
                 return await answer(request, body)
             with _limited_wait(self._waiting, host, request, account.size) as limited:
                 if limited is not request:
-                    body = await self._turns.run(encode_joined(limited))
+                    body = await self._scheduler.run(encode_joined(limited))
                 return await answer(limited, body)
 
     async def _token_in(self, body: bytes) -> str:
@@ -105,7 +105,7 @@ class Admission:
             return token_in(body)
         with Account(self._unidentified) as account:
             account.grow_to(len(body), client.get())
-            token = await self._turns.run(token_in_steps(body))
+            token = await self._scheduler.run(token_in_steps(body))
             require_for_large_request(await self._resolve_authorizer(token))
         return token
 
@@ -127,11 +127,11 @@ class Admission:
         else:
             steps = _checked(body, method, None)
         if is_plain(body):
-            return finished(steps)
+            return run_to_completion(steps)
         async with self._decoding.slot() if len(body) > QUEUED_BYTES_MIN else nullcontext():
-            request = await self._turns.run(steps)
+            request = await self._scheduler.run(steps)
         if len(body) > REQUEST_BYTES_MAX:  # only such requests can have long lists of IDs
-            self._turns.freeing.add_among(msgspec.structs.astuple(request))
+            self._scheduler.freeing.add_among(msgspec.structs.astuple(request))
         return request
 
 
@@ -168,7 +168,7 @@ def charge_answer(method: str, size: int) -> None:
         charge(size)
 
 
-async def decoded_answer(turns: Turns, method: Method, answer: bytes) -> Any:
+async def decoded_answer(scheduler: Scheduler, method: Method, answer: bytes) -> Any:
     """Decodes the answer of another server. Raises `WireError`, and `BusyError` if it is that of a read.
 
     The answer to a write is never refused, because the write has happened.
@@ -177,7 +177,7 @@ async def decoded_answer(turns: Turns, method: Method, answer: bytes) -> Any:
         return decode(answer, method.response)
     if not method.is_read:
         return await in_slices(decode_answer(answer, method.response))
-    decoded = await turns.run(decode_answer(answer, method.response))
+    decoded = await scheduler.run(decode_answer(answer, method.response))
     if len(answer) > AT_ONCE_BYTES_MAX:
         charge(ANSWER_EXPANSION * len(answer))
     return decoded

@@ -13,14 +13,14 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
-from proconsul.runtime.pace import TaskPace
 from proconsul.net.unfinished import Holder, Unfinished
-from proconsul.runtime.unsent import Unsent
 from proconsul.rpc import methods
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
+from proconsul.runtime.pace import TaskPace
+from proconsul.runtime.unsent import Unsent
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util import defaults
 from proconsul.util.address import host_port
-from proconsul.telemetry.metrics import Metrics
 from proconsul.util.throttle import Bucket, Throttle
 
 log = logging.getLogger("proconsul.rpc")

@@ -22,22 +22,22 @@ from msgspec import Struct
 
 from proconsul.domain.server_names import is_server_name, server_name
 from proconsul.net.buffer import StreamError
-from proconsul.runtime.loops import EventLoop
-from proconsul.runtime.scope import TaskScope
 from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.net.tcp import TcpStream
 from proconsul.net.tcp_server import Server
 from proconsul.net.tls import TlsStream, server_handshake
 from proconsul.net.tls_config import TlsContexts
 from proconsul.net.tls_errors import TlsError
-from proconsul.runtime.scheduler import Crowd
 from proconsul.rpc.dialer import TYPE_BYTE_TLS, TYPE_BYTE_TLS_INSECURE, Purpose
 from proconsul.rpc.limits import ConnectionLimiter, SharedLimits
 from proconsul.rpc.yamux.session import Budget, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
+from proconsul.runtime.loops import EventLoop
+from proconsul.runtime.scheduler import Crowd
+from proconsul.runtime.scope import TaskScope
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util import defaults
 from proconsul.util.address import host_port
-from proconsul.telemetry.metrics import Metrics
 
 log = logging.getLogger("proconsul.rpc")
 

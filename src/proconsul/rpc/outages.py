@@ -13,9 +13,9 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 
-from proconsul.runtime.scope import TaskScope
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.errors import TransportError
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.rpc")

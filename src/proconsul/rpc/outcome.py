@@ -7,8 +7,8 @@ never sent again, and its error says so.
 
 from __future__ import annotations
 
-from proconsul.raft.core.types import LeadershipLost, NotLeader, TransferInProgress
 from proconsul.domain import errors
+from proconsul.raft.core.types import LeadershipLost, NotLeader, TransferInProgress
 from proconsul.raft.errors import ApplyTimeout, Halted
 from proconsul.rpc.dialer import HopError
 from proconsul.rpc.table import Method

@@ -11,14 +11,14 @@ import logging
 from collections.abc import Callable
 from typing import TypeAlias, cast
 
-from proconsul.runtime.scope import TaskScope
 from proconsul.net.stream import PushStream
 from proconsul.rpc.connection import PooledConnection
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import DeadlineError, TransportError
 from proconsul.rpc.methods import request_bytes_max
-from proconsul.util.errors import ProconsulError, RemoteError
+from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
+from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.wire.netrpc import TooLargeError
 
 log = logging.getLogger("proconsul.rpc")

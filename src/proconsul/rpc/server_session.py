@@ -18,9 +18,9 @@ from proconsul.rpc import methods
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
 from proconsul.rpc.yamux.stream import YamuxStream, write_message
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, WireError
-from proconsul.telemetry.metrics import Metrics
 from proconsul.wire.netrpc import PART_BYTES, TooLargeError, encode_response, request_decoder
 
 log = logging.getLogger("proconsul.rpc")

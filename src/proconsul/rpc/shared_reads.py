@@ -22,9 +22,9 @@ from proconsul.domain.base import SelfMarshalled, encode
 from proconsul.domain.options import QueryOptions
 from proconsul.runtime.joint import Joint
 from proconsul.runtime.long_answers import Encoding, LongAnswers
-from proconsul.runtime.scheduler import Turns
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.state.store import Store
-from proconsul.state.watch import Answer
+from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, Tally
 
 T = TypeVar("T")
@@ -45,23 +45,25 @@ class Reading(Generic[T]):
 
     __slots__ = ("_freeing", "_joint", "_query", "_store", "_version", "rows")
 
-    def __init__(self, store: Store, turns: Turns, query: Callable[[], Steps[Answer[T]]]) -> None:
-        self._store, self._freeing, self._query = store, turns.freeing, query
+    def __init__(
+        self, store: Store, scheduler: Scheduler, query: Callable[[], Steps[QueryResult[T]]]
+    ) -> None:
+        self._store, self._freeing, self._query = store, scheduler.freeing, query
         self.rows = 0
         """The number of rows in the answer; 0 until it is there."""
         self._version: int | None = None
         """The version of the state at the beginning of the evaluation."""
-        self._joint = Joint(turns, self._evaluated)
+        self._joint = Joint(scheduler, self._evaluated)
 
     @property
     def is_current(self) -> bool:
         """True if the answer is, or will be, true for the present state."""
         return self._version in {None, self._store.version}
 
-    def __await__(self) -> Generator[Any, None, Answer[T]]:
+    def __await__(self) -> Generator[Any, None, QueryResult[T]]:
         return self._joint.__await__()
 
-    def _evaluated(self) -> Steps[Answer[T]]:
+    def _evaluated(self) -> Steps[QueryResult[T]]:
         self._version = self._store.version
         answer = yield from self._query()
         self.rows = _rows_of(answer.value)
@@ -73,8 +75,8 @@ class Reading(Generic[T]):
 class SharedReads:
     """The reads that a server has evaluated since the last commit."""
 
-    def __init__(self, store: Store, turns: Turns) -> None:
-        self._store, self._turns = store, turns
+    def __init__(self, store: Store, scheduler: Scheduler) -> None:
+        self._store, self._scheduler = store, scheduler
         self._version = -1
         self._readings: dict[Hashable, Reading[Any]] = {}
 
@@ -86,7 +88,7 @@ class SharedReads:
         method: str,
         request: QueryOptions,
         authorizer: Authorizer,
-        evaluate: Callable[[], Steps[Answer[T]]],
+        evaluate: Callable[[], Steps[QueryResult[T]]],
     ) -> Reading[T]:
         """Returns the evaluation for this method, request and authorizer, and begins it if necessary."""
         version = self._store.version
@@ -100,15 +102,15 @@ class SharedReads:
             reading = self._readings.get(key)
         except TypeError:  # few questions have lists or maps, and converting them is slow
             if sum(map(_rows_in, question)) > QUESTION_ITEMS_MAX:
-                return Reading(self._store, self._turns, evaluate)
+                return Reading(self._store, self._scheduler, evaluate)
             key = (method, identity, tuple(map(_hashable, question)))
             reading = self._readings.get(key)
         if reading is None or not reading.is_current:
             if len(encode(request)) > QUESTION_BYTES_MAX:
-                return Reading(self._store, self._turns, evaluate)
+                return Reading(self._store, self._scheduler, evaluate)
             if sum(kept.rows for kept in self._readings.values()) > ROWS_MAX:
                 self._readings.clear()
-            reading = self._readings[key] = Reading(self._store, self._turns, evaluate)
+            reading = self._readings[key] = Reading(self._store, self._scheduler, evaluate)
         return reading
 
 
@@ -147,8 +149,8 @@ KEPT_S = 1.0
 class Encodings:
     """The encoded forms of recent long answers."""
 
-    def __init__(self, turns: Turns) -> None:
-        self._long = LongAnswers(turns)
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._long = LongAnswers(scheduler)
         self._rows: dict[int, tuple[object, Encoding[list[bytes]]]] = {}
         """The encodings by the identity of the rows. It is unique because the rows are kept alive."""
 

@@ -14,12 +14,12 @@ from typing import Protocol
 from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
-from proconsul.runtime.fair_slots import FairSlots
-from proconsul.runtime.scope import TaskScope
 from proconsul.net.stream import Stream, StreamError
-from proconsul.runtime.scheduler import BusyError, client
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import TransportError
+from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.scheduler import BusyError, client
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.wire.msgpack_stream import StreamSplitter
 

@@ -2,7 +2,7 @@
 
 Hundreds of tasks can become ready together, and each may be short. A step is what a task does from one
 suspension to the next. Steps are timed, and once the turn's time is used up, further ones wait for later
-turns, in which clients alternate. This does not divide a long step; `Turns` is for that.
+turns, in which clients alternate. This does not divide a long step; `Scheduler` is for that.
 """
 
 from __future__ import annotations

@@ -214,7 +214,7 @@ class Crowd:
                 asyncio.get_running_loop().call_soon(self._continue)
 
 
-class Turns:
+class Scheduler:
     """The shared time of one event loop."""
 
     def __init__(

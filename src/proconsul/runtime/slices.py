@@ -1,7 +1,7 @@
 """Runs the agent's own long work in slices.
 
-Unlike `Turns`, this never refuses or stops work. It is for work that has to be completed and that does not
-run in many tasks at once. It is not for the requests of clients.
+Unlike `Scheduler`, this never refuses or stops work. It is for work that has to be completed and that does
+not run in many tasks at once. It is not for the requests of clients.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ from proconsul.util.steps import Steps
 T = TypeVar("T")
 
 SLICE_S = 0.0005
-"""Less than the slice of `Turns`, since such work often starts or cancels tasks, which takes time later."""
+"""Less than the slice of `Scheduler`, since such work often starts or cancels tasks, which takes time
+later."""
 
 
 async def in_slices(steps: Steps[T]) -> T:

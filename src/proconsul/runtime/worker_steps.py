@@ -3,7 +3,7 @@
 It is only for data that no other code uses meanwhile, such as the tables of a snapshot that is being read.
 The interpreter interrupts a long step, so the loop keeps running. A thread that computes without a pause
 would delay every system call of the loop, though. So the worker stops after a slice, and the loop starts the
-next one in its next turn. Steps that are always short, or that read the state, are for `turns`.
+next one in its next turn. Steps that are always short, or that read the state, are for `scheduler`.
 """
 
 from __future__ import annotations

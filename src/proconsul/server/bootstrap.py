@@ -9,13 +9,13 @@ from collections.abc import Callable, Sequence
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.cluster.versions import may_vote
-from proconsul.raft.core.types import ConfigurationError
 from proconsul.domain.base import decode, encode
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.raft.core.types import ConfigurationError
 from proconsul.raft.node import RaftNode
-from proconsul.runtime.scope import TaskScope
 from proconsul.rpc.methods import RaftStats
 from proconsul.rpc.pool import ConnectionPool
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import Server, Suffrage

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from msgspec import field
 
+from proconsul.acl.settings import AclSettings
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
-from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.domain.operator import DEFAULT_AUTOPILOT, AutopilotConfig
 from proconsul.net.tls_config import TlsConfig
+from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.rpc.limits import Rates
-from proconsul.acl.settings import AclSettings
 from proconsul.util import defaults
 from proconsul.util.address import Address
 from proconsul.util.section import Section

@@ -18,9 +18,9 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.raft.errors import ApplyTimeout
 from proconsul.rpc.blocking import BlockingLimits
+from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesUnderWay, rows_of
 from proconsul.server.large_values import LargeValues
 from proconsul.server.replication.primary import Primary
-from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesUnderWay, rows_of
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
 from proconsul.util.errors import WireError
@@ -28,8 +28,8 @@ from proconsul.util.errors import WireError
 if TYPE_CHECKING:
     from proconsul.cluster.server_meta import ServerMeta
     from proconsul.raft.node import RaftNode
+    from proconsul.runtime.scheduler import Scheduler
     from proconsul.runtime.scope import TaskScope
-    from proconsul.runtime.scheduler import Turns
     from proconsul.server.config import ServerConfig
     from proconsul.server.readiness import Readiness
     from proconsul.state.store import Store
@@ -52,7 +52,7 @@ class ServerContext:
         self,
         config: ServerConfig,
         metrics: Metrics,
-        turns: Turns,
+        scheduler: Scheduler,
         store: Store,
         raft: RaftNode,
         readiness: Readiness,
@@ -65,7 +65,7 @@ class ServerContext:
         self.datacenter = config.identity.datacenter
         self.store = store
         """The replicated state. It is the same object for as long as the server lives."""
-        self.turns = turns
+        self.scheduler = scheduler
         """Shares the time of the event loop among answers that take long to compute."""
         self.large_values = LargeValues()
         self.rng = random.SystemRandom()

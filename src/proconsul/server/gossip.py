@@ -20,7 +20,7 @@ from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.slices import in_slices
 from proconsul.server.catalog.reconcile import server_of, servers_of
 from proconsul.server.tags import server_tags
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 
 if TYPE_CHECKING:
     from proconsul.rpc.pool import ConnectionPool
@@ -122,7 +122,7 @@ class ServerGossip:
 
     def _servers_named(self, names: list[str]) -> list[ServerMeta]:
         members = filter(None, map(self.lan.member, names))
-        return [server for _, server in finished(servers_of(members))]
+        return [server for _, server in run_to_completion(servers_of(members))]
 
     # -- events ----------------------------------------------------------------------------
 

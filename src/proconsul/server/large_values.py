@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TypeVar
 
-from proconsul.runtime.fair_slots import FairSlots
 from proconsul.rpc.table import Call
+from proconsul.runtime.fair_slots import FairSlots
 
 R = TypeVar("R")
 T = TypeVar("T")

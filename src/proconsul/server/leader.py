@@ -12,15 +12,15 @@ from contextlib import contextmanager
 
 from proconsul.cluster.tags import NEW_LEADER_EVENT
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
-from proconsul.raft.core.types import LeadershipLost
 from proconsul.gossip.pool import GossipPool
+from proconsul.raft.core.types import LeadershipLost
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.scope import TaskScope
-from proconsul.telemetry.timing import timed
 from proconsul.server.catalog.members import MemberReconciler
 from proconsul.server.context import ServerContext
 from proconsul.server.readiness import Readiness
-from proconsul.server.subsystem import Subject
+from proconsul.server.subsystem import Subsystem
+from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.server")
@@ -32,7 +32,7 @@ LEAD_AGAIN_S = 1.0
 REASSERT_POLL_S = 0.02
 
 
-class LeaderDuties:
+class LeaderRoutines:
     """One term of leadership."""
 
     def __init__(
@@ -41,10 +41,10 @@ class LeaderDuties:
         raft: RaftNode,
         lan: GossipPool,
         readiness: Readiness,
-        subjects: Sequence[Subject],
+        subsystems: Sequence[Subsystem],
     ) -> None:
         self._context, self._raft, self._lan = context, raft, lan
-        self._readiness, self._subjects = readiness, subjects
+        self._readiness, self._subsystems = readiness, subsystems
         self.members = MemberReconciler(context, lan, raft)
         self.is_over = False
         """If True, tasks of this term that still run must not change `readiness`."""
@@ -58,8 +58,8 @@ class LeaderDuties:
             log.warning("failed to broadcast new leader event: %s", error)
         await self._prepare()
         async with TaskScope("leader") as scope:
-            for subject in self._subjects:
-                for duty, work in subject.duties.items():
+            for subsystem in self._subsystems:
+                for duty, work in subsystem.leader_routines.items():
                     _ = scope.supervise(duty, work)
             self.establish(established=True)
             try:
@@ -83,9 +83,9 @@ class LeaderDuties:
                     await self._raft.barrier(asyncio.get_running_loop().time() + BARRIER_S)
                 if not self.is_over:
                     self._readiness.became_whole()
-                for subject in self._subjects:
-                    if subject.prepare is not None:
-                        await subject.prepare()
+                for subsystem in self._subsystems:
+                    if subsystem.prepare is not None:
+                        await subsystem.prepare()
             except (ProconsulError, TimeoutError) as error:
                 log.error("failed to establish leadership: %s", error)
                 await self._give_up_leadership()
@@ -104,10 +104,10 @@ class Leadership:
     """Takes up the leader's duties when this server wins an election, and ends them when it loses."""
 
     def __init__(
-        self, scope: TaskScope, readiness: Readiness, new_duties: Callable[[], LeaderDuties]
+        self, scope: TaskScope, readiness: Readiness, new_routines: Callable[[], LeaderRoutines]
     ) -> None:
-        self._scope, self._readiness, self._new_duties = scope, readiness, new_duties
-        self.duties: LeaderDuties | None = None
+        self._scope, self._readiness, self._new_routines = scope, readiness, new_routines
+        self.leader_routines: LeaderRoutines | None = None
         """The duties of the current term; None while another server leads."""
         self._task: asyncio.Future[None] | None = None
         self._begun = asyncio.Event()
@@ -126,11 +126,11 @@ class Leadership:
         if is_leader:
             if not self._ended:
                 log.info("cluster leadership acquired")
-                self._take_up_duties()
-        elif self.duties is not None:
+                self._start_leader_routines()
+        elif self.leader_routines is not None:
             log.info("cluster leadership lost")
-            self.duties.is_over = True
-            self.duties = None
+            self.leader_routines.is_over = True
+            self.leader_routines = None
             self._readiness.lead_no_more()
             if self._task is not None:
                 self._task.cancel()
@@ -138,22 +138,24 @@ class Leadership:
 
     def members_changed(self, event: MemberEvent) -> None:
         """Gossip calls this when members of the LAN pool joined, failed, left, or were reaped."""
-        if self.duties is not None:
+        if self.leader_routines is not None:
             for member in event.members:
-                self.duties.members.changed(member, reaped=event.kind is MemberEventKind.REAP)
+                self.leader_routines.members.changed(
+                    member, reaped=event.kind is MemberEventKind.REAP
+                )
 
-    def _take_up_duties(self) -> None:
-        if self.duties is not None:
-            self.duties.is_over = True
+    def _start_leader_routines(self) -> None:
+        if self.leader_routines is not None:
+            self.leader_routines.is_over = True
         self._readiness.is_whole = False
-        self.duties = self._new_duties()
-        self._task = self._scope.spawn("leader", self._lead(self.duties))
+        self.leader_routines = self._new_routines()
+        self._task = self._scope.spawn("leader", self._lead(self.leader_routines))
 
-    async def _lead(self, duties: LeaderDuties) -> None:
+    async def _lead(self, leader_routines: LeaderRoutines) -> None:
         await self._begun.wait()
-        while self.duties is duties:
+        while self.leader_routines is leader_routines:
             try:
-                await duties.run()
+                await leader_routines.run()
             except (ProconsulError, TimeoutError) as error:
                 log.error("leader loop failed, starting again: %s", error)
             except Exception:
@@ -169,13 +171,13 @@ class Leadership:
 
         If the block raises, the state has not changed, and the duties continue.
         """
-        duties, was_established = self.duties, self._readiness.is_established
+        leader_routines, was_established = self.leader_routines, self._readiness.is_established
         self._readiness.is_established = False
         try:
             yield
         except BaseException:
-            if duties is not None and was_established:
-                duties.establish(established=True)
+            if leader_routines is not None and was_established:
+                leader_routines.establish(established=True)
             raise
 
     async def reassert(self) -> None:
@@ -183,19 +185,19 @@ class Leadership:
 
         Raises `LeadershipLost`.
         """
-        duties, task = self.duties, self._task
-        if duties is None or task is None:
+        leader_routines, task = self.leader_routines, self._task
+        if leader_routines is None or task is None:
             raise LeadershipLost
         task.cancel()
         try:
             await asyncio.wait([task])
         finally:  # also if the caller is cancelled: a leader must have its duties
-            if self.duties is duties and not self._ended:
-                self._take_up_duties()
-        mine = self.duties
-        if mine is None or mine is duties:
+            if self.leader_routines is leader_routines and not self._ended:
+                self._start_leader_routines()
+        mine = self.leader_routines
+        if mine is None or mine is leader_routines:
             raise LeadershipLost
         while not self._readiness.is_established:
-            if self.duties is not mine:
+            if self.leader_routines is not mine:
                 raise LeadershipLost
             await asyncio.sleep(REASSERT_POLL_S)

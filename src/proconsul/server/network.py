@@ -15,11 +15,11 @@ from proconsul.server.gossip import ServerGossip
 if TYPE_CHECKING:
     from proconsul.cluster.router import Router
     from proconsul.cluster.server_meta import ServerMeta
-    from proconsul.runtime.loops import EventLoop
-    from proconsul.runtime.scope import TaskScope
     from proconsul.net.tls_config import TlsContexts
     from proconsul.rpc.direct_dialer import DirectDialer
     from proconsul.rpc.limits import ConnectionLimiter
+    from proconsul.runtime.loops import EventLoop
+    from proconsul.runtime.scope import TaskScope
     from proconsul.server.context import ServerContext
 
 PING_S = 5.0

@@ -5,17 +5,17 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from proconsul.runtime.loops import EventLoop, LoopThread
 from proconsul.rpc import insecure
 from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener
 from proconsul.rpc.server_session import RpcServerSession
+from proconsul.runtime.loops import EventLoop, LoopThread
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
 
 if TYPE_CHECKING:
-    from proconsul.raft.node import RaftNode
     from proconsul.net.stream import PushStream
     from proconsul.net.tls_config import TlsContexts
+    from proconsul.raft.node import RaftNode
     from proconsul.rpc.forward import Forwarder
     from proconsul.server.context import ServerContext
     from proconsul.server.federation_states.federation import Federation

@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Callable
 
 from proconsul.cluster.rate import Signal
-from proconsul.raft.core.types import NotLeader
 from proconsul.domain.errors import NotReadyForConsistentReadsError
+from proconsul.raft.core.types import NotLeader
 from proconsul.raft.node import RaftNode
 
 VERIFY_S = 10.0

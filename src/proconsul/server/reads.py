@@ -12,7 +12,7 @@ from proconsul.rpc.blocking import Query, block, wait_s
 from proconsul.rpc.grounds import current
 from proconsul.rpc.shared_reads import Reading, SharedReads
 from proconsul.server.context import ServerContext
-from proconsul.state.watch import Answer, Watch
+from proconsul.state.watch import QueryResult, Watch
 from proconsul.util.steps import Steps
 
 T = TypeVar("T")
@@ -58,10 +58,10 @@ class _AtOnce(Generic[T]):
 
     __slots__ = ("_query",)
 
-    def __init__(self, query: Callable[[], Answer[T]]) -> None:
+    def __init__(self, query: Callable[[], QueryResult[T]]) -> None:
         self._query = query
 
-    def __await__(self) -> Generator[None, None, Answer[T]]:
+    def __await__(self) -> Generator[None, None, QueryResult[T]]:
         yield from ()
         return self._query()
 
@@ -69,7 +69,7 @@ class _AtOnce(Generic[T]):
 async def read(
     context: ServerContext,
     options: QueryOptions,
-    query: Callable[[], Answer[T]],
+    query: Callable[[], QueryResult[T]],
     build: Callable[[T], dict[str, Any]],
     response: type[M],
 ) -> M:
@@ -88,7 +88,7 @@ async def scan(
     context: ServerContext,
     options: QueryOptions,
     sharing: Sharing | None,
-    query: Callable[[], Steps[Answer[dict[str, Any]]]],
+    query: Callable[[], Steps[QueryResult[dict[str, Any]]]],
     response: type[M],
 ) -> M:
     """Answers a query over many rows, in steps. `query` returns the fields of the response.
@@ -99,7 +99,7 @@ async def scan(
 
     def reading() -> Reading[dict[str, Any]]:
         if sharing is None:
-            return Reading(context.store, context.turns, query)
+            return Reading(context.store, context.scheduler, query)
         return sharing.reads.reading(sharing.method, options, sharing.authorizer, query)
 
     if options.min_query_index:
@@ -132,7 +132,7 @@ async def _blocked(context: ServerContext, options: QueryOptions, query: Query[T
     context.metrics.shift("consul.rpc.queries_blocking", 1)
     try:
         return await block(
-            query, options.min_query_index, timeout, context.turns, lambda: context.contact()[0]
+            query, options.min_query_index, timeout, context.scheduler, lambda: context.contact()[0]
         )
     finally:
         context.metrics.shift("consul.rpc.queries_blocking", -1)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.raft.node import RaftNode
-from proconsul.runtime.scope import TaskScope
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.outages import Outages
-from proconsul.acl.resolver import TokenResolver
+from proconsul.runtime.scope import TaskScope
 from proconsul.server.acl.source import everyone
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
@@ -31,7 +31,7 @@ class ServerRoutes:
     ) -> None:
         self._context, self._raft, self._readiness = context, raft, readiness
         self._router, self._gossip = network.router, network.gossip
-        self.turns, self.send = context.turns, network.connections.rpc
+        self.scheduler, self.send = context.scheduler, network.connections.rpc
         self.is_leaving = False
         self.outages = Outages(scope, self.servers, network.connections.ping, self._answers_again)
         self.request_limits = RequestLimits(

@@ -17,18 +17,18 @@ from proconsul.cluster.router import Router
 from proconsul.cluster.versions import may_vote
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import PoolEvent
-from proconsul.runtime.loops import LoopThread
+from proconsul.net.tls_config import TlsContexts
 from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.snapshots import FileSnapshotStore, MemorySnapshotStore
 from proconsul.raft.store import LmdbStore, MemoryStore
 from proconsul.raft.transport import Transport as RaftTransport
-from proconsul.runtime.scope import TaskScope
-from proconsul.net.tls_config import TlsContexts
-from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.table import EndpointTable
+from proconsul.runtime.loops import LoopThread
+from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scope import TaskScope
 from proconsul.server import departure
 from proconsul.server.acl.source import resolver
 from proconsul.server.bootstrap import Bootstrapper
@@ -37,7 +37,7 @@ from proconsul.server.config import ServerConfig
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.fsm import RaftFsm
-from proconsul.server.leader import LeaderDuties, Leadership
+from proconsul.server.leader import LeaderRoutines, Leadership
 from proconsul.server.network import ServerNetwork
 from proconsul.server.operator import peers_file
 from proconsul.server.operator.snapshots import Snapshots
@@ -45,10 +45,10 @@ from proconsul.server.operator.status import RaftViews
 from proconsul.server.port import ServerPort
 from proconsul.server.readiness import Readiness
 from proconsul.server.routes import ServerRoutes
-from proconsul.server.subsystems import subjects
+from proconsul.server.subsystems import subsystems
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError, ProconsulError
-from proconsul.telemetry.metrics import Metrics
 from proconsul.wire.raft import Server as RaftServer
 from proconsul.wire.raft import Suffrage
 
@@ -84,16 +84,16 @@ class Server:
         self._direct = DirectDialer(self.tls, identity.domain, config.rpc_bind[0])
         self.router = Router(identity.datacenter, random.Random())
 
-        self.turns, fsm = Turns(), RaftFsm(metrics)
+        self.scheduler, fsm = Scheduler(), RaftFsm(metrics)
         self.store = fsm.store
-        self.store.wake_by(self.turns.slice_by_slice)
+        self.store.wake_by(self.scheduler.slice_by_slice)
         self._recovery: Callable[[], None] | None = None
         self.raft = self._raft_node(fsm, on_failure)
         self.readiness = Readiness(self.raft, self._became_whole)
         self.context = ServerContext(
             config,
             metrics,
-            self.turns,
+            self.scheduler,
             self.store,
             self.raft,
             self.readiness,
@@ -122,8 +122,8 @@ class Server:
         )
         self.views = RaftViews(self.raft, network.gossip.servers_for)
         self.federation_port = FederationPort(self.context, network, self.routes, self.tls)
-        self.subjects = subjects(self)
-        self.leadership = Leadership(self._scope, self.readiness, self._leader_duties)
+        self.subsystems = subsystems(self)
+        self.leadership = Leadership(self._scope, self.readiness, self._leader_routines)
         self.snapshots = Snapshots(
             self.context, self.raft, self.routes, self.leadership, network.dialer
         )
@@ -152,14 +152,16 @@ class Server:
                 config.rpc_max_conns_per_client,
             ),
             self.routes,
-            EndpointTable(endpoint for subject in self.subjects for endpoint in subject.endpoints),
+            EndpointTable(
+                endpoint for subsystem in self.subsystems for endpoint in subsystem.endpoints
+            ),
             self.metrics,
             self.context.rng,
             self.acl.watches,
         )
 
-    def _leader_duties(self) -> LeaderDuties:
-        return LeaderDuties(self.context, self.raft, self.lan, self.readiness, self.subjects)
+    def _leader_routines(self) -> LeaderRoutines:
+        return LeaderRoutines(self.context, self.raft, self.lan, self.readiness, self.subsystems)
 
     def _raft_node(self, fsm: RaftFsm, on_failure: Callable[[Exception], None] | None) -> RaftNode:
         config = self.config
@@ -218,8 +220,8 @@ class Server:
             await self.raft.bootstrap([me])
         await self.network.start(self._scope, self.port.limiter)
         _ = self._scope.supervise("metrics", self._measure)
-        for subject in self.subjects:
-            for name, loop in subject.loops.items():
+        for subsystem in self.subsystems:
+            for name, loop in subsystem.loops.items():
                 _ = self._scope.supervise(name, loop)
         self.leadership.begin()
 

@@ -13,13 +13,13 @@ from proconsul.rpc.table import Endpoint
 Work: TypeAlias = Callable[[], Awaitable[None]]
 
 
-class Subject(Struct, frozen=True):
+class Subsystem(Struct, frozen=True):
     """`server.subsystems` lists all subjects. The keys of loops are their names in the log."""
 
     endpoints: Sequence[Endpoint]
     prepare: Work | None = None
     """What a new leader writes before it serves anybody. If that fails, another server may lead."""
-    duties: Mapping[str, Work] = field(default_factory=dict)
+    leader_routines: Mapping[str, Work] = field(default_factory=dict)
     """The loops that run only while this server leads."""
     loops: Mapping[str, Work] = field(default_factory=dict)
     """The loops that run on every server."""

@@ -21,13 +21,13 @@ from proconsul.server.queries.endpoints import prepared_queries
 from proconsul.server.replication.endpoints import replication
 from proconsul.server.reports.endpoints import Relay, reports
 from proconsul.server.sessions.endpoints import sessions
-from proconsul.server.subsystem import Subject
+from proconsul.server.subsystem import Subsystem
 
 if TYPE_CHECKING:
     from proconsul.server.server import Server
 
 
-def subjects(server: Server) -> list[Subject]:
+def subsystems(server: Server) -> list[Subsystem]:
     """Returns all subjects, in the order in which a new leader prepares them."""
     context, network, wan = server.context, server.network, server.wan
     datacenters = partial(nearest_datacenters, network.router, wan)
@@ -43,7 +43,9 @@ def subjects(server: Server) -> list[Subject]:
         prepared_queries(context, server.acl, datacenters),
         federation_states(context, server.federation_port),
     ]
-    replicators = {kind: loop for subject in found for kind, loop in subject.replicators.items()}
+    replicators = {
+        kind: loop for subsystem in found for kind, loop in subsystem.replicators.items()
+    }
     relay, port = Relay(context, network.router, server.routes), server.federation_port
     return [
         *found,

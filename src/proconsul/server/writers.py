@@ -13,8 +13,8 @@ from collections.abc import Awaitable, Callable, Hashable
 from typing import TypeVar
 from weakref import WeakValueDictionary
 
-from proconsul.runtime.scheduler import client
 from proconsul.rpc.table import Call
+from proconsul.runtime.scheduler import client
 from proconsul.server.in_flight import WritesUnderWay
 
 R = TypeVar("R")

@@ -21,7 +21,7 @@ from proconsul.state.errors import StateError
 from proconsul.state.keys import uuid_key
 from proconsul.state.table import POLICIES, ROLES, TOKENS, Row, Table
 from proconsul.state.tables import Tables
-from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen_by_cost, ordered
 from proconsul.util.untracked import untracked
@@ -62,13 +62,13 @@ class AclQueries:
 
     # -- policies, roles, auth methods and binding rules -----------------------------------
 
-    def by_id(self, table: Table[Row], row_id: str) -> Answer[Row | None]:
+    def by_id(self, table: Table[Row], row_id: str) -> QueryResult[Row | None]:
         _check_id(row_id, table)
         return self._answer(
             table, self._fresh(table, table.rows(self._tables()).get(uuid_key(row_id)))
         )
 
-    def by_ids(self, table: Table[Row], ids: Iterable[str]) -> Steps[Answer[list[Row]]]:
+    def by_ids(self, table: Table[Row], ids: Iterable[str]) -> Steps[QueryResult[list[Row]]]:
         """The rows that exist, each once. Tokens are found by their accessors, expired or not."""
         answer, seen = self._answer(table, list[Row]()), set[str]()
         for count, row_id in enumerate(ids, start=1):
@@ -84,7 +84,7 @@ class AclQueries:
                 yield
         return answer._replace(value=(yield from self.refreshed(table, answer.value)))
 
-    def by_name(self, table: Table[Row], name: str) -> Answer[Row | None]:
+    def by_name(self, table: Table[Row], name: str) -> QueryResult[Row | None]:
         return self._answer(table, self._fresh(table, table.named(self._tables(), go_lower(name))))
 
     def stored(self, table: Table[Named], row_id: str) -> Named | None:
@@ -97,7 +97,7 @@ class AclQueries:
 
     def all(
         self, table: Table[Row], wanted: Callable[[Row], bool] = lambda _: True
-    ) -> Steps[Answer[list[Row]]]:
+    ) -> Steps[QueryResult[list[Row]]]:
         """All rows that are `wanted`, by their keys: ids, names of methods, secrets of tokens."""
         answer = self._answer(table, list(table.rows(self._tables()).values()))
         cost: Callable[[Any], int] = link_count if table.record in self._refresh else lambda _: 0
@@ -105,10 +105,10 @@ class AclQueries:
         found = yield from ordered(found, key=table.key)
         return answer._replace(value=(yield from self.refreshed(table, found)))
 
-    def _answer(self, table: Table[Any], value: T) -> Answer[T]:
+    def _answer(self, table: Table[Any], value: T) -> QueryResult[T]:
         names = (table.index, *_LINKED.get(table.index, ()))
         index = self._tables().max_index(*names) if self.was_written(table) else 1
-        return Answer(index, value, Watch(self._watches, names))
+        return QueryResult(index, value, Watch(self._watches, names))
 
     # -- tokens ----------------------------------------------------------------------------
 
@@ -117,18 +117,18 @@ class AclQueries:
         found = self._tables().index.get(BOOTSTRAP)
         return found is None, found or 0
 
-    def token_by_secret(self, secret: str) -> Answer[ACLToken | None]:
+    def token_by_secret(self, secret: str) -> QueryResult[ACLToken | None]:
         """Expired or not."""
         return self._answer(TOKENS, self._fresh(TOKENS, TOKENS.rows(self._tables()).get(secret)))
 
-    def token_by_accessor(self, accessor: str) -> Answer[ACLToken | None]:
+    def token_by_accessor(self, accessor: str) -> QueryResult[ACLToken | None]:
         """Expired or not."""
         _check_id(accessor, TOKENS)
         return self.by_name(TOKENS, accessor)
 
     def tokens(
         self, *, local: bool, global_: bool, policy: str = "", role: str = "", method: str = ""
-    ) -> Steps[Answer[list[ACLToken]]]:
+    ) -> Steps[QueryResult[list[ACLToken]]]:
         """Tokens of one locality, or of either if both or none is asked for, by their secrets.
 
         `policy`, `role` (ids) or `method` (a name) picks those that have it. Raises `StateError` if more
@@ -147,7 +147,7 @@ class AclQueries:
 
         return (yield from self.all(TOKENS, wanted))
 
-    def tokens_to_upgrade(self, limit: int) -> Steps[Answer[list[ACLToken]]]:
+    def tokens_to_upgrade(self, limit: int) -> Steps[QueryResult[list[ACLToken]]]:
         """Tokens of before Consul 1.4, which have no accessor yet."""
         t = self._tables()
         if len(TOKENS.rows(t)) == len(t.names.get(TOKENS.record, ())):  # all have an accessor

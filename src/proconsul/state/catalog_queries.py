@@ -40,7 +40,7 @@ from proconsul.state.tables import (
     NodeRows,
     Tables,
 )
-from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.distinct import DistinctTexts
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import (
@@ -90,10 +90,10 @@ class CatalogQueries:
 
         return index_now(), Watch(self._watches, keys, index_now)
 
-    def version(self) -> Answer[None]:
+    def version(self) -> QueryResult[None]:
         """The index of the last change of nodes and services."""
         index, watch = self._seen((NODES, SERVICES), NODES, SERVICES)
-        return Answer(index, None, watch)
+        return QueryResult(index, None, watch)
 
     def merged(self, first: Watch, of_services: list[Watch]) -> Watch:
         """Returns a watch that fires when one of these would. For many, any catalog change fires it."""
@@ -106,29 +106,31 @@ class CatalogQueries:
 
     def nodes(
         self, meta: dict[str, str] | None = None, *, readable: bool = True
-    ) -> Steps[Answer[list[Node]]]:
+    ) -> Steps[QueryResult[list[Node]]]:
         """All nodes whose metadata contains `meta`; if they are not `readable`, only their index."""
         t = self._tables()
         index, watch = self._seen((NODES,), NODES)
         rows = untracked(list(t.nodes.values())) if readable else []
         if meta:
             rows = yield from chosen(rows, lambda row: has_meta(row.meta, meta))
-        return Answer(index, (yield from ordered(rows, key=lambda row: go_lower(row.node))), watch)
+        return QueryResult(
+            index, (yield from ordered(rows, key=lambda row: go_lower(row.node))), watch
+        )
 
-    def node(self, name: str) -> Answer[Node | None]:
+    def node(self, name: str) -> QueryResult[Node | None]:
         index, watch = self._seen((NODES,), ("node", go_lower(name)))
-        return Answer(index, self._tables().nodes.get(go_lower(name)), watch)
+        return QueryResult(index, self._tables().nodes.get(go_lower(name)), watch)
 
-    def node_by_id(self, node_id: str) -> Answer[Node | None]:
+    def node_by_id(self, node_id: str) -> QueryResult[Node | None]:
         t = self._tables()
         key = t.node_ids.get(go_lower(node_id))
         row = t.nodes[key] if key is not None else None
         index, watch = self._seen((NODES,), NODES)
-        return Answer(index, row, watch)
+        return QueryResult(index, row, watch)
 
     def node_services(
         self, name_or_id: str, readable: Callable[[str], bool] = _any_name
-    ) -> Steps[Answer[NodeServices | None]]:
+    ) -> Steps[QueryResult[NodeServices | None]]:
         """A node, by name or by an unambiguous prefix of its ID, and its services.
 
         A node that is not `readable` is answered as if it did not exist, also with the same index.
@@ -144,11 +146,11 @@ class CatalogQueries:
         if node is None or not readable(node.node):
             # Any change of a node may take an ID away, or make its prefix ambiguous.
             index = t.max_index(NODES) if may_be_id else self._watches.local_index(NODE_EXTINCTION)
-            return Answer(index or 1, None, missing)
+            return QueryResult(index or 1, None, missing)
         watched = NODES if by_id else ("node", key)
         index, watch = self._seen((NODES, SERVICES), watched, ("node-services", key))
         services = yield from in_order(t.services.get(key, {}))
-        return Answer(index, NodeServices(node, {row.id: row for row in services}), watch)
+        return QueryResult(index, NodeServices(node, {row.id: row for row in services}), watch)
 
     def _with_id_prefix(self, prefix: str) -> Steps[str]:
         """Returns the key of the only node whose ID begins with `prefix`; "" if there is none."""
@@ -209,7 +211,7 @@ class CatalogQueries:
 
     def services(
         self, node_meta: dict[str, str] | None = None, *, readable: bool = True
-    ) -> Steps[Answer[dict[str, list[str]]]]:
+    ) -> Steps[QueryResult[dict[str, list[str]]]]:
         """Names of all services and the union of their instances' tags, both sorted.
 
         If none is `readable`, only their index.
@@ -237,7 +239,7 @@ class CatalogQueries:
             if seen >= ROWS_PER_STEP:
                 seen = 0
                 yield
-        return Answer(index, found, watch)
+        return QueryResult(index, found, watch)
 
     def service_nodes(
         self,
@@ -248,7 +250,7 @@ class CatalogQueries:
         node_meta: dict[str, str] | None = None,
         connect: bool = False,
         readable: Callable[[str], bool] = _any_name,
-    ) -> Steps[Answer[list[ServiceNode]]]:
+    ) -> Steps[QueryResult[list[ServiceNode]]]:
         """Instances of a service, or of any that has `address`, with their nodes' data, flat.
 
         Those whose service is not `readable` count for the index only.
@@ -277,7 +279,7 @@ class CatalogQueries:
         rows = yield from by_node(groups, rows_of, make)
         if tags:
             rows = yield from with_tags(rows, lambda row: row.service_tags, tags)
-        return Answer(index, rows, watch)
+        return QueryResult(index, rows, watch)
 
     def check_service_nodes(
         self,
@@ -286,7 +288,7 @@ class CatalogQueries:
         tags: Iterable[str] = (),
         connect: bool = False,
         readable: Callable[[str], bool] = _any_name,
-    ) -> Steps[Answer[list[CheckServiceNode]]]:
+    ) -> Steps[QueryResult[list[CheckServiceNode]]]:
         """Instances of a service with their nodes and checks.
 
         With `connect`, these are the instances that answer for it in the mesh. Changes of other services do
@@ -300,11 +302,11 @@ class CatalogQueries:
         rows = yield from by_node(groups, rows_of, instances_of)
         if tags:
             rows = yield from with_tags(rows, lambda row: row.service.tags, tags)
-        return Answer(index, rows, watch)
+        return QueryResult(index, rows, watch)
 
     def service_dump(
         self, kind: str | None = None, *, readable: bool = True
-    ) -> Steps[Answer[list[CheckServiceNode]]]:
+    ) -> Steps[QueryResult[list[CheckServiceNode]]]:
         """All instances with nodes and checks, or those of one kind ("" is typical).
 
         If they are not `readable`, only their index.
@@ -317,7 +319,7 @@ class CatalogQueries:
         rows_of = t.node_views.moment().get
         if kind:
             keys = untracked(list(t.service_kinds.get(kind, ()))) if readable else []
-            return Answer(index, (yield from by_node([keys], rows_of, instances_of)), watch)
+            return QueryResult(index, (yield from by_node([keys], rows_of, instances_of)), watch)
         rows: list[CheckServiceNode] = untracked([])
         for key in untracked(list(t.node_keys)) if readable else ():
             of_node = present(rows_of(key))
@@ -329,16 +331,16 @@ class CatalogQueries:
             yield
         if kind is not None:
             rows = yield from chosen(rows, lambda row: not row.service.kind)
-        return Answer(index, rows, watch)
+        return QueryResult(index, rows, watch)
 
-    def mesh_dump(self, *, readable: bool) -> Steps[Answer[list[CheckServiceNode]]]:
+    def mesh_dump(self, *, readable: bool) -> Steps[QueryResult[list[CheckServiceNode]]]:
         """Returns the instances that accept calls from the mesh, if they are `readable`."""
         t = self._tables()
         index, watch = self._seen((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
         gateways = t.service_kinds.get(TERMINATING_GATEWAY, ())
         keys = [*chain.from_iterable(t.connect_names.values()), *gateways] if readable else []
         rows = yield from by_node([keys], t.node_views.moment().get, instances_of)
-        return Answer(index, rows, watch)
+        return QueryResult(index, rows, watch)
 
     def last_change(self, service: str) -> int:
         """Returns an index since which no instance with exactly this name has changed."""
@@ -348,11 +350,13 @@ class CatalogQueries:
 
     # --- checks
 
-    def node_checks(self, node: str, *, readable: bool = True) -> Steps[Answer[list[HealthCheck]]]:
+    def node_checks(
+        self, node: str, *, readable: bool = True
+    ) -> Steps[QueryResult[list[HealthCheck]]]:
         """The checks of a node and of its services; if they are not `readable`, only their index."""
         index, watch = self._seen((CHECKS,), ("node-checks", go_lower(node)))
         checks = self._tables().checks.get(go_lower(node), {}) if readable else {}
-        return Answer(index, (yield from in_order(checks)), watch)
+        return QueryResult(index, (yield from in_order(checks)), watch)
 
     def nodes_with_check(self, check_id: str) -> Steps[list[str]]:
         """The names of the nodes that have such a check of their own or of a service."""
@@ -362,14 +366,14 @@ class CatalogQueries:
 
     def service_checks(
         self, name: str, node_meta: dict[str, str] | None = None, *, readable: bool = True
-    ) -> Steps[Answer[list[HealthCheck]]]:
+    ) -> Steps[QueryResult[list[HealthCheck]]]:
         """The checks of all instances of a service; if they are not `readable`, only their index."""
         t = self._tables()
         index, watch = self._seen((CHECKS,), ("check-service", go_lower(name)))
         if node_meta:
             index, watch = self._seen((NODES, CHECKS), ("check-service", go_lower(name)), NODES)
         if not readable:
-            return Answer(index, [], watch)
+            return QueryResult(index, [], watch)
         rows_of = t.node_views.moment().get
         keys = yield from ordered(untracked(list(t.check_services.get(go_lower(name), ()))))
         rows: list[HealthCheck] = untracked([])
@@ -379,11 +383,11 @@ class CatalogQueries:
                 rows.append(checks[at])
             if count % ROWS_PER_STEP == 0:
                 yield
-        return Answer(index, rows, watch)
+        return QueryResult(index, rows, watch)
 
     def checks_in_state(
         self, state: str, node_meta: dict[str, str] | None = None, *, readable: bool = True
-    ) -> Steps[Answer[list[HealthCheck]]]:
+    ) -> Steps[QueryResult[list[HealthCheck]]]:
         """All checks of one status, or of any; if they are not `readable`, only their index."""
         t = self._tables()
         tables = (NODES, CHECKS) if node_meta else (CHECKS,)
@@ -400,13 +404,13 @@ class CatalogQueries:
             if seen >= ROWS_PER_STEP:
                 seen = 0
                 yield
-        return Answer(index, rows, watch)
+        return QueryResult(index, rows, watch)
 
     # --- dumps
 
     def node_dump(
         self, name: str | None = None, *, readable: bool = True
-    ) -> Steps[Answer[list[NodeInfo]]]:
+    ) -> Steps[QueryResult[list[NodeInfo]]]:
         """All nodes with everything on them, or one; if they are not `readable`, only their index."""
         t = self._tables()
         tables = (NODES, SERVICES, CHECKS)
@@ -427,4 +431,4 @@ class CatalogQueries:
             if seen >= ROWS_PER_STEP:
                 seen = 0
                 yield
-        return Answer(index, rows, watch)
+        return QueryResult(index, rows, watch)

@@ -23,7 +23,7 @@ from proconsul.state.errors import StateError
 from proconsul.state.keys import require_key
 from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, entry_key
 from proconsul.state.transaction import Transaction
-from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, chosen, ordered
@@ -138,7 +138,7 @@ class ConfigEntryQueries:
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
         self._tables, self._watches = tables, watches
 
-    def all(self, kind: str = "") -> Steps[Answer[list[c.ConfigEntry]]]:
+    def all(self, kind: str = "") -> Steps[QueryResult[list[c.ConfigEntry]]]:
         """Returns the entries of one kind, or of all kinds that Consul 1.8 knows, sorted by kind and name."""
         answer = self._answer(kind, list[c.ConfigEntry]())
         kinds = {kind} if kind else c.ENTRY_TYPES.keys() - {c.SERVICE_INTENTIONS}
@@ -146,7 +146,7 @@ class ConfigEntryQueries:
         keys = yield from ordered((yield from chosen(rows, lambda key: key[0] in kinds)))
         return answer._replace(value=[rows[key] for key in keys])
 
-    def get(self, kind: str, name: str) -> Answer[c.ConfigEntry | None]:
+    def get(self, kind: str, name: str) -> QueryResult[c.ConfigEntry | None]:
         """Returns one entry. The case of letters in its name does not matter."""
         return self._answer(kind, self.find(kind, name))
 
@@ -170,10 +170,10 @@ class ConfigEntryQueries:
             yield
         return found
 
-    def of_type(self, type_: type[E], name: str) -> Answer[E | None]:
+    def of_type(self, type_: type[E], name: str) -> QueryResult[E | None]:
         """Returns one entry, given its struct."""
-        return cast("Answer[E | None]", self.get(c.KINDS[type_], name))
+        return cast("QueryResult[E | None]", self.get(c.KINDS[type_], name))
 
-    def _answer(self, kind: str, value: T) -> Answer[T]:
+    def _answer(self, kind: str, value: T) -> QueryResult[T]:
         index = max(self._tables().max_index(_index_of(kind)), 1)
-        return Answer(index, value, Watch(self._watches, (_index_of(kind),)))
+        return QueryResult(index, value, Watch(self._watches, (_index_of(kind),)))

@@ -19,7 +19,7 @@ from proconsul.state.tables import (
     successor,
 )
 from proconsul.state.transaction import Transaction
-from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 
 _ONLY = ""
 
@@ -155,11 +155,11 @@ class ConnectQueries:
         self._tables = tables
         self._watches = watches
 
-    def roots(self) -> Answer[list[CARoot]]:
+    def roots(self) -> QueryResult[list[CARoot]]:
         """All roots, by ID."""
         t = self._tables()
         rows = [t.ca_roots[key] for key in sorted(t.ca_roots)]
-        return Answer(max(t.max_index(CA_ROOTS), 1), rows, Watch(self._watches, (CA_ROOTS,)))
+        return QueryResult(max(t.max_index(CA_ROOTS), 1), rows, Watch(self._watches, (CA_ROOTS,)))
 
     @property
     def roots_index(self) -> int:
@@ -174,19 +174,19 @@ class ConnectQueries:
         """
         return self._watches.local_index(CA_CONFIG)
 
-    def active_root(self) -> Answer[CARoot | None]:
+    def active_root(self) -> QueryResult[CARoot | None]:
         index, rows, watch = self.roots()
-        return Answer(index, next((row for row in rows if row.active), None), watch)
+        return QueryResult(index, next((row for row in rows if row.active), None), watch)
 
-    def config(self) -> Answer[CAConfiguration | None]:
+    def config(self) -> QueryResult[CAConfiguration | None]:
         row = self._tables().ca_config.get(_ONLY)
-        return Answer(row.modify_index if row else 1, row, Watch(self._watches, (CA_CONFIG,)))
+        return QueryResult(row.modify_index if row else 1, row, Watch(self._watches, (CA_CONFIG,)))
 
-    def roots_and_config(self) -> Answer[tuple[list[CARoot], CAConfiguration | None]]:
+    def roots_and_config(self) -> QueryResult[tuple[list[CARoot], CAConfiguration | None]]:
         """Both, with a watch on both. The trust domain contains the cluster ID of the configuration."""
         roots, config = self.roots(), self.config()
         created = config.value.create_index if config.value else 0
-        return Answer(
+        return QueryResult(
             max(roots.index, created, self.trust_domain_index),
             (roots.value, config.value),
             roots.watch.merged(config.watch),

@@ -9,7 +9,7 @@ from itertools import chain
 from proconsul.domain.coordinate import Coordinate, NodeCoordinate
 from proconsul.state.tables import COORDINATES, Tables
 from proconsul.state.transaction import Transaction
-from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, ordered
 
@@ -50,7 +50,7 @@ class CoordinateQueries:
         self._tables = tables
         self._watches = watches
 
-    def all(self, *, readable: bool = True) -> Steps[Answer[list[NodeCoordinate]]]:
+    def all(self, *, readable: bool = True) -> Steps[QueryResult[list[NodeCoordinate]]]:
         """All, by node and segment; if they are not `readable`, only their index."""
         t = self._tables()
         index, watch = max(t.max_index(COORDINATES), 1), Watch(self._watches, (COORDINATES,))
@@ -58,17 +58,17 @@ class CoordinateQueries:
             list(chain.from_iterable(map(dict.values, t.coordinates.values()))) if readable else []
         )
         rows = yield from ordered(found, key=lambda row: (go_lower(row.node), row.segment))
-        return Answer(index, rows, watch)
+        return QueryResult(index, rows, watch)
 
     def set_of(self, node: str) -> dict[str, Coordinate]:
         """A node's coordinates by segment."""
         rows = self._tables().coordinates.get(go_lower(node), {})
         return {row.segment: row.coord for row in rows.values() if row.coord is not None}
 
-    def of_node(self, node: str) -> Answer[list[NodeCoordinate]]:
+    def of_node(self, node: str) -> QueryResult[list[NodeCoordinate]]:
         """A node's coordinates, one for each segment."""
         t, key = self._tables(), go_lower(node)
         found = t.coordinates.get(key, {})
         watch = Watch(self._watches, (("coordinate", key),))
         rows = [found[segment] for segment in sorted(found)]
-        return Answer(max(t.max_index(COORDINATES), 1), rows, watch)
+        return QueryResult(max(t.max_index(COORDINATES), 1), rows, watch)

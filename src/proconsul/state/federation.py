@@ -10,7 +10,7 @@ from proconsul.domain.federation import FederationState
 from proconsul.state.errors import StateError
 from proconsul.state.tables import FEDERATION_STATES, Tables
 from proconsul.state.transaction import Transaction
-from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 
 
@@ -54,15 +54,15 @@ class FederationQueries:
         self._tables = tables
         self._watches = watches
 
-    def get(self, datacenter: str) -> Answer[FederationState | None]:
+    def get(self, datacenter: str) -> QueryResult[FederationState | None]:
         t, datacenter = self._tables(), go_lower(datacenter)
         row = t.federation_states.get(datacenter)
         watch = Watch(self._watches, (("federation", datacenter),))
-        return Answer(max(t.max_index(FEDERATION_STATES), 1), row, watch)
+        return QueryResult(max(t.max_index(FEDERATION_STATES), 1), row, watch)
 
-    def all(self) -> Answer[list[FederationState]]:
+    def all(self) -> QueryResult[list[FederationState]]:
         """All, by datacenter."""
         t = self._tables()
         rows = [t.federation_states[key] for key in sorted(t.federation_states)]
         watch = Watch(self._watches, (FEDERATION_STATES,))
-        return Answer(max(t.max_index(FEDERATION_STATES), 1), rows, watch)
+        return QueryResult(max(t.max_index(FEDERATION_STATES), 1), rows, watch)

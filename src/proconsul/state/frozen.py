@@ -15,7 +15,7 @@ V = TypeVar("V")
 Get = Callable[[str], V | None]
 
 
-class Moment(Generic[V]):
+class ReadSnapshot(Generic[V]):
     """The rows of one moment, by key."""
 
     __slots__ = ("__weakref__", "_look", "before", "later")
@@ -24,13 +24,13 @@ class Moment(Generic[V]):
         self._look = look
         self.before: dict[str, V | None] = {}
         """The rows of this moment that changed before `later` began. None means that there was no row."""
-        self.later: Moment[V] | None = None
+        self.later: ReadSnapshot[V] | None = None
         """The next moment that somebody reads. It has the rows that changed since it began."""
 
     def get(self, key: str) -> V | None:
         """Returns the row of `key`, or None if there was none. It is valid until the end of this step."""
         self._merge()
-        at: Moment[V] | None = self
+        at: ReadSnapshot[V] | None = self
         while at is not None:
             if key in at.before:
                 return at.before[key]
@@ -50,22 +50,22 @@ class Views(Generic[V]):
 
     __slots__ = ("_copy", "_look", "_newest", "_pinned")
 
-    def __init__(self, copy: Get[V], look: Get[V], pinned: Moment[V] | None = None) -> None:
+    def __init__(self, copy: Get[V], look: Get[V], pinned: ReadSnapshot[V] | None = None) -> None:
         """`copy` returns a row that stays as it is, and `look` one that is valid until the table changes."""
         self._copy, self._look, self._pinned = copy, look, pinned
-        self._newest: weakref.ref[Moment[V]] | None = None
+        self._newest: weakref.ref[ReadSnapshot[V]] | None = None
 
     def __bool__(self) -> bool:
         return self._newest is not None and self._newest() is not None
 
-    def moment(self) -> Moment[V]:
+    def moment(self) -> ReadSnapshot[V]:
         """Returns the rows as they are now. All callers before the next change share the result."""
         if self._pinned is not None:
             return self._pinned
         newest = None if self._newest is None else self._newest()
         if newest is not None and not newest.before:
             return newest
-        moment = Moment(self._look)
+        moment = ReadSnapshot(self._look)
         if newest is not None:
             newest.later = moment
         self._newest = weakref.ref(moment)

@@ -44,7 +44,7 @@ from proconsul.state.errors import FsmError, StateError
 from proconsul.state.store import Store, set_autopilot
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire.msgpack_depth import cut_deep_values
 
 
@@ -67,7 +67,7 @@ class Fsm:
 
     def apply(self, index: int, data: bytes, extensions: bytes = b"", term: int = 0) -> object:
         """Does the same as `apply_steps`, at once."""
-        return finished(self.apply_steps(index, data, extensions, term))
+        return run_to_completion(self.apply_steps(index, data, extensions, term))
 
     def apply_steps(
         self, index: int, data: bytes, extensions: bytes = b"", term: int = 0

@@ -17,7 +17,7 @@ from proconsul.domain.gateways import GatewayService
 from proconsul.state.catalog_queries import CatalogQueries
 from proconsul.state.config_entries import ConfigEntryQueries
 from proconsul.state.tables import GATEWAY_SERVICES, Tables
-from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, chosen, ordered
 
@@ -37,7 +37,7 @@ class GatewayQueries:
         self._tables, self._watches = tables, watches
         self._catalog, self._entries = catalog, entries
 
-    def gateways_of(self, service: str) -> Steps[Answer[list[CheckServiceNode]]]:
+    def gateways_of(self, service: str) -> Steps[QueryResult[list[CheckServiceNode]]]:
         """Returns the instances of ingress gateways that listen for a service."""
         t = self._tables()
         index = self._watches.local_index(("gateways-of", go_lower(service))) or 1
@@ -56,9 +56,9 @@ class GatewayQueries:
             watches.append(found.watch)
             rows += found.value
             yield
-        return Answer(index, rows, self._catalog.merged(watch, watches))
+        return QueryResult(index, rows, self._catalog.merged(watch, watches))
 
-    def services_of(self, gateway: str) -> Steps[Answer[list[GatewayService]]]:
+    def services_of(self, gateway: str) -> Steps[QueryResult[list[GatewayService]]]:
         """Returns the services behind a gateway. A wildcard means all that have the listener's protocol."""
         t, name = self._tables(), go_lower(gateway)
         index = max(t.max_index(GATEWAY_SERVICES), 1)
@@ -75,10 +75,10 @@ class GatewayQueries:
             yield
         if uses_entries:
             index, watch = max(index, entries.index), watch.merged(entries.watch)
-        return Answer(index, rows, watch)
+        return QueryResult(index, rows, watch)
 
-    def _protocol(self, service: str) -> Answer[str]:
+    def _protocol(self, service: str) -> QueryResult[str]:
         """Returns a service's protocol, according to its own defaults and those of all proxies."""
         index, defaults, watch = self._entries.of_type(ServiceConfigEntry, service)
         proxy = self._entries.of_type(ProxyConfigEntry, PROXY_CONFIG_GLOBAL).value
-        return Answer(index, protocol_of(defaults, proxy), watch)
+        return QueryResult(index, protocol_of(defaults, proxy), watch)

@@ -17,7 +17,7 @@ from proconsul.state.keys import require_uuid, uuid_key
 from proconsul.state.table import INTENTIONS
 from proconsul.state.tables import INTENTION_ENTRIES, Tables, entry_key
 from proconsul.state.transaction import Transaction
-from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, chosen
 
@@ -70,7 +70,7 @@ class IntentionQueries:
         self._sources: dict[tuple[int, str, int], list[Intention]] = {}
         """The converted sources of each entry, by the state's generation and the entry's name and index."""
 
-    def all(self) -> Steps[Answer[Ranked]]:
+    def all(self) -> Steps[QueryResult[Ranked]]:
         """Returns all intentions in the order in which they decide. They are sorted once per change."""
         answer = self._answer(self._ranked)
         generation = self._watches.generation
@@ -91,7 +91,7 @@ class IntentionQueries:
         self._ranked_version = version
         return answer._replace(value=self._ranked)
 
-    def stored(self) -> Steps[Answer[Stored]]:
+    def stored(self) -> Steps[QueryResult[Stored]]:
         """Returns the rows and the entries of this moment."""
         tables = self._tables()
         answer = self._answer(Stored(list(INTENTIONS.rows(tables).values()), []))
@@ -128,17 +128,17 @@ class IntentionQueries:
                 return intention if intention.sides == pair.sides else None
         return None
 
-    def find(self, intention_id: str) -> Steps[Answer[Intention | None]]:
+    def find(self, intention_id: str) -> Steps[QueryResult[Intention | None]]:
         """Returns the row, or the source of an entry, that has this ID."""
         if (answer := self.get(intention_id)).value is not None:
             return answer
         index, ranked, watch = yield from self.all()
-        return Answer(index, ranked.by_id.get(uuid_key(intention_id)), watch)
+        return QueryResult(index, ranked.by_id.get(uuid_key(intention_id)), watch)
 
-    def get(self, intention_id: str) -> Answer[Intention | None]:
+    def get(self, intention_id: str) -> QueryResult[Intention | None]:
         """Returns one row by its ID. The case of letters does not matter."""
         return self._answer(INTENTIONS.rows(self._tables()).get(uuid_key(intention_id)))
 
-    def _answer(self, value: T) -> Answer[T]:
+    def _answer(self, value: T) -> QueryResult[T]:
         index = max(self._tables().max_index(*_INDEXES), 1)
-        return Answer(index, value, Watch(self._watches, _INDEXES))
+        return QueryResult(index, value, Watch(self._watches, _INDEXES))

@@ -20,7 +20,7 @@ from proconsul.state.keys import require_key, uuid_key
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import KVS, TOMBSTONES, Tables, successor
 from proconsul.state.transaction import Transaction
-from proconsul.state.watch import Answer, Watch, WatchRegistry, kv_key, kv_prefix_key
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry, kv_key, kv_prefix_key
 from proconsul.util.steps import ROWS_PER_STEP, Steps
 from proconsul.util.untracked import untracked
 
@@ -221,10 +221,10 @@ class KvQueries:
         self._tables = tables
         self._watches = watches
 
-    def get(self, key: str) -> Answer[DirEntry | None]:
+    def get(self, key: str) -> QueryResult[DirEntry | None]:
         """One key. Its index is the row's own, or the store's while there is no row."""
         watch = Watch(self._watches, (kv_key(key),), partial(self._index_of, key))
-        return Answer(self._index_of(key), self._tables().kvs.get(key), watch)
+        return QueryResult(self._index_of(key), self._tables().kvs.get(key), watch)
 
     def _index_of(self, key: str) -> int:
         t = self._tables()
@@ -233,7 +233,7 @@ class KvQueries:
 
     def entries(
         self, prefix: str, scopes: Sequence[Scope] | None = None
-    ) -> Steps[Answer[list[DirEntry]]]:
+    ) -> Steps[QueryResult[list[DirEntry]]]:
         """All rows whose key starts with `prefix`, in order of keys; of these, those in `scopes`.
 
         Other rows do not count for the index, because it would reveal when they change.
@@ -244,7 +244,7 @@ class KvQueries:
         while batch := list(islice(left, _ROWS_PER_LIST_STEP)):
             rows += batch
             yield
-        return Answer(index, rows, watch)
+        return QueryResult(index, rows, watch)
 
     def keys(
         self,
@@ -252,7 +252,7 @@ class KvQueries:
         separator: str = "",
         readable: Callable[[str], bool] | None = None,
         scopes: Sequence[Scope] | None = None,
-    ) -> Steps[Answer[list[str]]]:
+    ) -> Steps[QueryResult[list[str]]]:
         """Keys with `prefix`; with a separator, only up to its first occurrence after it.
 
         Keys in none of the `scopes` do not count for the index; others that are not `readable` do.
@@ -273,9 +273,11 @@ class KvQueries:
                 batch = [key for key in dict.fromkeys(map(cut, batch)) if key not in found[-1:]]
             found += batch
             yield
-        return Answer(index, found, watch)
+        return QueryResult(index, found, watch)
 
-    def _selected(self, prefix: str, scopes: Sequence[Scope] | None) -> Steps[Answer[list[_Part]]]:
+    def _selected(
+        self, prefix: str, scopes: Sequence[Scope] | None
+    ) -> Steps[QueryResult[list[_Part]]]:
         """Returns the rows below `prefix` that are in `scopes`. They may be read while the table changes."""
         if scopes is None:
             scopes = [Scope(prefix, is_prefix=True)]
@@ -295,7 +297,7 @@ class KvQueries:
                     parts.append(part)
             elif (row := kvs.get(scope.name)) is not None:
                 parts.append({scope.name: row})
-        return Answer(max(index, cut_at) if index else index_of_all or 1, parts, watch)
+        return QueryResult(max(index, cut_at) if index else index_of_all or 1, parts, watch)
 
     def _watch(self, prefix: str, scopes: Sequence[Scope]) -> Watch:
         if len(scopes) > SCOPES_WATCHED_MAX:  # keys outside of the scopes then wake the query, too

@@ -23,7 +23,7 @@ from proconsul.state.keys import uuid_key
 from proconsul.state.table import QUERIES
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
-from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
 
@@ -124,21 +124,21 @@ class PreparedQueries:
         self._index = _Index({}, {}, {}, [])
         self._version = (-1, 0)
 
-    def get(self, query_id: str) -> Answer[PreparedQuery | None]:
+    def get(self, query_id: str) -> QueryResult[PreparedQuery | None]:
         """Returns one query. Raises `QueryError` if `query_id` does not look like an ID."""
         if problem := id_problem(query_id, "failed prepared query lookup"):
             raise QueryError(problem)
         return self._answer(QUERIES.rows(self._tables()).get(uuid_key(query_id)))
 
-    def all(self) -> Steps[Answer[list[PreparedQuery]]]:
+    def all(self) -> Steps[QueryResult[list[PreparedQuery]]]:
         """Returns all queries, sorted by ID."""
         answer = self._answer(list[PreparedQuery]())
         rows = dict(QUERIES.rows(self._tables()))
         return answer._replace(value=[rows[key] for key in (yield from ordered(list(rows)))])
 
-    def _answer(self, value: T) -> Answer[T]:
+    def _answer(self, value: T) -> QueryResult[T]:
         watch = Watch(self._watches, (QUERIES.index,))
-        return Answer(max(self._tables().max_index(QUERIES.index), 1), value, watch)
+        return QueryResult(max(self._tables().max_index(QUERIES.index), 1), value, watch)
 
     def resolve(self, id_or_name: str, segment: str = "") -> Steps[PreparedQuery | None]:
         """Returns the query with this ID or name. Otherwise, renders the template with the longest prefix.

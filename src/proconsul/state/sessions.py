@@ -18,7 +18,7 @@ from proconsul.state.keys import uuid_key
 from proconsul.state.table import QUERIES
 from proconsul.state.tables import SESSIONS, Tables
 from proconsul.state.transaction import Transaction
-from proconsul.state.watch import Answer, Watch, WatchRegistry
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, ordered
 from proconsul.util.untracked import untracked
@@ -125,24 +125,24 @@ class SessionQueries:
         self._tables = tables
         self._watches = watches
 
-    def get(self, session_id: str) -> Answer[Session | None]:
+    def get(self, session_id: str) -> QueryResult[Session | None]:
         t, session_id = self._tables(), uuid_key(session_id)
         watch = Watch(self._watches, (("session", session_id),))
-        return Answer(max(t.max_index(SESSIONS), 1), t.sessions.get(session_id), watch)
+        return QueryResult(max(t.max_index(SESSIONS), 1), t.sessions.get(session_id), watch)
 
-    def all(self, *, readable: bool = True) -> Steps[Answer[list[Session]]]:
+    def all(self, *, readable: bool = True) -> Steps[QueryResult[list[Session]]]:
         """All, by ID; if they are not `readable`, only their index."""
         t = self._tables()
         index, watch = max(t.max_index(SESSIONS), 1), Watch(self._watches, (SESSIONS,))
         found = untracked(list(t.sessions.values())) if readable else []
         rows = yield from ordered(found, key=lambda row: row.id)
-        return Answer(index, rows, watch)
+        return QueryResult(index, rows, watch)
 
-    def of_node(self, node: str, *, readable: bool = True) -> Steps[Answer[list[Session]]]:
+    def of_node(self, node: str, *, readable: bool = True) -> Steps[QueryResult[list[Session]]]:
         """Those of one node, by ID; if they are not `readable`, only their index."""
         t, key = self._tables(), go_lower(node)
         index = max(t.max_index(SESSIONS), 1)
         watch = Watch(self._watches, (("node-sessions", key),))
         found = _of_node(t, key) if readable else []
         rows = yield from ordered(found, key=lambda row: row.id)
-        return Answer(index, rows, watch)
+        return QueryResult(index, rows, watch)

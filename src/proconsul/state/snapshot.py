@@ -22,7 +22,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.row_bytes import tags_bytes
 from proconsul.state import config_entries, table
 from proconsul.state.chunking import Chunker
-from proconsul.state.frozen import Moment
+from proconsul.state.frozen import ReadSnapshot
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import NodeRows, Tables
 
@@ -104,7 +104,7 @@ def _tombstones(indexes: SortedRows[int]) -> Iterator[tuple[MessageType, bytes]]
 
 
 def _registrations(
-    keys: Iterable[str], moment: Moment[NodeRows]
+    keys: Iterable[str], moment: ReadSnapshot[NodeRows]
 ) -> Iterator[tuple[MessageType, bytes]]:
     for node, own_services, own_checks, _ in filter(None, map(moment.get, keys)):
         # They are copied before the first record, since the moment's rows are only valid until then.

@@ -1,6 +1,6 @@
 """The state that a server answers from: one object, read everywhere, written by the FSM alone.
 
-Reads are grouped by subject (`store.catalog`, `store.kv`, ...); each returns an `Answer`: index,
+Reads are grouped by subject (`store.catalog`, `store.kv`, ...); each returns an `QueryResult`: index,
 value and watch. Everything runs on one thread, so an answer is consistent in itself.
 
 A long command is applied in steps, and readers get the tables from before it until it is complete (ADR 16).
@@ -30,8 +30,8 @@ from proconsul.state.prepared_queries import PreparedQueries
 from proconsul.state.sessions import SessionQueries
 from proconsul.state.tables import AUTOPILOT, Tables
 from proconsul.state.transaction import CHANGES_PER_STEP, Transaction, Unchanged
-from proconsul.state.watch import Answer, Watch, WatchRegistry
-from proconsul.util.steps import Steps, finished
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry
+from proconsul.util.steps import Steps, run_to_completion
 
 T = TypeVar("T")
 
@@ -90,9 +90,9 @@ class Store:
         """Sets the function that runs the steps in which waiting callers are woken after a change."""
         self._watches.run = run
 
-    def autopilot(self) -> Answer[AutopilotConfig | None]:
+    def autopilot(self) -> QueryResult[AutopilotConfig | None]:
         row = self._tables.autopilot.get(_ONLY)
-        return Answer(row.modify_index if row else 1, row, Watch(self._watches, (AUTOPILOT,)))
+        return QueryResult(row.modify_index if row else 1, row, Watch(self._watches, (AUTOPILOT,)))
 
     def write(self, index: int, change: Callable[[Transaction], T]) -> T:
         """Runs a short command's `change` and wakes the readers. If it raises, nothing changes."""
@@ -100,7 +100,7 @@ class Store:
         try:
             result = change(tx)
         except BaseException:
-            finished(tx.rollback())
+            run_to_completion(tx.rollback())
             raise
         self._commit(tx)
         return result
@@ -122,14 +122,14 @@ class Store:
                     yield
         except StopIteration as done:
             if tx.lock_delays:
-                finished(self._delay_locks(tx))
+                run_to_completion(self._delay_locks(tx))
             self._commit(tx)
             result: T = done.value
             return result
         except BaseException:
-            finished(tx.rollback())
+            run_to_completion(tx.rollback())
             raise
-        finished(tx.rollback())
+        run_to_completion(tx.rollback())
         yield
         return (yield from self._write_beside_readers(index, change))
 
@@ -171,9 +171,9 @@ class Store:
         """Run operations on the state as it is; whatever they would write does not stay."""
         tx = Transaction(self._tables, self.last_index())
         try:
-            return finished(txn.apply(tx, ops))
+            return run_to_completion(txn.apply(tx, ops))
         finally:
-            finished(tx.rollback())
+            run_to_completion(tx.rollback())
 
     def replace_all(self, tables: Tables) -> None:
         """Swap in restored tables. Every watch fires; indexes may go backwards, here only."""

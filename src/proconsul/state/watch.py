@@ -13,7 +13,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import released
-from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
+from proconsul.util.steps import ROWS_PER_STEP, Steps, run_to_completion
 
 T = TypeVar("T")
 Callback = Callable[[], None]
@@ -74,7 +74,7 @@ class WatchRegistry:
         self._local_indexes: dict[Hashable, int] = {}
         self._local_floor = 0
         """The local index of all keys that are not in `_local_indexes`."""
-        self.run: Callable[[Steps[None]], object] = finished
+        self.run: Callable[[Steps[None]], object] = run_to_completion
         """Runs what wakes the callbacks: at once, or in slices where there is an event loop."""
         self.version = 0
         """Counts commits, so that those between the taking of a watch and its `add` are noticed."""
@@ -319,7 +319,7 @@ class Watch:
         return both
 
 
-class Answer(NamedTuple, Generic[T]):
+class QueryResult(NamedTuple, Generic[T]):
     """A query's result: the index to block on (never 0), the value, and what wakes it."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs

@@ -20,7 +20,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from proconsul.telemetry import counted
 from proconsul.telemetry.metric_names import MetricNames
-from proconsul.util.steps import Steps, finished, mapped, ordered
+from proconsul.util.steps import Steps, mapped, ordered, run_to_completion
 
 T = TypeVar("T")
 Labels: TypeAlias = counted.Labels
@@ -206,7 +206,7 @@ class Metrics:
 
     def summary(self) -> dict[str, Any]:
         """Returns the body of `/v1/agent/metrics`: the newest finished interval, or the present one."""
-        return finished(self.summary_steps())
+        return run_to_completion(self.summary_steps())
 
     def summary_steps(self) -> Steps[dict[str, Any]]:
         """Does the same as `summary`, in steps."""
@@ -223,7 +223,7 @@ class Metrics:
 
     def prometheus(self) -> str:
         """Returns the text exposition format 0.0.4: totals since the start, and the last values of gauges."""
-        return "".join(finished(self.prometheus_steps()))
+        return "".join(run_to_completion(self.prometheus_steps()))
 
     def prometheus_steps(self) -> Steps[list[str]]:
         """Does the same as `prometheus`, in steps. Returns the lines of each series."""

@@ -2,8 +2,8 @@
 
 A computation is a generator. It may be interrupted at every `yield`, and its return value is the result. Each
 step should take a fraction of a millisecond. The state may change between two steps, so a computation uses
-rows that it has collected, or a view of the state. Pure code is written in this way, and `runtime.scheduler` runs
-it on the event loop.
+rows that it has collected, or a view of the state. Pure code is written in this way, and `runtime.scheduler`
+runs it on the event loop.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class Tally:
         self.size = 0
 
 
-def finished(steps: Steps[T]) -> T:
+def run_to_completion(steps: Steps[T]) -> T:
     """Runs all steps now and returns the result."""
     while True:
         try:

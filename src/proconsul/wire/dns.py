@@ -14,7 +14,7 @@ from itertools import chain
 from typing import NamedTuple
 
 from proconsul.util.errors import WireError
-from proconsul.util.steps import ROWS_PER_STEP, Steps, finished, mapped
+from proconsul.util.steps import ROWS_PER_STEP, Steps, mapped, run_to_completion
 
 Name = tuple[bytes, ...]
 """The labels without the root's, in their original case."""
@@ -354,7 +354,7 @@ def encode(
     compress: bool = True,
 ) -> bytes:
     """Returns an encoded message. Raises `WireError` if it is too large."""
-    return finished(encode_steps(message_id, flags, question, sections, compress=compress))
+    return run_to_completion(encode_steps(message_id, flags, question, sections, compress=compress))
 
 
 def encode_steps(

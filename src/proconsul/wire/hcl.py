@@ -18,7 +18,7 @@ from typing import Any, TypeAlias, TypeVar
 
 import msgspec
 
-from proconsul.util.steps import Steps, finished, mapped
+from proconsul.util.steps import Steps, mapped, run_to_completion
 from proconsul.wire.hcl_scanner import TOKEN_FACTOR, HclError, Kind, Scanner, Token
 
 __all__ = [
@@ -207,7 +207,7 @@ class _Parser:
 
 def parse(text: str, *, chars_max: int = TEXT_CHARS_MAX) -> Items:
     """Parses HCL or JSON at once. It is for files, so long strings and comments are allowed."""
-    return finished(_parsed(text, chars_max, chars_max, chars_max))
+    return run_to_completion(_parsed(text, chars_max, chars_max, chars_max))
 
 
 def parse_in_steps(text: str) -> Steps[Items]:

@@ -8,7 +8,7 @@ of Go begin with a clear code, which only costs 9 bits.
 from __future__ import annotations
 
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 
 _CLEAR = 256
 _EOF = 257
@@ -23,7 +23,7 @@ _LITERALS = [bytes((i,)) for i in range(256)] + [b"", b""]
 
 def compress(data: bytes) -> bytes:
     """Encodes `data` at once. It takes about 0.1 microseconds per byte."""
-    return finished(compress_steps(data))
+    return run_to_completion(compress_steps(data))
 
 
 def compress_steps(data: bytes) -> Steps[bytes]:

@@ -14,7 +14,7 @@ import msgspec
 
 from proconsul.util.errors import WireError
 from proconsul.util.pieces import Pieces
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire import lzw
 from proconsul.wire.memberlist import (
     COSTS,
@@ -114,7 +114,7 @@ def wrap_stream(
 ) -> bytes:
     """Returns `message` as it is written to a stream."""
     if compress:
-        message = finished(compressed(message))
+        message = run_to_completion(compressed(message))
     if keyring is None:
         return message
     size = sealed_bytes(encryption_version, len(message))

@@ -43,8 +43,8 @@ from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener  # noqa
 from proconsul.rpc.methods import Empty  # noqa: E402
 from proconsul.rpc.pool import ConnectionPool  # noqa: E402
 from proconsul.rpc.server_session import RpcServerSession  # noqa: E402
-from proconsul.util.errors import ProconsulError, RemoteError  # noqa: E402
 from proconsul.telemetry.metrics import Metrics  # noqa: E402
+from proconsul.util.errors import ProconsulError, RemoteError  # noqa: E402
 
 KEY = re.compile(rb"(BEGIN [A-Z ]*PRIVATE KEY-----\n)(.+?)(?=\n-----END)", re.DOTALL)
 PER_METHOD_MAX = 12

@@ -9,6 +9,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from proconsul.acl.remote_rows import Environment, Memory
+from proconsul.acl.resolver import RootDeniedError, TokenResolver
+from proconsul.acl.settings import AclSettings
+from proconsul.acl.token_rows import NothingKnown
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizers import EVERYTHING
 from proconsul.domain.acl.requests import (
@@ -17,13 +21,9 @@ from proconsul.domain.acl.requests import (
     ACLTokenResponse,
 )
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLRole, ACLServiceIdentity, ACLToken
-from proconsul.runtime.scheduler import Turns, budget_s
-from proconsul.acl.remote_rows import Environment, Memory
-from proconsul.acl.resolver import RootDeniedError, TokenResolver
-from proconsul.acl.settings import AclSettings
-from proconsul.acl.token_rows import NothingKnown
-from proconsul.util.errors import ProconsulError
+from proconsul.runtime.scheduler import Scheduler, budget_s
 from proconsul.telemetry.metrics import Metrics
+from proconsul.util.errors import ProconsulError
 
 POLICY = ACLPolicy(id="p", name="reads", rules='key_prefix "" { policy = "read" }')
 TOKEN = ACLToken(accessor_id="a", secret_id="s", policies=[ACLLink("p")])
@@ -84,7 +84,7 @@ class World:
             Environment(
                 "dc1", "dc1", self.servers.call,
                 lambda _name, work: loop.create_task(work),
-                lambda: self.now, lambda: int(self.now * 1e9), Metrics(lambda: self.now), Turns(),
+                lambda: self.now, lambda: int(self.now * 1e9), Metrics(lambda: self.now), Scheduler(),
             ),
             may_be_disabled=True,
         )  # fmt: skip
@@ -150,12 +150,12 @@ def test_others_have_their_turn_while_long_rules_are_read_which_no_request_pays_
         rules += '\nkey "k" { policy = "read" }'
         world.servers.policies["p"] = replace(POLICY, rules=rules)
         reading = asyncio.ensure_future(world.reads())
-        turns = 0
+        iterations = 0
         while not reading.done():
             await asyncio.sleep(0)
-            turns += 1
+            iterations += 1
         assert reading.result()
-        assert turns > 10
+        assert iterations > 10
 
     play(scene)
 

@@ -10,19 +10,19 @@ from typing import Any
 
 import pytest
 
+from proconsul.acl.remote_rows import Environment
+from proconsul.acl.resolver import RootDeniedError, TokenResolver
+from proconsul.acl.settings import AclSettings
 from proconsul.agent.access import Access
 from proconsul.agent.membership import Membership
 from proconsul.agent.services.local import LocalState
 from proconsul.agent.tokens import AgentTokens, Kind
-from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.domain import catalog as c
 from proconsul.domain import errors
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.definitions import CheckType
-from proconsul.runtime.scheduler import Turns
-from proconsul.acl.remote_rows import Environment
-from proconsul.acl.resolver import RootDeniedError, TokenResolver
-from proconsul.acl.settings import AclSettings
+from proconsul.gossip.core.serf import Member, MemberStatus
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.telemetry.metrics import Metrics
 
 RULES = {
@@ -76,10 +76,10 @@ def world(*, enabled: bool = True) -> Access:
         Tokens(),
         Environment(
             "dc1", "dc1", _nobody, lambda _name, work: asyncio.ensure_future(work),
-            time.monotonic, time.time_ns, Metrics(), Turns(),
+            time.monotonic, time.time_ns, Metrics(), Scheduler(),
         ),
     )  # fmt: skip
-    return Access("me", resolver, tokens, local, Turns())
+    return Access("me", resolver, tokens, local, Scheduler())
 
 
 def service(name: str, **fields: Any) -> c.NodeService:
@@ -196,7 +196,7 @@ def test_only_members_that_may_be_read_are_shown() -> None:
     async def scene() -> None:
         members = [Member(name, ("10.0.0.1", 1), {}, MemberStatus.ALIVE) for name in ("me", "you")]
         core = SimpleNamespace(
-            lan=SimpleNamespace(members=lambda: members), wan=None, turns=Turns()
+            lan=SimpleNamespace(members=lambda: members), wan=None, scheduler=Scheduler()
         )
         membership = Membership("dc1", core, world())
         assert await membership.members(False, "reader") == members

@@ -23,7 +23,6 @@ from proconsul.agent.services.local import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.cluster import pools
 from proconsul.cluster.tags import NEW_LEADER_EVENT
-from proconsul.gossip.core.serf import SerfError, UserEvent
 from proconsul.domain import catalog as c
 from proconsul.domain.definitions import (
     CheckDefinition,
@@ -33,13 +32,14 @@ from proconsul.domain.definitions import (
 )
 from proconsul.domain.errors import RETRY_ELSEWHERE, RateExceededError, RetryElsewhereError
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.gossip.core.serf import SerfError, UserEvent
 from proconsul.rpc.limits import Rates
 from proconsul.server.server import Server
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.durations import assert_brief
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from proconsul.telemetry.metrics import Metrics
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 TTL = 30_000_000_000
 WEB = ServiceDefinition(c.NodeService(service="web", port=80), (CheckType(ttl_ns=TTL),))
@@ -469,5 +469,5 @@ def test_what_the_catalog_has_otherwise_is_mended_after_it(
 
 
 def _services(server: Server) -> set[str]:
-    found = finished(server.store.catalog.node_services("s1")).value
+    found = run_to_completion(server.store.catalog.node_services("s1")).value
     return {one.service for one in (found.services or {}).values()} if found else set()

@@ -30,10 +30,10 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.errors import AclNotFoundError, NoServersError
 from proconsul.domain.options import DatacentersRequest, ServiceSpecificRequest
-from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.scheduler import client
-from proconsul.testing.waiting import until
+from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
+from proconsul.testing.waiting import until
 
 REQUEST = ServiceSpecificRequest(datacenter="dc1", service_name="web", service_tags=["b", "a"])
 
@@ -132,7 +132,7 @@ def test_waiting_for_a_newer_answer() -> None:
         waiting = asyncio.ensure_future(
             cache.get(HEALTH_SERVICES, replace_(REQUEST, min_query_index=5))
         )
-        await turns()
+        await pass_iterations()
         assert not waiting.done()
         servers.change()
         value, meta = await waiting
@@ -169,7 +169,7 @@ def test_failing_refreshes_back_off(monkeypatch: pytest.MonkeyPatch) -> None:
         await cache.get(HEALTH_SERVICES, REQUEST)
         servers.change(NoServersError())
         await until(lambda: len(servers.calls) >= 5)
-        await turns()
+        await pass_iterations()
         # The first answer, three failures at once, and one after which it waits.
         assert len(servers.calls) == 1 + cache_module.BACKOFF_AFTER + 1
 
@@ -199,7 +199,7 @@ def test_entries_nobody_asks_for_expire() -> None:
         await until(lambda: len(cache) == 0)
         servers.change()
         calls = len(servers.calls)
-        await turns()
+        await pass_iterations()
         assert len(servers.calls) == calls
 
     run(test)
@@ -222,7 +222,7 @@ def test_an_answer_that_nobody_asks_for_is_refreshed_a_few_times_only() -> None:
     async def test(cache: Cache, servers: Servers) -> None:
         await cache.get(HEALTH_SERVICES, REQUEST)
         for _ in range(10):
-            await turns()
+            await pass_iterations()
             servers.change()
         assert len(servers.calls) == 1 + cache_module.UNASKED_MAX
         assert len(cache) == 0
@@ -235,7 +235,7 @@ def test_an_answer_that_is_asked_for_between_changes_is_kept_fresh() -> None:
         await cache.get(HEALTH_SERVICES, REQUEST)
         for _ in range(10):
             servers.change()
-            await turns()
+            await pass_iterations()
             assert (await cache.get(HEALTH_SERVICES, REQUEST))[1].hit
 
     run(test)
@@ -265,7 +265,7 @@ def test_what_there_is_no_room_for_is_asked_of_the_servers(monkeypatch: pytest.M
         client.set("10.0.0.1")
         wait = replace_(REQUEST, min_query_index=5)
         waiting = asyncio.ensure_future(cache.get(HEALTH_SERVICES, wait))
-        await turns()
+        await pass_iterations()
         value, meta = await cache.get(HEALTH_SERVICES, replace_(REQUEST, service_name="other"))
         assert (value.index, meta.hit, len(cache)) == (5, False, 1)
         servers.change()
@@ -358,13 +358,13 @@ def test_fetches_of_an_entry_are_limited() -> None:
         await cache.get(HEALTH_SERVICES, REQUEST)
         for _ in range(20):
             servers.change()
-            await turns()
+            await pass_iterations()
         assert len(servers.calls) == 2
 
     run(test, CacheOptions(fetch_rate=0.5, fetch_burst=2))
 
 
-async def turns() -> None:
+async def pass_iterations() -> None:
     """More turns of the loop than anything that does not wait for time needs."""
     for _ in range(20):
         await asyncio.sleep(0)
@@ -402,7 +402,7 @@ def test_who_waited_is_judged_again() -> None:
         await cache.get(HEALTH_SERVICES, REQUEST)
         wait = {"min_query_index": 5, "max_query_time_ns": 20_000_000}
         waiting = asyncio.ensure_future(cache.get(HEALTH_SERVICES, replace_(REQUEST, **wait)))
-        await turns()
+        await pass_iterations()
         servers.authorizer, servers.error = None, AclNotFoundError()
         with pytest.raises(AclNotFoundError):
             await waiting

@@ -27,7 +27,7 @@ from proconsul.domain.config_entries.messages import IndexedConfigEntries
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.mesh_gateway import MeshGatewaySnapshot, RemoteDatacenter
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 
 def instance(
@@ -87,7 +87,7 @@ def build(
             while True:
                 answers.changed.clear()
                 collecting = mesh_gateway_snapshot(service or gateway(), SURROUNDINGS, answers)
-                if snapshot := finished(answers.compute("", collecting)):
+                if snapshot := run_to_completion(answers.compute("", collecting)):
                     return snapshot
                 await answers.changed.wait()
 

@@ -8,7 +8,7 @@ from proxy_support import chain_of
 from proconsul.agent.proxies.patterns import usable_chain
 from proconsul.domain.config_entries import kinds
 from proconsul.envoy.routes import virtual_host
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 
 def test_only_routes_with_a_wrong_condition_are_left_out() -> None:
@@ -25,7 +25,9 @@ def test_only_routes_with_a_wrong_condition_are_left_out() -> None:
         kinds.ProxyConfigEntry(kinds.PROXY_DEFAULTS, "global", {"protocol": "http"}),
         kinds.ServiceRouterConfigEntry(kinds.SERVICE_ROUTER, "db", routes),
     )
-    host = VirtualHost.FromString(finished(virtual_host(finished(usable_chain(chain)), ["*"])))
+    host = VirtualHost.FromString(
+        run_to_completion(virtual_host(run_to_completion(usable_chain(chain)), ["*"]))
+    )
     assert [route.match.safe_regex.regex for route in host.routes] == [
         r"\p{Greek}",
         "a{900}b{900}c{900}",

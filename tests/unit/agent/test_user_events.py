@@ -17,13 +17,13 @@ from proconsul.agent.events import (
     decode_event,
     encode_event,
 )
-from proconsul.gossip.core.serf import UserEvent as GossipEvent
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.errors import DomainError
-from proconsul.runtime.scheduler import Turns
+from proconsul.gossip.core.serf import UserEvent as GossipEvent
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.testing.waiting import until
 from proconsul.util.errors import WireError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 ID = "b54fe110-7af5-cafc-d1fb-afc8ba432b1c"
 # Go's layout: fields by name, without empty ones; long text as str8, the payload as binary.
@@ -86,7 +86,7 @@ def test_filters_choose_agents(filters: dict[str, str], meant: bool) -> None:
 def test_filters_are_applied_in_steps_and_events_keep_their_order() -> None:
     async def test() -> None:
         events = UserEvents("n1", list, None)
-        events._turns = Turns(slice_s=0.0)
+        events._scheduler = Scheduler(slice_s=0.0)
         for ltime in range(20):
             events.heard(said(event(node_filter="" if ltime % 2 else "(.?){120}$"), ltime))
         assert not events.recent()
@@ -138,5 +138,5 @@ def test_an_event_without_a_proper_id_is_malformed(wrong: str) -> None:
 )
 def test_what_must_not_be_fired(wrong: UserEvent, text: str) -> None:
     with pytest.raises(DomainError) as caught:
-        finished(check_event(wrong))
+        run_to_completion(check_event(wrong))
     assert str(caught.value).startswith(text)

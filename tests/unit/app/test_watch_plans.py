@@ -15,12 +15,12 @@ from proconsul.app.watches import HttpHandler, Plan, Watches, parse_plans
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv import DirEntry, IndexedDirEntries
 from proconsul.domain.watches import WatchError, parse_watch
-from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
+from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 KEY = {"type": "key", "key": "a"}
 
@@ -79,7 +79,7 @@ class Agent:
 
     def __init__(self) -> None:
         self.metrics = Metrics()
-        self.turns = Turns()
+        self.scheduler = Scheduler()
         self.values = [b"one", b"two"]
         self.asked: list[str] = []
 
@@ -176,5 +176,8 @@ def test_a_long_list_is_converted_portion_by_portion(size: int, count: int) -> N
     rows = [{"Key": f'a"}},{{<{number}', "Value": None, **indexes} for number in range(count)]
     body = to_json(rows)
     portions = [body[at : at + size] for at in range(0, len(body), size)]
-    assert b"".join(finished(formed_list(watch, portions))) == to_json(watch.form(rows)) + b"\n"
+    assert (
+        b"".join(run_to_completion(formed_list(watch, portions)))
+        == to_json(watch.form(rows)) + b"\n"
+    )
     assert len(list(formed_list(watch, portions))) >= count

@@ -7,8 +7,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from cli_support import answering_agent
 
-from proconsul.diagnostics.inventory.certificates import CertificatesReport, Expiring
 from proconsul.cli.main import main
+from proconsul.diagnostics.inventory.certificates import CertificatesReport, Expiring
 from proconsul.domain.golang.json import to_json
 
 

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 from typing_extensions import override
 
-from proconsul.cli.envoy import command as connect_envoy
 from proconsul.cli import patience
+from proconsul.cli.envoy import command as connect_envoy
 from proconsul.cli.envoy.bootstrap import envoy_argv, find_envoy
 from proconsul.cli.envoy.gateway_addresses import ServiceAddress, parse_address
 from proconsul.cli.main import main

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from cli_support import answering_agent
 
-from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict
 from proconsul.cli.main import main
+from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict
 from proconsul.domain.golang.json import to_json
 
 

@@ -9,18 +9,18 @@ from types import SimpleNamespace
 from typing import Any
 
 from proconsul.diagnostics.inventory.certificates import Inventory, report
-from proconsul.gossip.core.serf import MemberStatus
 from proconsul.domain import held_certificates as held
 from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import parse_rules
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.gossip.core.serf import MemberStatus
 from proconsul.gossip.pool import QueryResult
-from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.table import Call
+from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scope import TaskScope
 from proconsul.server.operator.census import CertificateCensus
 from proconsul.testing import virtual_time
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 
 def leaf(name: str, ends_s: int = 1000, signer: str = "new") -> held.HeldCertificate:
@@ -51,7 +51,7 @@ def census(rules: str) -> dict[str, tuple[int, str]]:
     pool: Any = Pool()
     call = Call(PolicyAuthorizer(parse_rules(rules), default_allow=True), None)
     found = virtual_time.run(
-        CertificateCensus(pool, Turns(), TaskScope("test").spawn).certificates(
+        CertificateCensus(pool, Scheduler(), TaskScope("test").spawn).certificates(
             DCSpecificRequest(), call
         )
     )
@@ -76,7 +76,7 @@ def test_callers_that_hang_up_cause_no_further_rounds_of_gossip() -> None:
 
     async def scenario() -> None:
         async with TaskScope("test") as scope:
-            shared = CertificateCensus(pool, Turns(), scope.spawn)
+            shared = CertificateCensus(pool, Scheduler(), scope.spawn)
             for _ in range(5):
                 with suppress(TimeoutError):
                     async with asyncio.timeout(0.1):
@@ -92,7 +92,7 @@ def test_a_rotation_is_not_done_while_a_leaf_has_the_old_signer() -> None:
     ]
     agent = held.AgentCertificates("n1", [leaf("web"), leaf("api", 120), leaf("db", 90, "old")])
     inventories = {"dc1": Inventory([agent], roots, "new"), "dc2": None}
-    found = finished(report(inventories, "dc1", [], datetime.fromtimestamp(100, UTC)))
+    found = run_to_completion(report(inventories, "dc1", [], datetime.fromtimestamp(100, UTC)))
     assert [(row.name, row.status, row.signed_by) for row in found.certificates] == [
         ("db", "expired", "old"),
         ("api", "ends-soon", "new"),

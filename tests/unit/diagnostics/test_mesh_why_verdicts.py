@@ -12,12 +12,12 @@ from endpoint_support import may, registration
 from msgspec.structs import replace
 from why_support import NOW, ROOT, ROOTS, TwoDatacenters, certificate, to_api
 
+from proconsul.acl.settings import AclSettings
 from proconsul.diagnostics.explanation import collector, judge
 from proconsul.domain import catalog, errors, intention
 from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.prepared_query import PreparedQueryExecuteResponse
-from proconsul.acl.settings import AclSettings
 
 READ_ALL = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
 EXPIRED = certificate(NOW.replace(year=2010))

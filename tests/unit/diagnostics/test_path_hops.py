@@ -10,24 +10,24 @@ from survey_support import Servers, probe
 from why_support import NOW, TwoDatacenters, to_api
 
 from proconsul.agent.cache import Rpc
+from proconsul.diagnostics.explanation.facts import Facts
+from proconsul.diagnostics.explanation.report import Report
 from proconsul.diagnostics.probes.findings import Problem
 from proconsul.diagnostics.probes.path_ends import End
 from proconsul.diagnostics.probes.paths import PathTest
 from proconsul.diagnostics.probes.questions import Questions
-from proconsul.diagnostics.explanation.facts import Facts
-from proconsul.diagnostics.explanation.report import Report
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.errors import AclNotFoundError
-from proconsul.net.tcp import ConnectError
-from proconsul.runtime.scheduler import Turns
 from proconsul.federation.reports import Probe
 from proconsul.federation.status_causes import Cause, failure_of
+from proconsul.net.tcp import ConnectError
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.testing import virtual_time
 
 
 def follow(rpc: Rpc, source: str, to: str) -> Report:
     ends, questions = (End.parse(source), End.parse(to)), Questions(rpc, "secret", "dc1")
-    test = PathTest(*ends, questions, lambda call: Facts(call, AllowAll(), True, NOW), Turns())
+    test = PathTest(*ends, questions, lambda call: Facts(call, AllowAll(), True, NOW), Scheduler())
     return virtual_time.run(test.run())
 
 

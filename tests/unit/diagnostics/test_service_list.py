@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
+from proconsul.cluster.rate import Signal
 from proconsul.diagnostics.inventory.service_list import (
     FIRST_ANSWER_S,
     IDLE_S,
@@ -14,15 +15,14 @@ from proconsul.diagnostics.inventory.service_list import (
     ServiceLists,
 )
 from proconsul.diagnostics.inventory.service_rows import ServiceRow, summarised
-from proconsul.cluster.rate import Signal
 from proconsul.domain import catalog
 from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.errors import DomainError
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.scheduler import Turns
 from proconsul.testing import virtual_time
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 
 def instance(name: str, status: str, **fields: Any) -> catalog.CheckServiceNode:
@@ -34,7 +34,7 @@ class Servers:
     def __init__(self, scope: TaskScope) -> None:
         self.states = {"dc1": "passing", "dc2": "passing"}
         self.silent, self.changed = "", Signal()
-        self.lists, self._seen = ServiceLists("dc1", self._rpc, Turns(), scope), 0
+        self.lists, self._seen = ServiceLists("dc1", self._rpc, Scheduler(), scope), 0
 
     async def _rpc(self, method: str, request: Any) -> Any:
         if method == "Catalog.ListDatacenters":
@@ -56,7 +56,7 @@ class Servers:
 def test_the_checks_of_a_sidecar_count_for_its_instance() -> None:
     proxy = catalog.ConnectProxyConfig("api", "api")
     sidecar = instance("proxy", "critical", kind=catalog.CONNECT_PROXY, proxy=proxy)
-    rows = finished(summarised("dc1", [sidecar, instance("api", "passing", tags=["v1"])]))
+    rows = run_to_completion(summarised("dc1", [sidecar, instance("api", "passing", tags=["v1"])]))
     assert rows == {"api": ServiceRow("api", "", True, ["v1"], {"dc1": (0, 0, 1)})}
 
 

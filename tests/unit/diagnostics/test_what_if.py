@@ -16,7 +16,7 @@ from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.intention import Intention
 from proconsul.domain.operator import RaftServer
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 NAMES = ("dc1", "dc2", "dc3")
 
@@ -45,7 +45,7 @@ class Federation:
         service = catalog.NodeService(id=name, service=name, **fields)
         check = catalog.HealthCheck(check_id=catalog.SERF_CHECK_ID, status=status)
         row = catalog.CheckServiceNode(catalog.Node(node=node), service, [check])
-        finished(self.facts[dc].fill([row], (), (), ()))
+        run_to_completion(self.facts[dc].fill([row], (), (), ()))
 
     def service(self, dc: str, name: str, *upstreams: catalog.Upstream, node: str = "n1") -> None:
         self.register(dc, name, node)
@@ -54,7 +54,9 @@ class Federation:
 
     def configure(self, kind: str, name: str, **fields: Any) -> None:
         for facts in self.facts.values():
-            finished(facts.fill((), [from_map({"Kind": kind, "Name": name, **fields})], (), ()))
+            run_to_completion(
+                facts.fill((), [from_map({"Kind": kind, "Name": name, **fields})], (), ())
+            )
 
     def fail_over(self, **target: Any) -> None:
         self.configure("service-resolver", "api", Failover={"*": target})
@@ -62,11 +64,11 @@ class Federation:
     def intend(self, source: str, destination: str, action: str) -> None:
         rule = Intention("", "", "default", source, "default", destination, action=action)
         for facts in self.facts.values():
-            finished(facts.fill((), (), (), [rule]))
+            run_to_completion(facts.fill((), (), (), [rule]))
 
     def without(self, **lost: str) -> Prediction:
         loss = Loss(**{kind: frozenset(names.split()) for kind, names in lost.items()})
-        return finished(what_if(self.estate, loss))
+        return run_to_completion(what_if(self.estate, loss))
 
     def routes_without(self, **lost: str) -> list[tuple[str, str, str]]:
         return [
@@ -152,7 +154,7 @@ def test_a_lost_datacenter_still_counts_among_the_nearest_of_a_template(
         template=q.QueryTemplateOptions(q.NAME_PREFIX_MATCH),
         service=q.ServiceQuery("${name.suffix}", q.QueryDatacenterOptions(nearest)),
     )
-    finished(federation.facts["dc3"].fill((), (), [query], ()))
+    run_to_completion(federation.facts["dc3"].fill((), (), [query], ()))
     assert ("geo-api", *expected) in federation.routes_without(datacenters="dc1")
 
 
@@ -186,7 +188,7 @@ def test_calls_name_the_intention_of_the_highest_precedence(federation: Federati
     federation.fail_over(Datacenters=["dc3", "dc2"])
     federation.intend("web", "*", "allow")
     federation.intend("*", "api", "deny")
-    (call,) = finished(calls(federation.estate, "api")).calls
+    (call,) = run_to_completion(calls(federation.estate, "api")).calls
     assert [target.role for target in call.targets] == ["used", "skipped", "standby"]
     assert {(t.decision, t.intention and t.intention.source) for t in call.targets} == {
         ("deny", "*")

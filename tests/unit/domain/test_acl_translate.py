@@ -7,7 +7,7 @@ import pytest
 from proconsul.domain.acl.legacy import legacy_policy
 from proconsul.domain.acl.rules import RulesError, Syntax, merged_in_steps, parse_rules
 from proconsul.domain.acl.translate import translate_legacy_rules
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 LEGACY = """
 # comments are lost
@@ -49,12 +49,16 @@ def test_what_old_agents_are_sent() -> None:
     rules = parse_rules(
         'key "a" { policy = "read" } key_prefix "b" { policy = "write" } acl = "read"'
     )
-    policy = finished(legacy_policy([("p", 3)], finished(merged_in_steps([rules]))))
+    policy = run_to_completion(
+        legacy_policy([("p", 3)], run_to_completion(merged_in_steps([rules])))
+    )
     assert policy["Keys"] == [
         {"Prefix": "a", "Policy": "read"}, {"Prefix": "b", "Policy": "write"},
     ]  # fmt: skip
     assert (policy["KeyPrefixes"], policy["Services"], policy["ACL"]) == (None, None, "read")
     assert (
         policy["ID"]
-        != finished(legacy_policy([("p", 4)], finished(merged_in_steps([rules]))))["ID"]
+        != run_to_completion(
+            legacy_policy([("p", 4)], run_to_completion(merged_in_steps([rules])))
+        )["ID"]
     )

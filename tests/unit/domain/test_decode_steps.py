@@ -26,7 +26,7 @@ from proconsul.domain.decode_steps import (
 from proconsul.domain.kv import DirEntry
 from proconsul.testing.durations import assert_brief
 from proconsul.util.errors import WireError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 STEP_CPU_S_MAX = 0.05
 """Many times what a step takes."""
@@ -58,20 +58,20 @@ CHECK = c.HealthCheck(node="n", output="\udcff is no UTF-8", definition=c.Health
 def test_steps_give_the_same(request_: Any) -> None:
     data = encode(request_)
     assert len(data) > PIECE_BYTES
-    found = finished(decode_steps(data, type(request_)))
+    found = run_to_completion(decode_steps(data, type(request_)))
     assert encode(found) == encode(decode(data, type(request_))) == data
 
 
 def test_longer_lists_than_any_request_has_are_refused_undecoded() -> None:
     data = encode({"Checks": [{}] * (ITEMS_MAX + 1)})
     with pytest.raises(WireError, match="a list or map of 8193 items, at most 8192"):
-        finished(decode_steps(data, c.RegisterRequest))
+        run_to_completion(decode_steps(data, c.RegisterRequest))
 
 
 def test_free_form_data_has_no_more_lists_than_the_garbage_collector_can_take() -> None:
     settings = {"a": [[[]] * 1000] * 100}
     with pytest.raises(WireError, match="more than 100000 items in all"):
-        finished(
+        run_to_completion(
             decode_steps(encode({"Service": {"Proxy": {"Config": settings}}}), c.RegisterRequest)
         )
 
@@ -81,7 +81,7 @@ def test_what_is_incomplete_or_has_more_behind_it_is_refused(cut: int) -> None:
     data = encode({"Checks": [{}] * 8000})
     for wrong in (data[:-cut], data + b"\x80" * cut):
         with pytest.raises(WireError):
-            finished(decode_steps(wrong, c.RegisterRequest))
+            run_to_completion(decode_steps(wrong, c.RegisterRequest))
 
 
 HOSTILE = {
@@ -125,7 +125,7 @@ def test_no_step_takes_long(name: str) -> None:
 def test_memory_follows_the_size_of_the_message() -> None:
     data = encode(HOSTILE["structs"])
     tracemalloc.start()
-    _ = finished(decode_steps(data, c.RegisterRequest))
+    _ = run_to_completion(decode_steps(data, c.RegisterRequest))
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert peak < 300 * len(data)
@@ -139,35 +139,35 @@ def test_small_data_is_not_nested_more_deeply_than_large(padding: str) -> None:
             nested = [nested]
         return encode({"Node": padding, "Service": {"Proxy": {"Config": {"a": nested}}}})
 
-    assert finished(decode_steps(request(48), c.RegisterRequest)).service is not None
+    assert run_to_completion(decode_steps(request(48), c.RegisterRequest)).service is not None
     for levels in (49, 900):
         with pytest.raises(WireError, match="value nested too deeply"):
-            finished(decode_steps(request(levels), c.RegisterRequest))
+            run_to_completion(decode_steps(request(levels), c.RegisterRequest))
 
 
 def test_a_field_that_is_repeated_without_end_is_refused() -> None:
     data = b"\xdf" + (100_000).to_bytes(4, "big") + b"\xa0\xc0" * 100_000
     with pytest.raises(WireError, match="a struct of 100000 fields"):
-        finished(decode_steps(data, c.RegisterRequest))
+        run_to_completion(decode_steps(data, c.RegisterRequest))
 
 
 def test_the_kind_of_a_config_entry_is_not_decoded_if_it_is_a_huge_list() -> None:
     data = bytes(raw_bytes(encode([[]] * 60_000) + encode({})))
     with pytest.raises(WireError, match="a list or map of 60000 items"):
-        finished(decode_steps(data, ConfigEntryRequest))
+        run_to_completion(decode_steps(data, ConfigEntryRequest))
 
 
 def test_the_output_of_a_check_may_be_longer_than_a_name() -> None:
     text = "x" * 500_000
     request = c.RegisterRequest(check=c.HealthCheck(output=text))
-    assert finished(decode_steps(encode(request), c.RegisterRequest)) == request
+    assert run_to_completion(decode_steps(encode(request), c.RegisterRequest)) == request
     with pytest.raises(WireError, match="Node: a text of 500000 bytes, at most 65536"):
-        finished(decode_steps(encode({"Node": text}), c.RegisterRequest))
+        run_to_completion(decode_steps(encode({"Node": text}), c.RegisterRequest))
 
 
 def test_the_token_of_a_request_is_found_without_decoding_the_rest() -> None:
     broken = encode({"Checks": "not a list", "Rest": [None] * 5000, "Token": "secret"})
-    assert token_in(broken) == finished(token_in_steps(broken)) == "secret"
+    assert token_in(broken) == run_to_completion(token_in_steps(broken)) == "secret"
     entry = ConfigEntryRequest("upsert", "dc1", ServiceConfigEntry(name="web"), "secret")
     assert token_in(encode(entry)) == "secret"
     assert token_in(encode({"Token": None})) == token_in(encode({"Other": 1})) == ""

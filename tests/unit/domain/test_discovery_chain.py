@@ -18,13 +18,13 @@ from proconsul.domain.discovery_chain.types import (
     CompileRequest,
     DiscoveryChainResponse,
 )
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
 
 
 def compiled(*entries: dict[str, Any], **request: Any) -> CompiledDiscoveryChain:
-    return finished(compile_chain(*question(*entries, **request)))
+    return run_to_completion(compile_chain(*question(*entries, **request)))
 
 
 def question(*entries: dict[str, Any], **request: Any) -> tuple[CompileRequest, ChainEntries]:

@@ -7,7 +7,7 @@ import pytest
 from proconsul.domain.acl.effective import effective_rights
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest
 from proconsul.domain.acl.types import ACLPolicy
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 POLICIES = [
     ACLPolicy(name="app", rules='key_prefix "a" { policy = "write" }\noperator = "write"'),
@@ -34,6 +34,6 @@ def test_the_most_specific_rule_decides(
     tried: str, allow: bool, policies: list[str] | None
 ) -> None:
     request = ACLAuthorizationRequest(*tried.split(":"))
-    _, trial = finished(effective_rights(POLICIES, request, default_allow=False))
+    _, trial = run_to_completion(effective_rights(POLICIES, request, default_allow=False))
     assert trial is not None
     assert (trial.allow, trial.rule and trial.rule.policies) == (allow, policies)

@@ -18,9 +18,9 @@ from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.decode_steps import decode_answer
 from proconsul.domain.discovery_chain import types as dc
 from proconsul.domain.txn import TxnResult
-from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.shared_reads import Encodings
-from proconsul.util.steps import finished
+from proconsul.runtime.scheduler import Scheduler
+from proconsul.util.steps import run_to_completion
 
 MANY = range(70_000)
 NAMES = [f"{number:05}" for number in range(5000)]
@@ -30,7 +30,7 @@ ENTRIES = tuple(kinds.ServiceConfigEntry("service-defaults", name) for name in N
 
 def parts_of(answer: object) -> list[bytes]:
     async def run() -> list[bytes]:
-        return await Encodings(Turns()).encoded(answer)
+        return await Encodings(Scheduler()).encoded(answer)
 
     return asyncio.run(run())
 
@@ -68,7 +68,7 @@ def test_short_answers_are_left_alone() -> None:
 def test_large_rows_after_small_ones_are_not_encoded_all_at_once() -> None:
     value = bytes(100_000)
     rows = [kv.DirEntry.of("small")] * 55 + [kv.DirEntry.of("large", value)] * 200
-    assert max(map(len, finished(encode_steps(rows)))) < (FEW_ROWS + 1) * len(value)
+    assert max(map(len, run_to_completion(encode_steps(rows)))) < (FEW_ROWS + 1) * len(value)
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ def test_rows_within_rows_are_encoded_and_decoded_in_steps(answer: Any) -> None:
     assert data == encode(answer)
     assert max(map(len, parts)) < len(data) / 8
     assert sum(1 for _ in decode_answer(data, type(answer))) > 8
-    assert finished(decode_answer(data, type(answer))) == answer
+    assert run_to_completion(decode_answer(data, type(answer))) == answer
 
 
 _HEAVY_CHECK = c.HealthCheck(output="x" * 200_000)
@@ -113,7 +113,7 @@ _HEAVY_PROXY = c.NodeService(proxy=c.ConnectProxyConfig(config={"text": "x" * 20
 )
 def test_a_few_heavy_rows_are_encoded_one_by_one(row: object) -> None:
     rows = [row] * FEW_ROWS
-    parts = finished(encode_steps(rows))
+    parts = run_to_completion(encode_steps(rows))
     assert not is_short(rows)
     assert max(map(len, parts)) < 2 * 200_000
     assert b"".join(parts) == encode(rows)
@@ -122,7 +122,7 @@ def test_a_few_heavy_rows_are_encoded_one_by_one(row: object) -> None:
 def test_a_proxy_with_very_many_upstreams_is_taken_apart() -> None:
     upstreams = [c.Upstream(destination_name=name) for name in NAMES[:1000]]
     row = c.CheckServiceNode(service=c.NodeService(proxy=c.ConnectProxyConfig(upstreams=upstreams)))
-    parts = finished(encode_steps([row]))
+    parts = run_to_completion(encode_steps([row]))
     assert len(parts) > 3
     assert b"".join(parts) == encode([row])
 
@@ -132,7 +132,7 @@ def test_an_answer_may_be_deeper_than_a_request() -> None:
     for _ in range(60):
         settings = {"inner": settings}
     service = c.NodeService(proxy=c.ConnectProxyConfig(config=settings))
-    assert finished(decode_answer(encode(service), c.NodeService)) == service
+    assert run_to_completion(decode_answer(encode(service), c.NodeService)) == service
 
 
 def test_keys_that_are_bytes_can_be_encoded_beside_texts_that_are_not_utf8() -> None:

@@ -16,16 +16,18 @@ from proconsul.domain.query_template import (
     UnsupportedTemplate,
     compile_template,
 )
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 
 def template(service: ServiceQuery, *, name: str = "geo-", **options: object) -> CompiledTemplate:
     settings = QueryTemplateOptions(**{"type": "name_prefix_match", **options})  # type: ignore[arg-type]
-    return finished(compile_template(PreparedQuery(name=name, template=settings, service=service)))
+    return run_to_completion(
+        compile_template(PreparedQuery(name=name, template=settings, service=service))
+    )
 
 
 def rendered(compiled: CompiledTemplate, name: str, segment: str = "") -> PreparedQuery:
-    return finished(compiled.render(name, segment))
+    return run_to_completion(compiled.render(name, segment))
 
 
 def test_every_text_of_the_service_is_filled_in() -> None:

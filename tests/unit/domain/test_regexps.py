@@ -10,11 +10,11 @@ import pytest
 
 from proconsul.domain.regexps import engine as regexp_engine
 from proconsul.domain.regexps.regexps import RegexpError, compile_regexp, matching
-from proconsul.util.steps import Effort, TooCostlyError, finished
+from proconsul.util.steps import Effort, TooCostlyError, run_to_completion
 
 
 def groups_of(expression: str, text: str) -> list[str] | None:
-    return finished(compile_regexp(expression).groups(text, Effort(10**6)))
+    return run_to_completion(compile_regexp(expression).groups(text, Effort(10**6)))
 
 
 @pytest.mark.parametrize(
@@ -92,28 +92,30 @@ def test_agrees_with_an_engine_that_backtracks() -> None:
 
 def test_what_makes_others_backtrack_is_linear_here() -> None:
     regexp, text = compile_regexp("^(a+)+$"), "a" * 20_000 + "b"
-    assert finished(regexp.matching([text], Effort(2 * len(text)))) == set()
+    assert run_to_completion(regexp.matching([text], Effort(2 * len(text)))) == set()
 
 
 def test_a_hostile_expression_is_interrupted_within_one_text_and_given_up() -> None:
     regexp = compile_regexp("(a|b)*a[ab]{400}c")
     text = "".join(random.Random(1).choices("ab", k=5000))
     with pytest.raises(TooCostlyError):
-        finished(regexp.matching([text], Effort(500_000)))
+        run_to_completion(regexp.matching([text], Effort(500_000)))
     taken = sum(1 for _ in regexp.matching([text[:800]], Effort(10**9)))
     assert taken > 50
 
 
 def test_a_long_text_is_matched_in_pieces() -> None:
     text = "ab" * 50_000
-    assert finished(compile_regexp("b{2}|ab$").matching([text, "x"], Effort(10**6))) == {text}
+    assert run_to_completion(compile_regexp("b{2}|ab$").matching([text, "x"], Effort(10**6))) == {
+        text
+    }
     assert sum(1 for _ in compile_regexp("b{2}").matching([text], Effort(10**6))) > 10
 
 
 def test_what_was_learned_of_texts_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(regexp_engine, "LEARNED_MAX", 200)
     texts = [chr(code) + "x" for code in range(100, 400)]
-    assert finished(compile_regexp("[a-z]x|\\d").matching(texts, Effort(10**6))) == {
+    assert run_to_completion(compile_regexp("[a-z]x|\\d").matching(texts, Effort(10**6))) == {
         chr(code) + "x" for code in range(100, 123)
     }
 

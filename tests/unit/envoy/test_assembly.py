@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from proconsul.envoy.assembly import Assembly, PartWith, SharedParts
 from proconsul.envoy.resources import CLUSTER, Resource
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 
 
 class Parts:
@@ -27,7 +27,7 @@ def test_proxies_share_a_part_only_if_its_arguments_are_equal() -> None:
     parts, shared = Parts(), SharedParts()
     proxies = [(Assembly(shared), name) for name in ("a", "a", "b")]
     for proxy, name in proxies:
-        assert finished(proxy.share("part", "key", parts.cluster, name)) == name.upper()
+        assert run_to_completion(proxy.share("part", "key", parts.cluster, name)) == name.upper()
         assert list(proxy.finish().of_type(CLUSTER)) == [name]
     assert parts.computed == ["a", "b"]
 
@@ -38,12 +38,12 @@ def test_a_proxy_completes_the_part_of_one_that_has_disconnected() -> None:
     next(first)
     next(second)
     first.close()
-    assert (finished(second), parts.computed) == ("A", ["a"])
+    assert (run_to_completion(second), parts.computed) == ("A", ["a"])
 
 
 def test_a_part_is_forgotten_with_its_last_use() -> None:
     proxy = Assembly(shared := SharedParts())
-    finished(proxy.share("part", "key", Parts().cluster, "a"))
+    run_to_completion(proxy.share("part", "key", Parts().cluster, "a"))
     proxy.finish()
     assert len(shared) == 1
     proxy.finish()
@@ -55,7 +55,7 @@ def test_a_group_computes_only_its_new_parts_and_reports_problems_to_every_proxy
     proxies = [Assembly(shared), Assembly(shared)]
     for names in (["wrong", "a"], ["wrong", "a", "b"]):
         for proxy in proxies:
-            finished(proxy.share_group("group", "key", parts.clusters, names))
+            run_to_completion(proxy.share_group("group", "key", parts.clusters, names))
             resources = proxy.finish()
             assert list(resources.of_type(CLUSTER)) == names[1:]
             assert resources.problems == ("wrong is left out: it is wrong",)

@@ -27,7 +27,7 @@ from proconsul.envoy.mesh_gateway import (
     mesh_gateway_resources,
 )
 from proconsul.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "envoy" / "mesh_gateway.json"
 BY_NAME = "the cluster with the server name"
@@ -54,7 +54,7 @@ SNAPSHOT = MeshGatewaySnapshot(
 
 
 def resources_of(snapshot: MeshGatewaySnapshot) -> ResourceSet:
-    return finished(mesh_gateway_resources(snapshot, Assembly()))
+    return run_to_completion(mesh_gateway_resources(snapshot, Assembly()))
 
 
 def decoded(resources: ResourceSet) -> dict[str, Any]:

@@ -11,13 +11,13 @@ import pytest
 from federation_support import run_in_memory, soon
 from gossip_in_memory import MemoryNetwork, MemoryTransport
 
-from proconsul.net.stream import MemoryStream, PeerInfo, Stream, StreamError, memory_pair
 from proconsul.federation import wan_transport
 from proconsul.federation.names import NodeNameError
 from proconsul.federation.wan_transport import QUEUE_PACKETS, WanTransport
+from proconsul.net.stream import MemoryStream, PeerInfo, Stream, StreamError, memory_pair
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
-from proconsul.testing.waiting import until
 from proconsul.telemetry.metrics import Metrics
+from proconsul.testing.waiting import until
 from proconsul.wire.memberlist_packet import PACKET_BYTES_MAX
 
 Address = tuple[str, int]

@@ -5,8 +5,7 @@ from __future__ import annotations
 import dnslib
 import pytest
 
-from proconsul.net import dns_exchange
-from proconsul.net import dns_resolver
+from proconsul.net import dns_exchange, dns_resolver
 
 
 def test_an_unassigned_rcode_is_told_as_a_number() -> None:

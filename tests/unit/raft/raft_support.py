@@ -8,18 +8,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from proconsul.raft.core.types import Config, ConfigurationError
-from proconsul.net import tcp
-from proconsul.net import tcp_server
-from proconsul.runtime.loops import EventLoop
+from proconsul.net import tcp, tcp_server
+from proconsul.net.stream import PushStream
 from proconsul.raft.applier import Replace
+from proconsul.raft.core.types import Config, ConfigurationError
 from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore, Store
 from proconsul.raft.transport import Transport
-from proconsul.net.stream import PushStream
-from proconsul.testing.waiting import until
+from proconsul.runtime.loops import EventLoop
 from proconsul.telemetry.metrics import Metrics
+from proconsul.testing.waiting import until
 from proconsul.util.steps import Steps
 from proconsul.wire.raft import Server, Suffrage
 

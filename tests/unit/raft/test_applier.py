@@ -9,10 +9,10 @@ from typing import BinaryIO
 
 import pytest
 
-from proconsul.raft.core.log import Log, MemoryLogStore
-from proconsul.raft.core.types import LeadershipLost, SnapshotMeta
 from proconsul.raft import state_machine
 from proconsul.raft.applier import Applier
+from proconsul.raft.core.log import Log, MemoryLogStore
+from proconsul.raft.core.types import LeadershipLost, SnapshotMeta
 from proconsul.raft.snapshots import Snapshot
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import Steps

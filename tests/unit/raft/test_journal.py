@@ -9,8 +9,8 @@ from pathlib import Path
 import lmdb
 import pytest
 
-from proconsul.raft.core.types import HardState, Output
 from proconsul.raft import journal, records
+from proconsul.raft.core.types import HardState, Output
 from proconsul.raft.store import LmdbStore, StoreError
 from proconsul.wire.raft import Entry, LogType, encode_entry
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.raft import snapshots as snapshots_module
 from proconsul.raft.core.log import Compacted
 from proconsul.raft.core.types import HardState, Output, SnapshotMeta
-from proconsul.raft import snapshots as snapshots_module
 from proconsul.raft.loading import load
 from proconsul.raft.recovery import last_members
 from proconsul.raft.snapshots import (

@@ -14,8 +14,8 @@ import uvloop
 from raft_support import FAST, Member, Recorder, cluster, leader_of, nowhere, soon
 from typing_extensions import override
 
-from proconsul.raft.core.types import Config, NotLeader, SnapshotMeta
 from proconsul.raft.applier import Replace
+from proconsul.raft.core.types import Config, NotLeader, SnapshotMeta
 from proconsul.raft.errors import ApplyTimeout, Halted
 from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.requests import Requests

@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
+from proconsul.net.stream import memory_pair
 from proconsul.raft.connection import Connection
 from proconsul.raft.pipeline import Encoder, Pipeline
-from proconsul.net.stream import memory_pair
 from proconsul.testing import virtual_time
 from proconsul.wire.raft import (
     AppendEntriesRequest,

@@ -13,8 +13,8 @@ import pytest
 from raft_support import FAST, Recorder, nowhere, soon
 from typing_extensions import override
 
-from proconsul.raft.core.types import Channel, LeadershipLost, Output, Role, Send
 from proconsul.raft.applier import Replace
+from proconsul.raft.core.types import Channel, LeadershipLost, Output, Role, Send
 from proconsul.raft.errors import Halted
 from proconsul.raft.node import NodeConfig, RaftNode, RestoreUndecided
 from proconsul.raft.snapshots import (

@@ -13,8 +13,8 @@ from typing import Any
 import lmdb
 import pytest
 
-from proconsul.raft.core.types import HardState, Output
 from proconsul.raft import records
+from proconsul.raft.core.types import HardState, Output
 from proconsul.raft.store import LmdbStore, MemoryStore, Store, StoreError
 from proconsul.wire.raft import Entry, LogType, encode_entry
 

@@ -13,17 +13,17 @@ from raft_support import soon
 from typing_extensions import override
 
 from proconsul.net.buffer import StreamError
-from proconsul.runtime.loops import EventLoop
+from proconsul.net.stream import MemoryStream, PeerInfo, PushStream, memory_pair
+from proconsul.net.unfinished import Unfinished
 from proconsul.raft import pipeline, transport
 from proconsul.raft.connection import UNANSWERED_MAX, Connection
 from proconsul.raft.engine import Engine, Hooks
 from proconsul.raft.transport import Transport
+from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import TaskScope
-from proconsul.net.stream import MemoryStream, PeerInfo, PushStream, memory_pair
-from proconsul.net.unfinished import Unfinished
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError, WireError
-from proconsul.telemetry.metrics import Metrics
 from proconsul.wire.raft import (
     _CONFIGURATION_BYTES_MAX,
     ENTRIES_MAX,
@@ -46,8 +46,8 @@ from proconsul.wire.raft import (
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from proconsul.raft.core.machine import Raft
     from proconsul.raft.applier import Applier
+    from proconsul.raft.core.machine import Raft
     from proconsul.raft.store import Store
 
 

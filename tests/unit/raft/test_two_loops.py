@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 from raft_support import Member, cluster, leader_of, soon
 
-from proconsul.raft.core.types import Config, NotLeader
-from proconsul.runtime.loops import LoopThread
 from proconsul.raft import applier, node
+from proconsul.raft.core.types import Config, NotLeader
 from proconsul.raft.errors import Halted
+from proconsul.runtime.loops import LoopThread
 from proconsul.testing.waiting import until
 
 PATIENT = Config(2.5, 2.5, 2.5, 0.01, trailing_logs=20)

@@ -11,9 +11,7 @@ from typing import Any
 from proconsul.domain import errors, kv
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING
-from proconsul.runtime.scope import TaskScope
 from proconsul.net.stream import PeerInfo
-from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
@@ -25,9 +23,11 @@ from proconsul.rpc.table import (
     Endpoint,
     EndpointTable,
 )
+from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scope import TaskScope
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError
-from proconsul.telemetry.metrics import Metrics
 
 HERE = kv.KeyRequest(datacenter="dc1", key="a")
 THERE = kv.KeyRequest(datacenter="dc2", key="a")
@@ -64,7 +64,7 @@ class FakeServer:
     failed: list[Destination] = field(default_factory=list)
     on_send: Callable[[], None] = lambda: None
     before_send: Callable[[Destination], Awaitable[object]] | None = None
-    turns: Turns = field(default_factory=Turns)
+    scheduler: Scheduler = field(default_factory=Scheduler)
     answers_pings: bool = True
     hung: str = ""
     """The node that answers no ping although others do."""

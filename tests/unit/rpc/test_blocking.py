@@ -7,13 +7,13 @@ import time
 import pytest
 
 from proconsul.domain.kv import DirEntry
-from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.blocking import AHEAD_S, BlockingLimits, block, wait_s
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.state import kv
 from proconsul.state.store import Store
-from proconsul.state.watch import Answer
+from proconsul.state.watch import QueryResult
 from proconsul.testing import virtual_time
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 
 class _Table:
@@ -30,9 +30,9 @@ class _Table:
         if callback in self.callbacks:
             self.callbacks.remove(callback)
 
-    async def query(self) -> Answer[str]:
+    async def query(self) -> QueryResult[str]:
         self.evaluated += 1
-        return Answer(self.index, f"value {self.index}", self)  # type: ignore[arg-type]
+        return QueryResult(self.index, f"value {self.index}", self)  # type: ignore[arg-type]
 
     def commit(self, index: int) -> None:
         self.index = index
@@ -41,7 +41,7 @@ class _Table:
             callback()  # type: ignore[operator]
 
 
-async def now(store: Store) -> Answer[DirEntry | None]:
+async def now(store: Store) -> QueryResult[DirEntry | None]:
     return store.kv.get("k")
 
 
@@ -55,9 +55,9 @@ def test_waits_are_bounded_and_jittered() -> None:
 def test_answers_at_once_without_an_index_or_with_an_old_one() -> None:
     async def run() -> None:
         table = _Table(5)
-        assert await block(table.query, 0, 60.0, Turns()) == (5, "value 5")
-        assert await block(table.query, 4, 60.0, Turns()) == (5, "value 5")
-        assert (await block(_Table(0).query, 0, 60.0, Turns()))[0] == 1  # never 0
+        assert await block(table.query, 0, 60.0, Scheduler()) == (5, "value 5")
+        assert await block(table.query, 4, 60.0, Scheduler()) == (5, "value 5")
+        assert (await block(_Table(0).query, 0, 60.0, Scheduler()))[0] == 1  # never 0
 
     asyncio.run(run())
 
@@ -65,7 +65,7 @@ def test_answers_at_once_without_an_index_or_with_an_old_one() -> None:
 def test_waits_for_a_newer_index_through_false_alarms() -> None:
     async def run() -> None:
         table = _Table(5)
-        waiting = asyncio.get_running_loop().create_task(block(table.query, 5, 60.0, Turns()))
+        waiting = asyncio.get_running_loop().create_task(block(table.query, 5, 60.0, Scheduler()))
         await asyncio.sleep(0)
         table.commit(5)
         await asyncio.sleep(0.001)
@@ -84,7 +84,7 @@ def test_a_restore_wakes_whatever_index_it_brings(index: int) -> None:
         store = Store()
         store.write(5, lambda tx: kv.set_entry(tx, DirEntry.of("k", b"old")))
         waiting = asyncio.get_running_loop().create_task(
-            block(lambda: now(store), 5, 60.0, Turns())
+            block(lambda: now(store), 5, 60.0, Scheduler())
         )
         await asyncio.sleep(0)
         other = Store()
@@ -95,7 +95,7 @@ def test_a_restore_wakes_whatever_index_it_brings(index: int) -> None:
         assert (found, row.value) == (index, b"restored")
         # Whoever asks of the restored state waits for its next change.
         waiting = asyncio.get_running_loop().create_task(
-            block(lambda: now(store), index, 60.0, Turns())
+            block(lambda: now(store), index, 60.0, Scheduler())
         )
         await asyncio.sleep(0)
         store.write(index, lambda tx: kv.set_entry(tx, DirEntry.of("other")))
@@ -108,7 +108,7 @@ def test_a_restore_wakes_whatever_index_it_brings(index: int) -> None:
 def test_a_server_that_lags_behind_the_index_asked_for_waits() -> None:
     async def run() -> None:
         table = _Table(3)
-        waiting = asyncio.get_running_loop().create_task(block(table.query, 5, 60.0, Turns()))
+        waiting = asyncio.get_running_loop().create_task(block(table.query, 5, 60.0, Scheduler()))
         await asyncio.sleep(0)
         for index in (4, 5):
             table.commit(index)
@@ -123,9 +123,9 @@ def test_a_server_that_lags_behind_the_index_asked_for_waits() -> None:
 def test_time_is_up_with_what_there_is_and_nothing_stays_behind() -> None:
     async def run() -> None:
         table = _Table(5)
-        assert await block(table.query, 5, 0.01, Turns()) == (5, "value 5")
+        assert await block(table.query, 5, 0.01, Scheduler()) == (5, "value 5")
         assert not table.callbacks
-        waiting = asyncio.get_running_loop().create_task(block(table.query, 9, 60.0, Turns()))
+        waiting = asyncio.get_running_loop().create_task(block(table.query, 9, 60.0, Scheduler()))
         await asyncio.sleep(0)
         assert table.callbacks
         waiting.cancel()
@@ -137,8 +137,8 @@ def test_time_is_up_with_what_there_is_and_nothing_stays_behind() -> None:
 
 def test_those_whose_time_is_up_together_are_answered_a_few_at_a_time() -> None:
     async def run() -> None:
-        table, turns = _Table(5), Turns()
-        waiting = [asyncio.create_task(block(table.query, 5, 0.01, turns)) for _ in range(400)]
+        table, scheduler = _Table(5), Scheduler()
+        waiting = [asyncio.create_task(block(table.query, 5, 0.01, scheduler)) for _ in range(400)]
         await asyncio.sleep(0)
         asyncio.get_running_loop().call_soon(time.sleep, 0.02)
         most = before = 0
@@ -158,15 +158,15 @@ def test_an_answer_that_takes_long_is_not_made_anew_for_changes_of_something_els
         store, evaluated = Store(), 0
         store.write(5, lambda tx: kv.set_entry(tx, DirEntry.of("k/1", b"old")))
 
-        async def slow() -> Answer[list[DirEntry]]:
+        async def slow() -> QueryResult[list[DirEntry]]:
             nonlocal evaluated
             evaluated += 1
-            answer = finished(store.kv.entries("k/"))
+            answer = run_to_completion(store.kv.entries("k/"))
             await asyncio.sleep(0)
             store.write(5 + evaluated, lambda tx: kv.set_entry(tx, DirEntry.of(f"x{evaluated}")))
             return answer
 
-        waiting = asyncio.get_running_loop().create_task(block(slow, 5, 60.0, Turns()))
+        waiting = asyncio.get_running_loop().create_task(block(slow, 5, 60.0, Scheduler()))
         for _ in range(100):
             await asyncio.sleep(0)
         assert evaluated == 1
@@ -182,7 +182,9 @@ def test_an_index_from_before_a_restore_waits_only_until_the_server_has_a_leader
 ) -> None:
     async def run() -> None:
         clock = asyncio.get_running_loop().time
-        result = await block(_Table(5).query, 400, 600.0, Turns(), lambda: clock() >= leader_at_s)
+        result = await block(
+            _Table(5).query, 400, 600.0, Scheduler(), lambda: clock() >= leader_at_s
+        )
         assert result == (5, "value 5")
         assert clock() == pytest.approx(max(leader_at_s, AHEAD_S), abs=0.1)
 

@@ -20,9 +20,7 @@ from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.base import encode
 from proconsul.domain.options import ServiceSpecificRequest
-from proconsul.runtime import scheduler as turns_module
 from proconsul.net.stream import PeerInfo
-from proconsul.runtime.scheduler import ANONYMOUS, BusyError, Turns, client
 from proconsul.rpc import expansion
 from proconsul.rpc.expansion import decoded_answer
 from proconsul.rpc.forward import ForwardConfig, Forwarder
@@ -33,9 +31,11 @@ from proconsul.rpc.table import (
     Endpoint,
     EndpointTable,
 )
+from proconsul.runtime import scheduler as turns_module
+from proconsul.runtime.scheduler import ANONYMOUS, BusyError, Scheduler, client
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.util.errors import WireError
-from proconsul.telemetry.metrics import Metrics
 
 
 def test_invented_tokens_share_the_time_of_callers_without_a_token() -> None:
@@ -149,7 +149,7 @@ def test_large_requests_of_one_client_are_decoded_two_at_a_time() -> None:
         together = asyncio.gather(*calls)
         while not together.done():
             await asyncio.sleep(0)
-            most = max(most, len(forwarder._server.turns))
+            most = max(most, len(forwarder._server.scheduler))
         return most
 
     assert asyncio.run(test()) <= 2
@@ -160,7 +160,7 @@ def test_the_answer_to_a_write_is_decoded_however_busy_the_agent_is(
 ) -> None:
     monkeypatch.setattr(turns_module, "WAITING_MAX", 0)
     answer = txn.TxnResponse(errors=[txn.TxnError(what="x" * 100)] * 1000)
-    decoding = decoded_answer(Turns(slice_s=0), METHODS["Txn.Apply"], encode(answer))
+    decoding = decoded_answer(Scheduler(slice_s=0), METHODS["Txn.Apply"], encode(answer))
     assert virtual_time.run(decoding) == answer
 
 
@@ -191,7 +191,7 @@ def test_a_write_whose_answer_cannot_be_encoded_now_has_an_unknown_outcome(
 
     monkeypatch.setattr(turns_module, "WAITING_MAX", 0)
     table = EndpointTable([Endpoint(METHODS["Txn.Apply"], Cost.WRITE, long_answer)])
-    server = FakeServer(is_leader=True, turns=Turns(slice_s=0))
+    server = FakeServer(is_leader=True, scheduler=Scheduler(slice_s=0))
     forwarder = Forwarder(ForwardConfig("dc1", "dc1"), server, table, Metrics(), random.Random(0))
     with pytest.raises(errors.OutcomeUnknownError, match="busy"):
         virtual_time.run(forwarder.dispatch("Txn.Apply", encode({"Ops": []}), PEER))

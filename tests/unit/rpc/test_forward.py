@@ -22,15 +22,14 @@ from forward_support import (
     server_at,
 )
 
-from proconsul.raft.core.types import LeadershipLost, NotLeader, TransferInProgress
 from proconsul.domain import catalog as c
 from proconsul.domain import errors, federation, kv
 from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.base import decode, encode
-from proconsul.raft.errors import ApplyTimeout, Halted
 from proconsul.net.stream import PeerInfo
-from proconsul.runtime.scheduler import ANONYMOUS, BusyError, budget_s, client
+from proconsul.raft.core.types import LeadershipLost, NotLeader, TransferInProgress
+from proconsul.raft.errors import ApplyTimeout, Halted
 from proconsul.rpc import cross_dc, forward, outages
 from proconsul.rpc.dialer import Destination, Hop, HopError
 from proconsul.rpc.forward import ForwardConfig, Forwarder
@@ -43,11 +42,12 @@ from proconsul.rpc.table import (
     EndpointTable,
     UnknownMethod,
 )
+from proconsul.runtime.scheduler import ANONYMOUS, BusyError, budget_s, client
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 from proconsul.util import throttle
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
-from proconsul.telemetry.metrics import Metrics
 
 
 def test_computations_are_held_to_the_time_of_the_endpoints_cost() -> None:

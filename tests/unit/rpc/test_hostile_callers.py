@@ -13,15 +13,15 @@ from test_receive_budget import connected
 from test_unfinished import dialled
 from typing_extensions import override
 
-from proconsul.runtime.pace import TaskPace
 from proconsul.net.stream import PeerInfo, StreamError, memory_pair
-from proconsul.runtime.scheduler import Crowd
 from proconsul.rpc import limits, server_session
 from proconsul.rpc import listener as listener_module
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.yamux.session import LARGE_READ_BYTES, Budget, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
+from proconsul.runtime.pace import TaskPace
+from proconsul.runtime.scheduler import Crowd
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.wire.netrpc import encode_request, request_decoder

@@ -8,9 +8,7 @@ from pathlib import Path
 import pytest
 from rpc_support import NativeDialer, Service, contexts, run, soon
 
-from proconsul.runtime.quota import Account, Quota
 from proconsul.net.stream import PushStream, memory_pair
-from proconsul.runtime.scheduler import BusyError
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.errors import DeadlineError, TransportError
@@ -18,11 +16,13 @@ from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
+from proconsul.runtime.quota import Account, Quota
+from proconsul.runtime.scheduler import BusyError
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError
-from proconsul.telemetry.metrics import Metrics
 
 
 class MemoryDialer:

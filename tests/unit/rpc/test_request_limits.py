@@ -10,9 +10,9 @@ from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
 from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.outcome import may_repeat
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.util.errors import RemoteError
-from proconsul.telemetry.metrics import Metrics
 
 READ, WRITE = METHODS["KVS.Get"], METHODS["KVS.Apply"]
 

@@ -10,11 +10,11 @@ from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.kv import KV_SET, DirEntry, KVSRequest
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import QuerySource, ServiceSpecificRequest
-from proconsul.runtime import joint
-from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.shared_reads import ENTRIES_MAX, QUESTION_ITEMS_MAX, ROWS_MAX, SharedReads
+from proconsul.runtime import joint
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.state.fsm import Fsm
-from proconsul.state.watch import Answer
+from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
 
 
@@ -23,17 +23,17 @@ class World:
 
     def __init__(self, steps: int = 0) -> None:
         self.fsm, self.everyone = Fsm(), AllowAll()
-        self.store, self.turns = self.fsm.store, Turns(slice_s=1e-9)
-        self.reads = SharedReads(self.store, self.turns)
+        self.store, self.scheduler = self.fsm.store, Scheduler(slice_s=1e-9)
+        self.reads = SharedReads(self.store, self.scheduler)
         self.steps, self.count, self.ended = steps, 0, 0
 
-    def evaluate(self) -> Steps[Answer[list[int]]]:
+    def evaluate(self) -> Steps[QueryResult[list[int]]]:
         self.count += 1
         mine = self.count
         for _ in range(self.steps):
             yield
         self.ended += 1
-        return Answer(7, [mine], self.store.autopilot().watch)
+        return QueryResult(7, [mine], self.store.autopilot().watch)
 
     def write(self) -> None:
         write = KVSRequest(op=KV_SET, dir_ent=DirEntry.of("k", b"v"))
@@ -125,7 +125,7 @@ def test_an_evaluation_goes_on_only_while_somebody_waits(
         for _ in range(100):
             await asyncio.sleep(0)
         assert world.ended == others
-        assert len(world.turns) == 0
+        assert len(world.scheduler) == 0
 
     asyncio.run(run())
 
@@ -146,9 +146,9 @@ def test_answers_with_many_rows_are_not_all_kept() -> None:
     async def run() -> None:
         world = World()
 
-        def many() -> Steps[Answer[list[int]]]:
+        def many() -> Steps[QueryResult[list[int]]]:
             yield
-            return Answer(7, [0] * (ROWS_MAX // 3), world.store.autopilot().watch)
+            return QueryResult(7, [0] * (ROWS_MAX // 3), world.store.autopilot().watch)
 
         world.evaluate = many  # type: ignore[method-assign]
         for number in range(20):

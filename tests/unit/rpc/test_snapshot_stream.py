@@ -12,7 +12,6 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import MemoryStream, StreamError, memory_pair
-from proconsul.runtime.scheduler import client
 from proconsul.rpc import snapshot_stream
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
 from proconsul.rpc.errors import TransportError
@@ -24,6 +23,7 @@ from proconsul.rpc.snapshot_stream import (
     nothing,
     serve,
 )
+from proconsul.runtime.scheduler import client
 from proconsul.testing import virtual_time
 from proconsul.wire.msgpack import unpack_first
 

@@ -7,8 +7,7 @@ from contextlib import AsyncExitStack
 
 import uvloop
 
-from proconsul.net import tcp
-from proconsul.net import tcp_server
+from proconsul.net import tcp, tcp_server
 from proconsul.rpc.yamux.session import CONTROL_BACKLOG_BYTES, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.testing.waiting import until

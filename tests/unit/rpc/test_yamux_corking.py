@@ -9,8 +9,7 @@ from contextlib import AsyncExitStack
 import pytest
 import uvloop
 
-from proconsul.net import tcp
-from proconsul.net import tcp_server
+from proconsul.net import tcp, tcp_server
 from proconsul.rpc.yamux import session as yamux_session
 from proconsul.rpc.yamux.session import CORKED_MAX, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream, write_message

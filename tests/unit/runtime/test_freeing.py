@@ -8,7 +8,7 @@ import pytest
 
 from proconsul.runtime import freeing
 from proconsul.runtime.freeing import LOOK_S
-from proconsul.runtime.scheduler import Turns
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.testing import virtual_time
 
 
@@ -26,7 +26,7 @@ def test_a_list_is_emptied_in_slices_after_its_last_holder_has_dropped_it(
     monkeypatch.setattr(freeing, "LONG_ROWS", 100)
 
     async def scenario() -> None:
-        freed_by_turn, long_lists = [0], Turns(slice_s=0.0).freeing
+        freed_by_turn, long_lists = [0], Scheduler(slice_s=0.0).freeing
         rows = [_Row(freed_by_turn) for _ in range(1000)]
         long_lists.add(rows)
         long_lists.add(rows)

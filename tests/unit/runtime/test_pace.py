@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from proconsul.telemetry import profiling
 from proconsul.runtime.pace import CARRIED_S, READY_S, WAITED_S, TaskPace
 from proconsul.runtime.scheduler import client
+from proconsul.telemetry import profiling
 
 STEP_S = 0.001
 STEPS_MAX = (READY_S + WAITED_S + CARRIED_S) / STEP_S + 1

@@ -23,8 +23,8 @@ from proconsul.net.dns_server import DnsListener
 from proconsul.net.http import HttpServer, Request, Response
 from proconsul.net.http.protocol import HttpConnection
 from proconsul.runtime.scope import TaskScope
-from proconsul.testing.waiting import until
 from proconsul.telemetry.metrics import Metrics
+from proconsul.testing.waiting import until
 
 TASKS = 40
 

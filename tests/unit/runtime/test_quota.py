@@ -8,7 +8,7 @@ import pytest
 
 from proconsul.runtime.quota import MODERATE_BYTES, Account, Quota, charge
 from proconsul.runtime.scheduler import BusyError
-from proconsul.util.steps import Steps, Tally, finished
+from proconsul.util.steps import Steps, Tally, run_to_completion
 
 LARGE = 2 * MODERATE_BYTES
 
@@ -72,5 +72,5 @@ def test_a_computation_is_stopped_in_the_step_that_finds_no_room() -> None:
             quota.take("a", LARGE, held=tally.size)  # other requests of this client
 
     with pytest.raises(BusyError):
-        finished(Account(quota).charged(growing(), tally, "a"))
+        run_to_completion(Account(quota).charged(growing(), tally, "a"))
     assert tally.size <= 3 * LARGE

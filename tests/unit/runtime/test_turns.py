@@ -23,13 +23,13 @@ from proconsul.runtime.scheduler import (
     BusyError,
     Crowd,
     OverBudgetError,
-    Turns,
+    Scheduler,
     TurnTime,
     budget_s,
     caller,
     client,
 )
-from proconsul.util.steps import Steps, chosen, finished, mapped
+from proconsul.util.steps import Steps, chosen, mapped, run_to_completion
 
 
 class Clock:
@@ -52,15 +52,15 @@ def work(clock: Clock, steps: int, name: str = "", order: list[str] | None = Non
     return f"{name} is done"
 
 
-async def run_as(turns: Turns, who: str, steps: Steps[str]) -> str:
+async def run_as(scheduler: Scheduler, who: str, steps: Steps[str]) -> str:
     client.set(who)
-    return await turns.run(steps)
+    return await scheduler.run(steps)
 
 
 def test_short_work_ends_without_waiting_for_the_loop() -> None:
     async def run() -> None:
         clock = Clock()
-        coming = Turns(slice_s=0.002, clock=clock).run(work(clock, 1, "it"))
+        coming = Scheduler(slice_s=0.002, clock=clock).run(work(clock, 1, "it"))
         with pytest.raises(StopIteration) as done:
             coming.send(None)
         assert done.value.value == "it is done"
@@ -69,9 +69,9 @@ def test_short_work_ends_without_waiting_for_the_loop() -> None:
 
 
 def test_short_work_does_not_wait_because_another_client_has_used_up_the_turn() -> None:
-    def ends_at_once(turns: Turns, client_name: str, steps: Steps[str]) -> bool:
+    def ends_at_once(scheduler: Scheduler, client_name: str, steps: Steps[str]) -> bool:
         client.set(client_name)
-        return turns.begin(steps).done()
+        return scheduler.begin(steps).done()
 
     def one_long_step(clock: Clock) -> Steps[str]:
         clock.now += 0.01
@@ -80,11 +80,13 @@ def test_short_work_does_not_wait_because_another_client_has_used_up_the_turn() 
 
     async def run() -> None:
         clock = Clock()
-        turns = Turns(slice_s=0.004, clock=clock)
-        assert ends_at_once(turns, "busy", one_long_step(clock))
-        assert not ends_at_once(turns, "busy", work(clock, 1))
-        assert ends_at_once(turns, "honest", work(clock, 1))
-        assert not ends_at_once(turns, "third", work(clock, 2)), "the spare time is limited, too"
+        scheduler = Scheduler(slice_s=0.004, clock=clock)
+        assert ends_at_once(scheduler, "busy", one_long_step(clock))
+        assert not ends_at_once(scheduler, "busy", work(clock, 1))
+        assert ends_at_once(scheduler, "honest", work(clock, 1))
+        assert not ends_at_once(scheduler, "third", work(clock, 2)), (
+            "the spare time is limited, too"
+        )
 
     asyncio.run(run())
 
@@ -92,8 +94,10 @@ def test_short_work_does_not_wait_because_another_client_has_used_up_the_turn() 
 def test_the_loop_goes_round_between_slices_however_much_is_asked_for() -> None:
     async def run() -> None:
         clock = Clock()
-        turns = Turns(slice_s=0.002, clock=clock)
-        works = [asyncio.create_task(run_as(turns, f"c{i}", work(clock, 10))) for i in range(50)]
+        scheduler = Scheduler(slice_s=0.002, clock=clock)
+        works = [
+            asyncio.create_task(run_as(scheduler, f"c{i}", work(clock, 10))) for i in range(50)
+        ]
         longest, before = 0.0, clock.now
         while not all(task.done() for task in works):
             await asyncio.sleep(0)
@@ -107,13 +111,13 @@ def test_the_loop_goes_round_between_slices_however_much_is_asked_for() -> None:
 def test_a_client_that_asks_for_much_waits_and_the_others_do_not() -> None:
     async def run() -> None:
         clock, order = Clock(), list[str]()
-        turns = Turns(slice_s=0.001, clock=clock)
+        scheduler = Scheduler(slice_s=0.001, clock=clock)
         greedy = [
-            asyncio.create_task(run_as(turns, "greedy", work(clock, 100, "greedy", order)))
+            asyncio.create_task(run_as(scheduler, "greedy", work(clock, 100, "greedy", order)))
             for _ in range(20)
         ]
         await asyncio.sleep(0)
-        await run_as(turns, "modest", work(clock, 10, "modest", order))
+        await run_as(scheduler, "modest", work(clock, 10, "modest", order))
         assert order.count("greedy") <= 15
         for task in greedy:
             task.cancel()
@@ -121,7 +125,7 @@ def test_a_client_that_asks_for_much_waits_and_the_others_do_not() -> None:
         await asyncio.sleep(0)
         for _ in range(30):
             await asyncio.sleep(0)
-        assert len(turns) == 0
+        assert len(scheduler) == 0
 
     asyncio.run(run())
 
@@ -129,12 +133,12 @@ def test_a_client_that_asks_for_much_waits_and_the_others_do_not() -> None:
 def test_short_work_overtakes_long_work_of_the_same_client() -> None:
     async def run() -> None:
         clock = Clock()
-        turns = Turns(slice_s=0.001, clock=clock)
-        long = asyncio.create_task(run_as(turns, "one", work(clock, 1000)))
+        scheduler = Scheduler(slice_s=0.001, clock=clock)
+        long = asyncio.create_task(run_as(scheduler, "one", work(clock, 1000)))
         for _ in range(20):
             await asyncio.sleep(0)
         started = clock.now
-        await run_as(turns, "one", work(clock, 5))
+        await run_as(scheduler, "one", work(clock, 5))
         assert clock.now - started < 0.012
         assert not long.done()
         await long
@@ -151,11 +155,11 @@ def test_short_work_does_not_wait_for_a_whole_slice_of_each_client_that_began_be
 
     async def run() -> None:
         clock, others = Clock(), list[asyncio.Future[str]]()
-        turns = Turns(slice_s=0.002, clock=clock)
+        scheduler = Scheduler(slice_s=0.002, clock=clock)
         for number in range(100):
             client.set(number)
-            others.append(turns.begin(fine_work(clock, 50)))
-        await run_as(turns, "ping", fine_work(clock, 1))
+            others.append(scheduler.begin(fine_work(clock, 50)))
+        await run_as(scheduler, "ping", fine_work(clock, 1))
         assert clock.now < 0.04, "whole slices would take 0.2 s"
         await asyncio.wait(others)
 
@@ -165,12 +169,12 @@ def test_short_work_does_not_wait_for_a_whole_slice_of_each_client_that_began_be
 def test_work_within_a_shared_slot_overtakes_the_long_work_of_its_client() -> None:
     async def run() -> None:
         clock = Clock()
-        turns = Turns(slice_s=0.002, clock=clock)
-        earlier = [turns.begin(work(clock, 100)) for _ in range(20)]
+        scheduler = Scheduler(slice_s=0.002, clock=clock)
+        earlier = [scheduler.begin(work(clock, 100)) for _ in range(20)]
         async with FairSlots(1).slot():
-            await turns.run(work(clock, 30))
+            await scheduler.run(work(clock, 30))
         assert clock.now < 0.1
-        await turns.run(work(clock, 30))
+        await scheduler.run(work(clock, 30))
         assert all(other.done() for other in earlier), "without the slot, it waits again"
 
     asyncio.run(run())
@@ -179,13 +183,13 @@ def test_work_within_a_shared_slot_overtakes_the_long_work_of_its_client() -> No
 def test_short_work_need_not_wait_although_another_client_begins_work_in_every_turn() -> None:
     async def run() -> None:
         clock = Clock()
-        turns = Turns(slice_s=0.002, clock=clock)
+        scheduler = Scheduler(slice_s=0.002, clock=clock)
         client.set("greedy")
-        greedy = [turns.begin(work(clock, 100))]
+        greedy = [scheduler.begin(work(clock, 100))]
         await asyncio.sleep(0)
-        greedy += [turns.begin(work(clock, 100)) for _ in range(10)]
+        greedy += [scheduler.begin(work(clock, 100)) for _ in range(10)]
         client.set("modest")
-        assert turns.begin(work(clock, 1)).done()
+        assert scheduler.begin(work(clock, 1)).done()
         for one in greedy:
             one.cancel()
 
@@ -195,8 +199,8 @@ def test_short_work_need_not_wait_although_another_client_begins_work_in_every_t
 def test_a_request_of_several_turns_waits_for_one_slice_only() -> None:
     async def run() -> None:
         clock = Clock()
-        turns = Turns(slice_s=0.002, clock=clock)
-        long = asyncio.create_task(run_as(turns, "greedy", work(clock, 200)))
+        scheduler = Scheduler(slice_s=0.002, clock=clock)
+        long = asyncio.create_task(run_as(scheduler, "greedy", work(clock, 200)))
         await asyncio.sleep(0)
         while not long.done():
             began = clock.now
@@ -210,10 +214,10 @@ def test_a_request_of_several_turns_waits_for_one_slice_only() -> None:
 def test_work_over_its_budget_is_ended() -> None:
     async def run() -> None:
         clock = Clock()
-        turns = Turns(slice_s=0.002, clock=clock)
+        scheduler = Scheduler(slice_s=0.002, clock=clock)
         budget_s.set(0.01)
         with pytest.raises(OverBudgetError, match=r"ask for less \(0\.01 s\)"):
-            await turns.run(work(clock, 1000))
+            await scheduler.run(work(clock, 1000))
         assert clock.now < 0.02
 
     asyncio.run(run())
@@ -222,10 +226,10 @@ def test_work_over_its_budget_is_ended() -> None:
 def test_long_works_of_a_client_are_done_one_after_the_other() -> None:
     async def run() -> None:
         clock, order = Clock(), list[str]()
-        turns = Turns(slice_s=0.002, clock=clock)
+        scheduler = Scheduler(slice_s=0.002, clock=clock)
         names = ("a", "b", "c")
         await asyncio.gather(
-            *(run_as(turns, "one", work(clock, 200, name, order)) for name in names)
+            *(run_as(scheduler, "one", work(clock, 200, name, order)) for name in names)
         )
         late = order[-300:]
         assert late == sorted(late)
@@ -239,9 +243,9 @@ def test_to_choose_among_many_small_works_does_not_hold_the_loop() -> None:
         yield
 
     async def run() -> None:
-        turns = Turns()
-        _ = turns.begin(small(2 * SLICE_S))  # nothing else is done in this turn
-        waiting = [turns.begin(small()) for _ in range(WAITING_OF_CLIENT_MAX - 1)]
+        scheduler = Scheduler()
+        _ = scheduler.begin(small(2 * SLICE_S))  # nothing else is done in this turn
+        waiting = [scheduler.begin(small()) for _ in range(WAITING_OF_CLIENT_MAX - 1)]
         turns_taken = 0
         while not all(work.done() for work in waiting):
             await asyncio.sleep(0)
@@ -255,10 +259,10 @@ def test_to_choose_among_many_small_works_does_not_hold_the_loop() -> None:
 def test_tasks_that_are_woken_together_continue_over_many_turns(quick: int) -> None:
     async def run() -> None:
         clock = Clock()
-        turns = Turns(slice_s=0.002, clock=clock)
+        scheduler = Scheduler(slice_s=0.002, clock=clock)
 
         async def woken(work_s: float) -> None:
-            await turns.one_by_one()
+            await scheduler.one_by_one()
             clock.now += work_s
 
         crowd = [asyncio.create_task(woken(work_s)) for work_s in [0.0] * quick + [0.001] * 200]
@@ -278,11 +282,11 @@ def test_what_steps_raise_is_raised_where_the_result_is_awaited() -> None:
 
     async def run() -> None:
         clock = Clock()
-        turns = Turns(slice_s=0.002, clock=clock)
+        scheduler = Scheduler(slice_s=0.002, clock=clock)
         with pytest.raises(ValueError, match="in the middle"):
-            await turns.run(failing(clock))
+            await scheduler.run(failing(clock))
         with pytest.raises(ValueError, match="in the middle"):
-            await Turns(slice_s=1.0, clock=clock).run(failing(clock))
+            await Scheduler(slice_s=1.0, clock=clock).run(failing(clock))
 
     asyncio.run(run())
 
@@ -292,11 +296,11 @@ def test_more_work_than_may_wait_is_refused(monkeypatch: pytest.MonkeyPatch) -> 
 
     async def run() -> None:
         clock = Clock()
-        turns = Turns(slice_s=0.001, clock=clock)
-        waiting = [asyncio.create_task(turns.run(work(clock, 9))) for _ in range(2)]
+        scheduler = Scheduler(slice_s=0.001, clock=clock)
+        waiting = [asyncio.create_task(scheduler.run(work(clock, 9))) for _ in range(2)]
         await asyncio.sleep(0)
         with pytest.raises(BusyError, match="busy"):
-            await turns.run(work(clock, 9))
+            await scheduler.run(work(clock, 9))
         await asyncio.gather(*waiting)
 
     asyncio.run(run())
@@ -306,8 +310,8 @@ def test_steps_choose_and_map_rows_in_order() -> None:
     rows = range(1000)
     steps = chosen(rows, lambda row: row % 2 == 0)
     assert len(list(itertools.islice(steps, 5))) == 5, "there are places to interrupt it"
-    assert finished(chosen(rows, lambda row: row % 2 == 0)) == list(rows[::2])
-    assert finished(mapped(rows, str)) == [str(row) for row in rows]
+    assert run_to_completion(chosen(rows, lambda row: row % 2 == 0)) == list(rows[::2])
+    assert run_to_completion(mapped(rows, str)) == [str(row) for row in rows]
 
 
 def test_one_client_cannot_fill_the_queue_for_all(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -315,9 +319,9 @@ def test_one_client_cannot_fill_the_queue_for_all(monkeypatch: pytest.MonkeyPatc
 
     async def run() -> None:
         clock = Clock()
-        turns = Turns(slice_s=0.002, clock=clock)
-        greedy = [asyncio.create_task(run_as(turns, "a", work(clock, 9))) for _ in range(5)]
-        other = asyncio.create_task(run_as(turns, "b", work(clock, 9, "b")))
+        scheduler = Scheduler(slice_s=0.002, clock=clock)
+        greedy = [asyncio.create_task(run_as(scheduler, "a", work(clock, 9))) for _ in range(5)]
+        other = asyncio.create_task(run_as(scheduler, "b", work(clock, 9, "b")))
         results = await asyncio.gather(*greedy, return_exceptions=True)
         assert sum(isinstance(one, BusyError) for one in results) == 3
         assert await other == "b is done"
@@ -367,7 +371,7 @@ def test_an_error_that_nobody_waits_for_any_more_is_not_complained_of() -> None:
             await work
 
         asyncio.get_running_loop().set_exception_handler(lambda _, what: complaints.append(what))
-        work = Joint(Turns(slice_s=1e-9), failing)
+        work = Joint(Scheduler(slice_s=1e-9), failing)
         tried = ask(work)
         tried.send(None)
         tried.close()  # as calls are that cannot be answered at once
@@ -383,8 +387,8 @@ def test_an_error_that_nobody_waits_for_any_more_is_not_complained_of() -> None:
 class Question:
     """Owns a computation that refers to it, as shared reads do."""
 
-    def __init__(self, turns: Turns, clock: Clock) -> None:
-        self.clock, self.joint = clock, Joint(turns, self.answered)
+    def __init__(self, scheduler: Scheduler, clock: Clock) -> None:
+        self.clock, self.joint = clock, Joint(scheduler, self.answered)
 
     def answered(self) -> Steps[str]:
         return work(self.clock, 10)
@@ -397,11 +401,11 @@ class Question:
 def test_the_data_of_finished_and_failed_work_is_freed_without_the_garbage_collector() -> None:
     async def main() -> None:
         clock = Clock()
-        turns = Turns(clock=clock)
-        question = Question(turns, clock)
+        scheduler = Scheduler(clock=clock)
+        question = Question(scheduler, clock)
         await question.joint
         with suppress(ValueError):
-            await turns.run(question.refused())
+            await scheduler.run(question.refused())
         kept = weakref.ref(question)
         del question
         await asyncio.sleep(0)  # the loop still holds the future that woke this task

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from server_support import running, server_config
 
+from proconsul.domain import kv
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.raft.core.types import Config
-from proconsul.domain import kv
 from proconsul.server.server import Server
-from proconsul.testing.waiting import until
 from proconsul.telemetry.metrics import Metrics
+from proconsul.testing.waiting import until
 
 BUSY_S = 10.0
 """More than followers wait before they elect another leader, and suspected members have."""

@@ -35,7 +35,7 @@ from proconsul.server.ca.provider import CaError
 from proconsul.server.config_entries.replication import in_order
 from proconsul.server.kv.leader import LockDelays
 from proconsul.server.reads import RequestError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 LINES_MAX = 2000
 """The most lines of Python in one step. The rows of each test need several times as many."""
@@ -122,10 +122,12 @@ def test_the_checks_of_a_gateway_are_compared_in_steps() -> None:
     state = f.FederationState("dc1", gateways)
     assert Lines().busiest_step(anti_entropy.are_same(gateways, gateways)) < LINES_MAX
     assert Lines().busiest_step(state.compared_with(state)) < LINES_MAX
-    assert finished(anti_entropy.are_same(gateways, [c.CheckServiceNode(checks=checks[::-1])]))
+    assert run_to_completion(
+        anti_entropy.are_same(gateways, [c.CheckServiceNode(checks=checks[::-1])])
+    )
     failing = [c.CheckServiceNode(checks=[*checks[:-1], replace(checks[-1], status=c.CRITICAL)])]
-    assert not finished(anti_entropy.are_same(gateways, failing))
-    assert not finished(state.compared_with(f.FederationState("dc1", failing)))
+    assert not run_to_completion(anti_entropy.are_same(gateways, failing))
+    assert not run_to_completion(state.compared_with(f.FederationState("dc1", failing)))
 
 
 def test_gateways_that_cannot_fit_into_a_request_are_not_encoded_to_their_end() -> None:
@@ -139,7 +141,7 @@ def test_gateways_that_cannot_fit_into_a_request_are_not_encoded_to_their_end() 
 def test_config_entries_are_put_in_order_in_steps() -> None:
     entries = [kinds.ServiceConfigEntry(kind=kinds.SERVICE_DEFAULTS, name="web")] * 5000
     assert sum(1 for _ in in_order(entries)) >= 5000 // 64
-    assert finished(in_order(entries)) == entries
+    assert run_to_completion(in_order(entries)) == entries
 
 
 @pytest.mark.parametrize("kind", [Policies, Tokens])
@@ -171,8 +173,8 @@ def test_old_tokens_with_long_rules_are_upgraded_in_small_commands(
             acl = ACL(id=str(uuid.uuid4()), type=t.TYPE_CLIENT, rules="#" * 100_000)
             await apply(MessageType.ACL, r.ACLRequest(op="set", acl=acl))
         acls.server.apply = measured
-        upgrading = asyncio.ensure_future(leader.duties(acls.system)["acl-upgrade"]())
-        while finished(acls.system.rows.tokens_to_upgrade(1)).value:  # noqa: ASYNC110
+        upgrading = asyncio.ensure_future(leader.leader_routines(acls.system)["acl-upgrade"]())
+        while run_to_completion(acls.system.rows.tokens_to_upgrade(1)).value:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
         upgrading.cancel()
 

@@ -24,7 +24,7 @@ from proconsul.server.catalog import endpoints, reconcile
 from proconsul.server.queries.selection import selected
 from proconsul.server.reads import RequestError
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 
 WEB = c.NodeService(id="web", service="web")
 LONG = "x" * 3000
@@ -45,7 +45,7 @@ def steps_of(steps: Steps[Any]) -> int:
 )
 def test_servers_and_agents_refuse_the_same_services(fields: dict[str, Any], text: str) -> None:
     service = replace(WEB, **fields)
-    assert text in (finished(service_problem(ServiceDefinition(service))) or "")
+    assert text in (run_to_completion(service_problem(ServiceDefinition(service))) or "")
     with pytest.raises(RequestError, match=text):
         ServerInMemory().call("Catalog.Register", registration(service=service))
 
@@ -127,7 +127,7 @@ def test_a_transaction_without_a_write_does_not_reach_the_log(op: txn.TxnOp) -> 
 
 def test_large_questions_are_not_kept() -> None:
     server = ServerInMemory()
-    reads, authorizer = SharedReads(server.store, server.turns), AllowAll()
+    reads, authorizer = SharedReads(server.store, server.scheduler), AllowAll()
     for tags in (["a"], ["a"] * 5000, [LONG] * 20):
         request = o.ServiceSpecificRequest(service_tags=tags)
         reads.reading("m", request, authorizer, server.store.catalog.nodes)
@@ -176,16 +176,19 @@ def test_a_large_node_is_read_as_it_was_at_the_first_step(large: ServerInMemory)
     steps = large.store.catalog.node_dump("ok-node")
     next(steps)
     large.call("Catalog.Deregister", c.DeregisterRequest(node="ok-node", service_id="w999"))
-    (node,) = finished(steps).value
+    (node,) = run_to_completion(steps).value
     assert len(node.services or ()) == len(node.checks or ()) == 3020
 
 
 def test_instances_with_many_tags_are_compared_a_few_at_a_time(large: ServerInMemory) -> None:
-    finished(large.store.catalog.check_service_nodes("tagged"))
+    run_to_completion(large.store.catalog.check_service_nodes("tagged"))
     query = q.PreparedQuery(service=q.ServiceQuery(service="tagged", tags=["!x", "7"] * 4000))
     assert steps_of(large.store.catalog.check_service_nodes("tagged", tags=["7"])) >= 10
     assert steps_of(selected(large.store, query, lambda _name: True, connect=False)) >= 10
-    assert len(finished(selected(large.store, query, lambda _name: True, connect=False))) == 20
+    assert (
+        len(run_to_completion(selected(large.store, query, lambda _name: True, connect=False)))
+        == 20
+    )
 
 
 def test_the_leader_looks_for_reaped_nodes_in_steps() -> None:

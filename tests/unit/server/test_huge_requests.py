@@ -19,6 +19,7 @@ from msgspec import Raw
 from server_support import running, server_config
 from turn_calls import Calls
 
+from proconsul.acl.settings import AclSettings
 from proconsul.domain import decode_steps as limits
 from proconsul.domain.base import encode, non_optional, raw_bytes
 from proconsul.domain.bounds import ITEMS_MAX, NAME_CHARS_MAX
@@ -29,12 +30,11 @@ from proconsul.domain.options import QueryOptions
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Method
-from proconsul.acl.settings import AclSettings
 from proconsul.server.server import Server
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError, WireError
-from proconsul.telemetry.metrics import Metrics
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 MASTER = "5a000000-0000-0000-0000-000000000001"
 CALLS_MAX, PERMITTED_CALLS_MAX = 60_000, 150_000
@@ -142,7 +142,7 @@ def test_no_huge_text_list_or_map_reaches_an_endpoint() -> None:
     for method in METHODS.values():
         for path, body in requests(method, "", **sizes):
             try:
-                finished(limits.decode_steps(body, method.request))
+                run_to_completion(limits.decode_steps(body, method.request))
             except WireError:
                 continue
             accepted.add(path)
@@ -160,7 +160,7 @@ def test_no_field_of_any_request_holds_the_loop(
         acl = AclSettings(enabled=True, default_policy="deny", master_token=MASTER)
         config = server_config("s1", bootstrap=True, acl=acl, connect_enabled=True, reconcile_s=600)
         server, calls, long = Server(config, Metrics()), Calls(), dict[str, int]()
-        server.context.turns._clock = lambda: calls.count * CALL_S
+        server.context.scheduler._clock = lambda: calls.count * CALL_S
         async with running(server):
             await until(lambda: server.ready_for_consistent_reads and _is_quiet(server))
             peer, before = PeerInfo(("10.0.0.2", 1)), server.store.version
@@ -259,6 +259,6 @@ _WRITE = {"Verb": "set", "DirEnt": {"Key": "k"}}
 def test_fields_that_an_endpoint_does_not_use_are_checked_too(
     method: str, body: object, path: str
 ) -> None:
-    request = finished(limits.decode_steps(encode(body), METHODS[method].request))
+    request = run_to_completion(limits.decode_steps(encode(body), METHODS[method].request))
     with pytest.raises(WireError, match=path):
-        finished(check_loose_fields(request))
+        run_to_completion(check_loose_fields(request))

@@ -12,13 +12,13 @@ from msgspec.structs import replace
 from server_support import running, server_config
 
 from proconsul.cluster import pools
-from proconsul.raft.core.types import Config, RaftError
 from proconsul.domain import errors, kv
+from proconsul.raft.core.types import Config, RaftError
 from proconsul.server import leader as leader_module
 from proconsul.server.server import Server
-from proconsul.server.subsystem import Subject
-from proconsul.testing.waiting import until
+from proconsul.server.subsystem import Subsystem
 from proconsul.telemetry.metrics import Metrics
+from proconsul.testing.waiting import until
 from proconsul.wire.raft import TimeoutNowRequest
 
 ELECTION_S = 10.0
@@ -104,8 +104,8 @@ def test_a_leader_hands_over_no_more_than_its_duties(tmp_path: Path) -> None:
 
     async def test(leader: Server, others: list[Server]) -> None:
         lost: list[bool] = []
-        duties = leader.leadership.duties
-        assert duties is not None
+        leader_routines = leader.leadership.leader_routines
+        assert leader_routines is not None
         task = leader.leadership._task
         assert task is not None
         was = leader._leadership_changed
@@ -123,7 +123,7 @@ def test_a_leader_hands_over_no_more_than_its_duties(tmp_path: Path) -> None:
         assert (await leader.call("KVS.Get", reads)).entries[0].key == "a"
         await leader.call("KVS.Apply", _put("b"))
         await asyncio.wait([task])
-        duties.establish(established=True)
+        leader_routines.establish(established=True)
         assert not leader.ready_for_consistent_reads, "duties of a past term made it ready"
         await until(lambda: any(server.is_leader for server in others))
 
@@ -139,7 +139,7 @@ def test_who_cannot_establish_leadership_gives_it_to_others(
         async def refuse() -> None:
             raise RaftError("no")
 
-        others[0].subjects.append(Subject([], prepare=refuse))
+        others[0].subsystems.append(Subsystem([], prepare=refuse))
         loop = asyncio.get_running_loop()
         await leader.raft.leadership_transfer(loop.time() + 10, others[0].config.identity.node_id)
         able = [leader, others[1]]

@@ -1,7 +1,7 @@
 """Connections that have ended are freed at once.
 
-The collector does not look again at objects that survived a slow run (`telemetry.runtime_metrics`), so a cycle would
-keep them for a day, and anybody can open connections.
+The collector does not look again at objects that survived a slow run (`telemetry.runtime_metrics`), so a
+cycle would keep them for a day, and anybody can open connections.
 """
 
 from __future__ import annotations

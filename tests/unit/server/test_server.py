@@ -12,22 +12,22 @@ from server_support import client, gossip, identity, running, server_config, sta
 
 from proconsul.cluster import pools
 from proconsul.cluster.pools import GossipSettings
-from proconsul.gossip.core.serf import Member, MemberStatus
-from proconsul.raft.core.membership import voters
 from proconsul.domain import catalog as c
 from proconsul.domain import errors, kv
 from proconsul.domain import options as o
+from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.gossip.targets import JoinError
+from proconsul.raft.core.membership import voters
 from proconsul.server import context
 from proconsul.server import leader as leader_module
 from proconsul.server import server as server_module
 from proconsul.server.kv import leader as kv_leader
 from proconsul.server.server import Server
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError, ProconsulError
-from proconsul.telemetry.metrics import Metrics
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 OTHER_ID = "abcd0001-0000-4000-8000-000000000000"
 
@@ -63,7 +63,7 @@ def test_a_server_alone_leads_registers_itself_and_answers() -> None:
         server = Server(server_config("s1", connect_enabled=True), Metrics())
         async with running(server):
             await until(lambda: statuses(server, "s1").get("serfHealth") == c.PASSING)
-            services = finished(server.store.catalog.node_services("s1")).value
+            services = run_to_completion(server.store.catalog.node_services("s1")).value
             assert services is not None
             assert services.services is not None
             assert services.services["consul"].port == server.config.rpc_bind[1]
@@ -405,7 +405,7 @@ def test_members_are_not_looked_through_for_each_of_them(monkeypatch: pytest.Mon
                 return others
 
             monkeypatch.setattr(server.lan, "members", members)
-            await server.leadership.duties.members._compare_all(reap=False)
+            await server.leadership.leader_routines.members._compare_all(reap=False)
             assert asked < 5
 
             async def others_are_served() -> None:
@@ -415,7 +415,7 @@ def test_members_are_not_looked_through_for_each_of_them(monkeypatch: pytest.Mon
                     turns += 1
 
             serving = asyncio.ensure_future(others_are_served())
-            await server.leadership.duties.members._compare_all(reap=False)
+            await server.leadership.leader_routines.members._compare_all(reap=False)
             serving.cancel()
             assert turns
             registered = [m for m in others if server.store.catalog.node(m.name).value]

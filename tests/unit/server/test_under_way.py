@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 from server_support import running, server_config
 
+from proconsul.acl.settings import AclSettings
 from proconsul.domain import catalog as c
 from proconsul.domain import txn
 from proconsul.domain.acl import requests as r
@@ -17,12 +18,11 @@ from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.acl.settings import AclSettings
-from proconsul.server.server import Server
 from proconsul.server.in_flight import DOUBTED_ROWS_MAX, WAIT_S, WritesUnderWay, rows_of
+from proconsul.server.server import Server
 from proconsul.state.fsm import Fsm
-from proconsul.testing import virtual_time
 from proconsul.telemetry.metrics import Metrics
+from proconsul.testing import virtual_time
 
 ROW = frozenset({("node", "n")})
 

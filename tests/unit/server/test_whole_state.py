@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 from server_support import running, server_config
 
-from proconsul.raft.core.types import Config
 from proconsul.domain import kv
+from proconsul.raft.core.types import Config
 from proconsul.server.fsm import RaftFsm
 from proconsul.server.server import Server
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from proconsul.telemetry.metrics import Metrics
 
 KEYS = 300
 

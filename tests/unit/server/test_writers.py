@@ -12,13 +12,13 @@ from proconsul.domain import catalog as c
 from proconsul.domain import kv, txn
 from proconsul.domain.acl.authorizers import EVERYTHING
 from proconsul.domain.messages import MessageType
-from proconsul.runtime.scheduler import client
 from proconsul.rpc.table import Call
-from proconsul.server.server import Server
+from proconsul.runtime.scheduler import client
 from proconsul.server.in_flight import WritesUnderWay
+from proconsul.server.server import Server
 from proconsul.server.writers import LONG_WRITES_MAX, WRITES_MAX, Writers
-from proconsul.testing.waiting import until
 from proconsul.telemetry.metrics import Metrics
+from proconsul.testing.waiting import until
 
 CALL = Call(EVERYTHING, None)
 NODE = c.Node(node="n", address="10.0.0.1")

@@ -21,7 +21,7 @@ from proconsul.state.acl_queries import leads_to
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import POLICIES, ROLES, TOKENS
-from proconsul.util.steps import ROWS_PER_STEP, finished
+from proconsul.util.steps import ROWS_PER_STEP, run_to_completion
 from proconsul.wire.gotime import encode_time
 
 P1, P2 = ("5a000000-0000-0000-0000-00000000000" + n for n in "12")
@@ -68,7 +68,9 @@ def test_links_show_todays_names_and_only_what_is_there() -> None:
     assert role.policies == [ACLLink(P1, "uno")]
     assert [
         row.id
-        for row in finished(world.acl.all(ROLES, lambda role: leads_to(role.policies, P1))).value
+        for row in run_to_completion(
+            world.acl.all(ROLES, lambda role: leads_to(role.policies, P1))
+        ).value
     ] == [R1]
 
 
@@ -86,15 +88,18 @@ def test_tokens_by_accessor_policy_and_locality() -> None:
     acl = world.acl
 
     def secrets(**filters: Any) -> list[str]:
-        return [token.secret_id for token in finished(acl.tokens(**filters)).value]
+        return [token.secret_id for token in run_to_completion(acl.tokens(**filters)).value]
 
     assert secrets(local=True, global_=True) == secrets(local=False, global_=False) == list("abc")
     assert secrets(local=True, global_=False) == ["a"]
     assert secrets(local=False, global_=True) == ["b", "c"]
     assert secrets(local=True, global_=True, policy=P1) == ["c"]
     with pytest.raises(StateError, match="can only filter by one of policy, role, or methodName"):
-        finished(acl.tokens(local=True, global_=True, policy=P1, role=R1))
-    assert [t.secret_id for t in finished(acl.by_ids(TOKENS, [A3, R1, A2])).value] == ["b", "a"]
+        run_to_completion(acl.tokens(local=True, global_=True, policy=P1, role=R1))
+    assert [t.secret_id for t in run_to_completion(acl.by_ids(TOKENS, [A3, R1, A2])).value] == [
+        "b",
+        "a",
+    ]
     world.apply(MessageType.ACL_TOKEN_DELETE, r.ACLTokenBatchDeleteRequest([A1]))
     assert acl.token_by_accessor(A1).value is None
     with pytest.raises(StateError, match="failed acl token lookup: index error: UUID must be 36"):
@@ -134,7 +139,9 @@ def test_expired_tokens_come_in_the_order_of_their_ends() -> None:
         world.tokens(_token(accessor, secret, raw_expiration_time=raw))
 
     def expired(limit: int, *, local: bool = False) -> list[str]:
-        found = finished(world.acl.expired_tokens(local=local, now_ns=50_000_000_000, limit=limit))
+        found = run_to_completion(
+            world.acl.expired_tokens(local=local, now_ns=50_000_000_000, limit=limit)
+        )
         return [token.secret_id for token in found]
 
     assert expired(9) == ["b", "a"]
@@ -146,8 +153,8 @@ def test_expired_tokens_come_in_the_order_of_their_ends() -> None:
 
 def test_a_write_wakes_who_waits_for_its_table_or_links_to_it() -> None:
     world, woken = World(), list[str]()
-    finished(world.acl.all(POLICIES)).watch.add(lambda: woken.append("policies"))
-    finished(world.acl.all(ROLES)).watch.add(lambda: woken.append("roles"))
+    run_to_completion(world.acl.all(POLICIES)).watch.add(lambda: woken.append("policies"))
+    run_to_completion(world.acl.all(ROLES)).watch.add(lambda: woken.append("roles"))
     world.policies(ACLPolicy(id=P1, name="one"))
     assert woken == ["policies", "roles"]
 
@@ -191,5 +198,5 @@ def test_many_tokens_are_listed_in_steps() -> None:
     world.tokens(*(_token(f"{n:08}{A1[8:]}", f"{n * 7 % many:05}") for n in range(many)))
     pauses = list(world.acl.tokens(local=True, global_=True))
     assert len(pauses) >= 2 * 40  # to choose them, and to renew their links
-    found = finished(world.acl.tokens(local=True, global_=True)).value
+    found = run_to_completion(world.acl.tokens(local=True, global_=True)).value
     assert [token.secret_id for token in found] == [f"{n:05}" for n in range(many)]

@@ -13,7 +13,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.state import restore
 from proconsul.state.fsm import Fsm
 from proconsul.state.transaction import CHANGES_PER_STEP
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire import msgpack
 
 ROWS = 4000
@@ -133,8 +133,8 @@ def test_a_query_that_begins_during_a_long_command_ends_with_the_rows_from_befor
         next(deleting)
     query = world.fsm.store.catalog.service_dump("")
     next(query)
-    finished(deleting)
-    answer, woken = finished(query), list[bool]()
+    run_to_completion(deleting)
+    answer, woken = run_to_completion(query), list[bool]()
     answer.watch.add(lambda: woken.append(True))
     assert (len(answer.value), woken) == (ROWS, [True])
 

@@ -18,10 +18,10 @@ from proconsul.domain.catalog import (
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
-from proconsul.state.watch import Answer
+from proconsul.state.watch import QueryResult
 from proconsul.testing.durations import assert_brief
 from proconsul.util import distinct
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 
 ID_1 = "abcd0001-0000-4000-8000-000000000000"
 ID_2 = "abcd0002-0000-4000-8000-000000000000"
@@ -58,16 +58,16 @@ def _service(name: str, **fields: Any) -> NodeService:
 
 
 def test_empty_answers_have_index_1(world: World) -> None:
-    assert finished(world.catalog.nodes())[:2] == (1, [])
-    assert finished(world.catalog.services())[:2] == (1, {})
-    assert finished(world.catalog.check_service_nodes("web"))[:2] == (1, [])
-    assert finished(world.catalog.service_dump("mesh-gateway"))[:2] == (1, [])
+    assert run_to_completion(world.catalog.nodes())[:2] == (1, [])
+    assert run_to_completion(world.catalog.services())[:2] == (1, {})
+    assert run_to_completion(world.catalog.check_service_nodes("web"))[:2] == (1, [])
+    assert run_to_completion(world.catalog.service_dump("mesh-gateway"))[:2] == (1, [])
 
 
 def test_a_node_that_does_not_change_keeps_its_index(world: World) -> None:
     world.register("n")
     world.register("N", skip_node_update=True, service=_service("web"))
-    assert finished(world.catalog.nodes()).index == 10
+    assert run_to_completion(world.catalog.nodes()).index == 10
     assert world.catalog.node("N").value.modify_index == 10
 
 
@@ -75,26 +75,30 @@ def test_each_service_has_its_own_index_and_wakes_alone(world: World) -> None:
     world.register("n", _service("web"))
     world.register("m", _service("db"))
     woken: list[str] = []
-    finished(world.catalog.check_service_nodes("web")).watch.add(lambda: woken.append("web"))
-    finished(world.catalog.check_service_nodes("none")).watch.add(lambda: woken.append("none"))
+    run_to_completion(world.catalog.check_service_nodes("web")).watch.add(
+        lambda: woken.append("web")
+    )
+    run_to_completion(world.catalog.check_service_nodes("none")).watch.add(
+        lambda: woken.append("none")
+    )
     world.register("m", _service("db", port=1))
     assert not woken
-    assert finished(world.catalog.check_service_nodes("web")).index == 10
-    assert finished(world.catalog.check_service_nodes("db")).index == 12
+    assert run_to_completion(world.catalog.check_service_nodes("web")).index == 10
+    assert run_to_completion(world.catalog.check_service_nodes("db")).index == 12
     world.register("n", check=HealthCheck(node="n", check_id="serfHealth", status="passing"))
     assert woken == ["web"]
-    assert finished(world.catalog.check_service_nodes("web")).index == 13
+    assert run_to_completion(world.catalog.check_service_nodes("web")).index == 13
 
 
 def test_last_instance_going_leaves_the_extinction_index(world: World) -> None:
     world.register("n", _service("web"))
     woken: list[int] = []
-    finished(world.catalog.check_service_nodes("web")).watch.add(lambda: woken.append(1))
+    run_to_completion(world.catalog.check_service_nodes("web")).watch.add(lambda: woken.append(1))
     world.deregister("n", service_id="web")
     assert woken == [1]
-    assert finished(world.catalog.check_service_nodes("web"))[:2] == (11, [])
+    assert run_to_completion(world.catalog.check_service_nodes("web"))[:2] == (11, [])
     world.register("n", _service("other"))
-    assert finished(world.catalog.check_service_nodes("web")).index == 11
+    assert run_to_completion(world.catalog.check_service_nodes("web")).index == 11
 
 
 def test_node_and_instance_checks_come_together(world: World) -> None:
@@ -105,14 +109,16 @@ def test_node_and_instance_checks_come_together(world: World) -> None:
     ]
     world.register("n", _service("web", tags=["V1"]))
     world.register("n", _service("db"), checks=checks)
-    (row,) = finished(world.catalog.check_service_nodes("WEB", tags=["v1"])).value
+    (row,) = run_to_completion(world.catalog.check_service_nodes("WEB", tags=["v1"])).value
     assert [check.check_id for check in row.checks] == ["serfHealth", "a-web"]
     assert row.checks[1].service_tags == ["V1"]
     assert row.is_critical
-    assert finished(world.catalog.check_service_nodes("web", tags=["v2"])).value == []
-    statuses = [check.status for check in finished(world.catalog.checks_in_state("critical")).value]
+    assert run_to_completion(world.catalog.check_service_nodes("web", tags=["v2"])).value == []
+    statuses = [
+        check.status for check in run_to_completion(world.catalog.checks_in_state("critical")).value
+    ]
     assert statuses == ["critical", "critical"]
-    assert len(finished(world.catalog.service_checks("web")).value) == 1
+    assert len(run_to_completion(world.catalog.service_checks("web")).value) == 1
 
 
 def test_instances_are_found_by_the_addresses_that_they_have_now(world: World) -> None:
@@ -122,7 +128,8 @@ def test_instances_are_found_by_the_addresses_that_they_have_now(world: World) -
 
     def nodes(address: str) -> list[str]:
         return [
-            row.node for row in finished(world.catalog.service_nodes("", address=address)).value
+            row.node
+            for row in run_to_completion(world.catalog.service_nodes("", address=address)).value
         ]
 
     assert (nodes("1.1.1.1"), nodes("9.9.9.9")) == (["m", "n"], ["n"])
@@ -137,7 +144,7 @@ def test_a_million_tags_are_collected_in_short_steps(
     for number in range(40):
         tags = [f"{number}-{tag}" for tag in range(1000)]
         world.register("n", NodeService(id=f"w{number}", service="web", tags=tags))
-    assert len(finished(world.catalog.services()).value["web"]) == 40_000
+    assert len(run_to_completion(world.catalog.services()).value["web"]) == 40_000
 
     def sorted_at_once(rows: list[str]) -> Steps[list[str]]:
         yield from ()
@@ -152,9 +159,9 @@ def test_a_tag_that_is_asked_for_thousands_of_times_is_looked_for_once(world: Wo
     for number in range(500):
         world.register(f"n{number}", _service("web", tags=["v1"]))
 
-    def answering(query: Callable[..., Steps[Answer[list[Any]]]]) -> float:
+    def answering(query: Callable[..., Steps[QueryResult[list[Any]]]]) -> float:
         began = time.thread_time()
-        assert len(finished(query("web", tags=["v1", "V1"] * 4000)).value) == 500
+        assert len(run_to_completion(query("web", tags=["v1", "V1"] * 4000)).value) == 500
         return time.thread_time() - began
 
     for query in (world.catalog.check_service_nodes, world.catalog.service_nodes):
@@ -167,7 +174,7 @@ def test_instances_are_found_by_the_tags_that_they_have_now(world: World) -> Non
     world.register("n", _service("web", tags=["c", "b"]))
 
     def nodes(*tags: str) -> list[str]:
-        found = finished(world.catalog.check_service_nodes("web", tags=tags)).value
+        found = run_to_completion(world.catalog.check_service_nodes("web", tags=tags)).value
         return [row.node.node for row in found]
 
     assert (nodes("b"), nodes("c"), nodes("a"), nodes("c", "B")) == (["m", "n"], ["n"], [], ["n"])
@@ -179,9 +186,9 @@ def test_deleting_a_node_deletes_everything_on_it(world: World) -> None:
     check = HealthCheck(node="n", check_id="c", service_id="web")
     world.register("n", _service("web"), check=check, id="11111111-2222-3333-4444-555555555555")
     world.deregister("n")
-    assert finished(world.catalog.nodes())[:2] == (11, [])
-    assert finished(world.catalog.node_dump()).value == []
-    assert finished(world.catalog.checks_in_state("any")).value == []
+    assert run_to_completion(world.catalog.nodes())[:2] == (11, [])
+    assert run_to_completion(world.catalog.node_dump()).value == []
+    assert run_to_completion(world.catalog.checks_in_state("any")).value == []
     assert world.catalog.node_by_id("11111111-2222-3333-4444-555555555555").value is None
 
 
@@ -191,7 +198,7 @@ def test_name_conflicts(world: World) -> None:
     refused = world.register("N", id=ID_2)
     assert isinstance(refused, StateError)
     assert f"Node name N is reserved by node {ID_1} with name n (1.2.3.4)" in str(refused)
-    assert len(finished(world.catalog.nodes()).value) == 1
+    assert len(run_to_completion(world.catalog.nodes()).value) == 1
     dead = HealthCheck(node="n", check_id="serfHealth", status="critical")
     world.register("n", id=ID_1, check=dead)
     assert world.register("n", id=ID_2) is None
@@ -202,9 +209,9 @@ def test_name_conflicts(world: World) -> None:
 def test_rename_keeps_the_create_index(world: World) -> None:
     world.register("old", _service("web"), id=ID_1)
     world.register("new", id=ID_1)
-    (node,) = finished(world.catalog.nodes()).value
+    (node,) = run_to_completion(world.catalog.nodes()).value
     assert (node.node, node.create_index, node.modify_index) == ("new", 10, 11)
-    assert finished(world.catalog.services()).value == {}
+    assert run_to_completion(world.catalog.services()).value == {}
 
 
 def test_a_refused_registration_leaves_no_trace(world: World) -> None:
@@ -220,13 +227,13 @@ def test_reserved_metadata_is_for_gateways(world: World) -> None:
     assert isinstance(world.register("n", _service("web", meta=meta)), StateError)
     gateway = _service("gw", kind="mesh-gateway", meta=meta)
     assert world.register("n", gateway) is None
-    (row,) = finished(world.catalog.service_dump("mesh-gateway")).value
+    (row,) = run_to_completion(world.catalog.service_dump("mesh-gateway")).value
     assert row.service.weights.passing == 1
 
 
 def test_gateways_wake_by_kind(world: World) -> None:
     woken: list[int] = []
-    finished(world.catalog.service_dump("mesh-gateway")).watch.add(lambda: woken.append(1))
+    run_to_completion(world.catalog.service_dump("mesh-gateway")).watch.add(lambda: woken.append(1))
     world.register("n", _service("web"))
     assert not woken
     world.register("n", _service("gw", kind="mesh-gateway"))
@@ -239,42 +246,46 @@ def test_connect_instances(world: World) -> None:
         proxy, proxy=msgspec.structs.replace(proxy.proxy, destination_service_name="web")
     )
     woken: list[int] = []
-    finished(world.catalog.check_service_nodes("web", connect=True)).watch.add(
+    run_to_completion(world.catalog.check_service_nodes("web", connect=True)).watch.add(
         lambda: woken.append(1)
     )
     world.register("n", proxy)
     assert woken == [1]
-    (row,) = finished(world.catalog.check_service_nodes("web", connect=True)).value
+    (row,) = run_to_completion(world.catalog.check_service_nodes("web", connect=True)).value
     assert row.service.id == "web-proxy"
 
 
 def test_renamed_service_wakes_both_names(world: World) -> None:
     world.register("n", NodeService(id="s", service="old"))
     woken: list[str] = []
-    finished(world.catalog.check_service_nodes("old")).watch.add(lambda: woken.append("old"))
-    finished(world.catalog.check_service_nodes("new")).watch.add(lambda: woken.append("new"))
+    run_to_completion(world.catalog.check_service_nodes("old")).watch.add(
+        lambda: woken.append("old")
+    )
+    run_to_completion(world.catalog.check_service_nodes("new")).watch.add(
+        lambda: woken.append("new")
+    )
     world.register("n", NodeService(id="s", service="new"))
     assert sorted(woken) == ["new", "old"]
-    assert finished(world.catalog.services()).value == {"new": []}
+    assert run_to_completion(world.catalog.services()).value == {"new": []}
 
 
 def test_node_services_by_id_prefix(world: World) -> None:
     world.register("n", _service("web"), id=ID_1)
     world.register("m", id=ID_2)
-    assert finished(world.catalog.node_services(ID_1)).value.node.node == "n"
-    assert finished(world.catalog.node_services("abcd")).value is None
-    assert list(finished(world.catalog.node_services("n")).value.services) == ["web"]
+    assert run_to_completion(world.catalog.node_services(ID_1)).value.node.node == "n"
+    assert run_to_completion(world.catalog.node_services("abcd")).value is None
+    assert list(run_to_completion(world.catalog.node_services("n")).value.services) == ["web"]
 
 
 def test_a_check_that_does_not_change_raises_an_index_and_wakes_nobody(world: World) -> None:
     check = HealthCheck(node="n", check_id="c", name="c", status="passing")
     world.register("n")
     world.register("n", check=check)
-    before = finished(world.catalog.node_checks("n"))
+    before = run_to_completion(world.catalog.node_checks("n"))
     woken: list[str] = []
     before.watch.add(lambda: woken.append("checks"))
     world.register("n", check=check)
-    assert finished(world.catalog.node_checks("n")).index == before.index + 1
+    assert run_to_completion(world.catalog.node_checks("n")).index == before.index + 1
     assert not woken
     world.register("n", check=msgspec.structs.replace(check, status="critical"))
     assert woken == ["checks"]

@@ -24,7 +24,7 @@ from proconsul.state import store as store_module
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import POLICIES
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 from proconsul.wire import msgpack as gopack
 
 
@@ -74,7 +74,7 @@ def test_federation_states() -> None:
     index, row, watch = fsm.store.federation.get("dc1")
     assert row is not None
     assert (index, row.primary_modify_index, row.updated_at_ns) == (7, 7, 5)
-    assert finished(row.compared_with(state))
+    assert run_to_completion(row.compared_with(state))
     watch.add(lambda: woken.append("dc1"))
     delete = FederationStateRequest(op="delete", state=FederationState("dc1"))
     assert fsm.apply(8, encode_command(MessageType.FEDERATION_STATE, delete)) is None
@@ -166,7 +166,7 @@ def test_a_snapshot_is_of_one_moment() -> None:
     fsm.apply(4, encode_command(MessageType.REGISTER, RegisterRequest(node="n")))
     copy = Fsm()
     copy.restore(pieces)
-    assert finished(copy.store.kv.keys(""))[:2] == (2, ["a"])
+    assert run_to_completion(copy.store.kv.keys(""))[:2] == (2, ["a"])
     assert copy.store.last_index() == 2
 
 
@@ -196,7 +196,7 @@ def test_watch_added_late_fires_at_once() -> None:
 
 def test_cancelled_watch_stays_silent() -> None:
     fsm = Fsm()
-    watch = finished(fsm.store.kv.entries("a")).watch
+    watch = run_to_completion(fsm.store.kv.entries("a")).watch
     woken: list[int] = []
 
     def callback() -> None:
@@ -235,8 +235,8 @@ def test_a_snapshot_has_large_tags_and_the_metadata_of_a_node_only_once() -> Non
     snapshot = b"".join(fsm.snapshot())
     assert len(snapshot) < 200_000
     restored.restore([snapshot])
-    (before,) = finished(fsm.store.catalog.check_service_nodes("web")).value
-    (after,) = finished(restored.store.catalog.check_service_nodes("web")).value
+    (before,) = run_to_completion(fsm.store.catalog.check_service_nodes("web")).value
+    (after,) = run_to_completion(restored.store.catalog.check_service_nodes("web")).value
     assert after == before
     assert after.service is not None
     assert {id(check.service_tags) for check in after.checks or ()} == {id(after.service.tags)}
@@ -289,4 +289,4 @@ def test_the_index_of_a_service_that_lost_an_instance_by_a_rename_survives_a_sna
         )
     restored = Fsm()
     restored.restore(fsm.snapshot())
-    assert finished(restored.store.catalog.service_nodes("web")).index == 3
+    assert run_to_completion(restored.store.catalog.service_nodes("web")).index == 3

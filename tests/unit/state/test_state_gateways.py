@@ -11,7 +11,7 @@ from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.config_entries.normal import normalize
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.state.fsm import Fsm
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 EDGE = {"Kind": "ingress-gateway", "Name": "edge", "Listeners": [
     {"Port": 80, "Protocol": "http", "Services": [{"Name": "*"}]},
@@ -44,7 +44,7 @@ class World:
         self.apply(MessageType.DEREGISTER, DeregisterRequest(node="n", service_id=name))
 
     def behind(self, gateway: str) -> dict[str, tuple[int, bool, int, int]]:
-        rows = finished(self.fsm.store.gateways.services_of(gateway)).value
+        rows = run_to_completion(self.fsm.store.gateways.services_of(gateway)).value
         return {
             f"{r.service.name}:{r.port}": (r.port, r.from_wildcard, r.create_index, r.modify_index)
             for r in rows
@@ -65,7 +65,7 @@ def test_wildcards_lead_to_what_is_there_and_to_what_comes() -> None:
         "old:0": (0, False, written, written),
         "web:0": (0, True, written, written),
     }
-    answer = finished(w.fsm.store.gateways.services_of("exit"))
+    answer = run_to_completion(w.fsm.store.gateways.services_of("exit"))
     w.register("new")
     assert w.behind("exit")["new:0"] == (0, True, w.index, w.index)
     fired: list[int] = []
@@ -98,10 +98,10 @@ def test_an_equal_entry_changes_nothing_and_another_one_everything() -> None:
     assert w.behind("exit") == before
     w.entry(EXIT | {"Services": [{"Name": "other"}]})
     assert w.behind("exit") == {"other:0": (0, False, w.index, w.index)}
-    index = finished(w.fsm.store.gateways.services_of("exit")).index
+    index = run_to_completion(w.fsm.store.gateways.services_of("exit")).index
     w.entry(EXIT, "delete")
     assert w.names("exit") == []
-    assert finished(w.fsm.store.gateways.services_of("exit")).index > index
+    assert run_to_completion(w.fsm.store.gateways.services_of("exit")).index > index
 
 
 def test_gateways_answer_for_their_services() -> None:
@@ -112,14 +112,17 @@ def test_gateways_answer_for_their_services() -> None:
     w.register("edge", "ingress-gateway")
     w.register("exit", "terminating-gateway")
     store = w.fsm.store
-    assert [r.service.id for r in finished(store.gateways.gateways_of("web")).value] == ["edge"]
-    assert finished(store.gateways.gateways_of("old")).value == []
-    found = finished(store.catalog.check_service_nodes("old", connect=True))
+    assert [r.service.id for r in run_to_completion(store.gateways.gateways_of("web")).value] == [
+        "edge"
+    ]
+    assert run_to_completion(store.gateways.gateways_of("old")).value == []
+    found = run_to_completion(store.catalog.check_service_nodes("old", connect=True))
     assert [r.service.id for r in found.value] == ["exit"]
     assert [
-        r.service_id for r in finished(store.catalog.service_nodes("old", connect=True)).value
+        r.service_id
+        for r in run_to_completion(store.catalog.service_nodes("old", connect=True)).value
     ] == ["exit"]
-    assert finished(store.catalog.check_service_nodes("old")).value == []
+    assert run_to_completion(store.catalog.check_service_nodes("old")).value == []
 
 
 def test_it_is_derived_anew_from_a_snapshot() -> None:
@@ -151,5 +154,5 @@ def test_an_entry_without_a_name_is_refused_as_by_memdb() -> None:
     w = World()
     refused = w.entry({**EDGE, "Name": ""})
     assert str(refused) == "failed inserting config entry: object missing primary index"
-    assert not finished(w.fsm.store.config_entries.all("ingress-gateway")).value
+    assert not run_to_completion(w.fsm.store.config_entries.all("ingress-gateway")).value
     assert not w.behind("")

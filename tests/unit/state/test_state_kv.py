@@ -11,7 +11,7 @@ from proconsul.state import kv
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.txn import Outcome, Tree
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 
 class World:
@@ -56,28 +56,28 @@ def test_writing_the_same_changes_nothing(world: World) -> None:
     woken: list[int] = []
     world.fsm.store.kv.get("a").watch.add(lambda: woken.append(1))
     world.kv("set", "a", b"1")
-    assert finished(world.fsm.store.kv.entries("")).index == 2
+    assert run_to_completion(world.fsm.store.kv.entries("")).index == 2
     assert not woken
 
 
 def test_prefix_index_survives_deletion_and_reaping(world: World) -> None:
     for key in ("x/1", "x/2", "y"):
         world.kv("set", key, b"v")
-    assert finished(world.fsm.store.kv.entries("x/")).index == 3
+    assert run_to_completion(world.fsm.store.kv.entries("x/")).index == 3
     world.kv("delete", "x/2")
-    assert finished(world.fsm.store.kv.entries("x/"))[:1] == (5,)
-    assert finished(world.fsm.store.kv.entries("y")).index == 4
+    assert run_to_completion(world.fsm.store.kv.entries("x/"))[:1] == (5,)
+    assert run_to_completion(world.fsm.store.kv.entries("y")).index == 4
     world.apply(MessageType.TOMBSTONE, TombstoneRequest(reap_index=5))
-    assert finished(world.fsm.store.kv.entries("x/")).index == 2
-    assert finished(world.fsm.store.kv.entries("nothing")).index == 5
+    assert run_to_completion(world.fsm.store.kv.entries("x/")).index == 2
+    assert run_to_completion(world.fsm.store.kv.entries("nothing")).index == 5
 
 
 def test_keys_up_to_the_separator(world: World) -> None:
     for key in ("a/1", "a/2", "ab", "b/c/d", "c"):
         world.kv("set", key)
-    assert finished(world.fsm.store.kv.keys("", "/")).value == ["a/", "ab", "b/", "c"]
-    assert finished(world.fsm.store.kv.keys("a/", "/")).value == ["a/1", "a/2"]
-    assert finished(world.fsm.store.kv.keys("b/")).value == ["b/c/d"]
+    assert run_to_completion(world.fsm.store.kv.keys("", "/")).value == ["a/", "ab", "b/", "c"]
+    assert run_to_completion(world.fsm.store.kv.keys("a/", "/")).value == ["a/1", "a/2"]
+    assert run_to_completion(world.fsm.store.kv.keys("b/")).value == ["b/c/d"]
 
 
 def test_cas(world: World) -> None:
@@ -94,10 +94,10 @@ def test_delete_tree(world: World) -> None:
     for key in ("a/1", "a/2", "b"):
         world.kv("set", key)
     world.kv("delete-tree", "a/")
-    assert finished(world.fsm.store.kv.keys("")).value == ["b"]
-    assert finished(world.fsm.store.kv.entries("a/")).index == 5
+    assert run_to_completion(world.fsm.store.kv.keys("")).value == ["b"]
+    assert run_to_completion(world.fsm.store.kv.entries("a/")).index == 5
     world.kv("delete-tree", "")
-    assert finished(world.fsm.store.kv.keys(""))[:2] == (6, [])
+    assert run_to_completion(world.fsm.store.kv.keys(""))[:2] == (6, [])
 
 
 def test_unknown_operation_is_refused(world: World) -> None:
@@ -151,16 +151,16 @@ def test_a_critical_check_ends_the_session(world: World, behavior: str, left: li
     world.kv("lock", "k", session="s")
     check = HealthCheck(node="n", check_id="c", status=CRITICAL)
     world.apply(MessageType.REGISTER, RegisterRequest(node="n", address="1.1.1.1", check=check))
-    assert finished(world.fsm.store.sessions.all()).value == []
-    assert finished(world.fsm.store.kv.keys("")).value == left
-    assert all(row.session == "" for row in finished(world.fsm.store.kv.entries("")).value)
+    assert run_to_completion(world.fsm.store.sessions.all()).value == []
+    assert run_to_completion(world.fsm.store.kv.keys("")).value == left
+    assert all(row.session == "" for row in run_to_completion(world.fsm.store.kv.entries("")).value)
 
 
 def test_a_failed_transaction_leaves_no_trace(world: World) -> None:
     world.kv("set", "a", b"1")
     before = b"".join(world.fsm.snapshot())
     woken: list[int] = []
-    finished(world.fsm.store.kv.entries("")).watch.add(lambda: woken.append(1))
+    run_to_completion(world.fsm.store.kv.entries("")).watch.add(lambda: woken.append(1))
     ops = [
         TxnOp(kv=TxnKVOp("set", DirEntry.of("b", b"2"))),
         TxnOp(kv=TxnKVOp("delete-tree", DirEntry.of("a"))),
@@ -202,7 +202,7 @@ def test_a_tree_in_a_transaction_is_what_the_operation_saw(world: World) -> None
     tree = response.results[1]
     assert isinstance(tree, Tree)
     world.apply(MessageType.KVS, KVSRequest(op="set", dir_ent=DirEntry.of("a/3", b"3")))
-    assert [one.kv.key for one in finished(tree.results()) if one.kv] == ["a/1"]
+    assert [one.kv.key for one in run_to_completion(tree.results()) if one.kv] == ["a/1"]
 
 
 @pytest.mark.parametrize(
@@ -219,7 +219,7 @@ def test_a_commit_while_an_answer_is_made_wakes_whom_it_may_concern(
 ) -> None:
     world.kv("set", "k/1")
     watches = [
-        finished(world.fsm.store.kv.entries("k/")).watch,
+        run_to_completion(world.fsm.store.kv.entries("k/")).watch,
         world.fsm.store.kv.get("k/2").watch,
     ]
     for key in written:
@@ -256,7 +256,7 @@ def test_a_deleted_tree_wakes_those_who_wait_for_one_of_its_keys(
     for name in ("s", "t/1", "t/2", "u"):
         world.kv("set", name)
     queries, woken = world.fsm.store.kv, list[bool]()
-    watch = finished(queries.entries(key)).watch if is_prefix else queries.get(key).watch
+    watch = run_to_completion(queries.entries(key)).watch if is_prefix else queries.get(key).watch
     watch.add(lambda: woken.append(True))
     world.kv("delete-tree", "t/")
     assert woken == [True] * wakes

@@ -29,7 +29,7 @@ from proconsul.state import config_graph
 from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
 from proconsul.testing.durations import assert_brief
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire import msgpack
 
 KEYS = 100_000
@@ -94,9 +94,9 @@ def test_restores_and_snapshots_come_in_short_steps() -> None:
             request = KVSRequest(op="set", dir_ent=DirEntry.of(f"k{index * 7 % KEYS:06}", b"new"))
             fsm.apply(index, encode_command(MessageType.KVS, request))
 
-    finished(fsm.restore_steps(pieces))()
+    run_to_completion(fsm.restore_steps(pieces))()
     assert_brief(restoring, STEP_S)
-    assert len(finished(fsm.store.kv.entries("k")).value) == KEYS
+    assert len(run_to_completion(fsm.store.kv.entries("k")).value) == KEYS
     assert_brief(beginning, 0.002)  # nothing is copied
     assert_brief(saving, STEP_S)
 
@@ -109,8 +109,8 @@ def test_a_list_of_very_many_keys_shows_the_state_of_its_first_step() -> None:
     for op, key in (("delete", "k090000"), ("set", "k090000-new")):
         request = KVSRequest(op=op, dir_ent=DirEntry.of(key, b""))
         fsm.apply(KEYS + 1, encode_command(MessageType.KVS, request))
-    assert finished(names).value == [f"k{number:06}" for number in range(KEYS)]
-    assert finished(beginnings).value == ["k0"]
+    assert run_to_completion(names).value == [f"k{number:06}" for number in range(KEYS)]
+    assert run_to_completion(beginnings).value == ["k0"]
 
 
 def test_a_list_for_a_token_with_hundreds_of_rules_takes_many_steps_and_shows_one_state() -> None:
@@ -122,8 +122,8 @@ def test_a_list_for_a_token_with_hundreds_of_rules_takes_many_steps_and_shows_on
     next(names)
     request = KVSRequest(op="delete", dir_ent=DirEntry.of("k099800", b""))
     fsm.apply(KEYS + 1, encode_command(MessageType.KVS, request))
-    assert finished(names)[:2] == (99_900, expected)
-    assert finished(fsm.store.kv.keys("k", scopes=scopes)).index == KEYS + 1
+    assert run_to_completion(names)[:2] == (99_900, expected)
+    assert run_to_completion(fsm.store.kv.keys("k", scopes=scopes)).index == KEYS + 1
     assert sum(1 for _ in fsm.store.kv.entries("k", scopes)) > len(scopes) // 10
 
 
@@ -229,7 +229,10 @@ def test_the_garbage_collector_visits_neither_long_answers_nor_large_indexes() -
             gc.collect()  # hides the index, whose keys it has all seen
     store = fsm.store
     queries = (store.kv.entries("k"), store.kv.keys("k"), store.catalog.check_service_nodes("web"))
-    large = [store.tables.service_names["web"], *(finished(query).value for query in queries)]
+    large = [
+        store.tables.service_names["web"],
+        *(run_to_completion(query).value for query in queries),
+    ]
     assert [gc.is_tracked(rows) for rows in large] == [False] * 4
 
 

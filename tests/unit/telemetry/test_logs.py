@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.telemetry import log_outputs
-from proconsul.telemetry import logs
+from proconsul.telemetry import log_outputs, logs
 from proconsul.util.errors import ConfigError
 
 

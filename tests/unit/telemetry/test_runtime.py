@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from proconsul.telemetry import runtime_metrics as runtime
-from proconsul.telemetry.runtime_metrics import RuntimeMetrics, collect_while_busy, resident_bytes
 from proconsul.runtime.scope import task_count
-from proconsul.testing.waiting import until
+from proconsul.telemetry import runtime_metrics as runtime
 from proconsul.telemetry.metrics import Metrics
+from proconsul.telemetry.runtime_metrics import RuntimeMetrics, collect_while_busy, resident_bytes
+from proconsul.testing.waiting import until
 
 
 def test_gauges_of_the_process_and_pauses_of_the_collector() -> None:

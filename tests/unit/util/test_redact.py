@@ -8,8 +8,8 @@ from unittest.mock import Mock
 import pytest
 
 from proconsul.domain.errors import NoPathToDatacenterError
-from proconsul.net.http import Request
 from proconsul.interfaces.http.request_log import failed_request
+from proconsul.net.http import Request
 from proconsul.rpc.cross_dc import CrossDatacenter
 from proconsul.rpc.methods import METHODS
 from proconsul.telemetry.metrics import Metrics

@@ -10,14 +10,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proconsul.util.errors import WireError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 from proconsul.wire import serf as wire
 from proconsul.wire import serf_decode as decode
 from proconsul.wire.serf_state import decode_state, encode_state
 
 
 def _decode_state(data: bytes) -> wire.PushPull:
-    return finished(decode_state(data))
+    return run_to_completion(decode_state(data))
 
 
 GOLDEN_FILE = Path(__file__).parents[2] / "golden" / "serf" / "messages.txt"
@@ -102,7 +102,7 @@ def test_a_state_with_many_names_is_decoded_in_steps():
     names = [f"n{number}" for number in range(50_000)]
     moments = [wire.RecentEvents(at, (("e", b""),) * 500) for at in range(50)]
     state = wire.PushPull(1, dict.fromkeys(names, 1), names, 1, moments, 1)
-    steps, count = decode_state(finished(encode_state(state))), 0
+    steps, count = decode_state(run_to_completion(encode_state(state))), 0
     while (found := next(steps, state)) is None:
         count += 1
     assert found is state
@@ -119,7 +119,7 @@ def test_golden_push_pull_with_its_mostly_nil_event_buffer():
         events=[wire.RecentEvents(1, (("deploy", b"now"),))],
         query_ltime=7,
     )
-    assert _decode_state(finished(encode_state(state))) == state
+    assert _decode_state(run_to_completion(encode_state(state))) == state
 
 
 def test_role_is_the_whole_meta_before_protocol_3():

@@ -17,9 +17,9 @@ from proconsul.agent.services.local import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.catalog import CONNECT_PROXY, CRITICAL, PASSING, WARNING, HealthCheck
 from proconsul.domain.options import NodeSpecificRequest
-from proconsul.runtime.slices import SLICE_S, in_slices
-from proconsul.runtime.scheduler import Crowd
 from proconsul.rpc.caller import RpcCaller
+from proconsul.runtime.scheduler import Crowd
+from proconsul.runtime.slices import SLICE_S, in_slices
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote

@@ -10,8 +10,8 @@ from urllib.parse import quote, urlsplit
 
 import httptools
 
-from proconsul.agent.checks.scripts import ScriptResult, captured
 from proconsul.agent.checks.network import HttpAnswer, ProbeError, read_answer
+from proconsul.agent.checks.scripts import ScriptResult, captured
 
 DEFAULT_HOST = "unix:///var/run/docker.sock"
 _CREATED, _OK, _NOT_FOUND, _CONFLICT = 201, 200, 404, 409

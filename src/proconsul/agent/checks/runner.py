@@ -17,9 +17,9 @@ from typing import Any
 from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.services.local import LocalStateError
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
+from proconsul.runtime.scheduler import Crowd
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.slices import SLICE_S
-from proconsul.runtime.scheduler import Crowd
 from proconsul.util.clock import Rng
 from proconsul.util.redact import redact_credentials
 

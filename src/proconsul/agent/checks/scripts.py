@@ -6,8 +6,13 @@ import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from proconsul.runtime.subprocesses import BUFFER_BYTES, CommandFailed, RunningCommand, start_command
 from proconsul.agent.checks.network import ProbeError
+from proconsul.runtime.subprocesses import (
+    BUFFER_BYTES,
+    CommandFailed,
+    RunningCommand,
+    start_command,
+)
 from proconsul.util.goduration import format_duration
 
 _PIPES_END_S = 1.0
@@ -58,7 +63,7 @@ async def run_script(args: Sequence[str], timeout_s: float, output_max: int) -> 
     except CommandFailed as error:
         raise ProbeError(_start_failure(args[0], error.__cause__)) from error
     tail = _Tail(output_max)
-    reading = asyncio.ensure_future(_read(command, tail))
+    reading = asyncio.ensure_future(_read(command, tail))  # noqa: TID251 - awaited below
     try:
         async with command:
             async with asyncio.timeout(timeout_s):

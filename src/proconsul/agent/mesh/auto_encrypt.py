@@ -26,10 +26,10 @@ from proconsul.cluster.rate import Backoff
 from proconsul.domain.base import decode, encode
 from proconsul.domain.connect import CASignRequest, IndexedCARoots, IssuedCert, SignedResponse
 from proconsul.domain.spiffe import AgentId
-from proconsul.runtime.scope import TaskScope
 from proconsul.net.tls_config import AutoTls, TlsContexts
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.insecure import InsecureCaller
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
@@ -90,9 +90,9 @@ class AutoEncrypt:
         log.info("automatically upgraded to TLS")
 
     def _request(self) -> tuple[str, str]:
-        from proconsul.pki.mesh_keys import generate
         from proconsul.pki.ca import Subject, leaf_request
         from proconsul.pki.certificates import key_pem_of
+        from proconsul.pki.mesh_keys import generate
 
         settings, key = self._settings, generate()
         identity = settings.identity

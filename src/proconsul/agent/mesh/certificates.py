@@ -18,8 +18,8 @@ from msgspec import Struct
 
 from proconsul.cluster.identity import Identity
 from proconsul.net.tls_config import TlsContexts
-from proconsul.util.errors import ProconsulError
 from proconsul.telemetry.metrics import Metrics
+from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
     from proconsul.state.connect import ConnectQueries

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from proconsul.agent.core import AgentCore
 from proconsul.agent.mesh.certificates import AGENT_METRIC, Use
 from proconsul.agent.mesh.leaf import LeafManager
-from proconsul.gossip.core.serf import QueryEvent
 from proconsul.domain import held_certificates as held
 from proconsul.domain.base import bytes_of
 from proconsul.domain.connect import IssuedCert
+from proconsul.gossip.core.serf import QueryEvent
 from proconsul.runtime.scope import TaskScope
 from proconsul.wire.gotime import decode_time
 

@@ -27,10 +27,10 @@ from proconsul.domain.base import bytes_of
 from proconsul.domain.connect import CASignRequest, IndexedCARoots, IssuedCert
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.runtime.fair_slots import FairSlots
-from proconsul.runtime.scope import TaskScope
 from proconsul.rpc.blocking import AHEAD_S
 from proconsul.rpc.caller import RpcCaller
+from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.gotime import decode_time

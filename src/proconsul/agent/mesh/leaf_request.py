@@ -52,9 +52,9 @@ def signers(chain_pem: str) -> tuple[str, frozenset[str]]:
 
 def signing_request(request: LeafRequest, trust_domain: str) -> tuple[str, str]:
     """A new private key and the signing request for it, in PEM."""
-    from proconsul.pki.mesh_keys import generate
     from proconsul.pki.ca import Subject, leaf_request
     from proconsul.pki.certificates import key_pem_of
+    from proconsul.pki.mesh_keys import generate
 
     identity, names = request.identity(trust_domain), request.dns_names
     addresses = request.addresses

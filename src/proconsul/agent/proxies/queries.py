@@ -17,11 +17,11 @@ from msgspec.structs import replace
 
 from proconsul.agent.mesh.leaf import NO_CA, RATE_LIMITED, LeafManager
 from proconsul.domain import errors
-from proconsul.runtime.pace import TaskPace
-from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.scheduler import BUSY, Turns
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.errors import TransportError
+from proconsul.runtime.pace import TaskPace
+from proconsul.runtime.scheduler import BUSY, Scheduler
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
 
@@ -68,10 +68,15 @@ class Queries:
         datacenter: str,
         caller: RpcCaller,
         leaves: LeafManager,
-        turns: Turns,
+        scheduler: Scheduler,
         scope: TaskScope,
     ) -> None:
-        self.datacenter, self.caller, self.leaves, self.turns = datacenter, caller, leaves, turns
+        self.datacenter, self.caller, self.leaves, self.scheduler = (
+            datacenter,
+            caller,
+            leaves,
+            scheduler,
+        )
         self._scope = scope
         self._pace = TaskPace()
         """The hundreds of queries of one proxy begin together, and often wake and end together."""
@@ -105,7 +110,7 @@ class Query:
 
     def __init__(self, queries: Queries, token: str) -> None:
         self.datacenter, self.leaves, self.token = queries.datacenter, queries.leaves, token
-        self.compute = queries.turns.run
+        self.compute = queries.scheduler.run
         self._caller, self._tests_token = queries.caller, True
         self._failures = self._refusals = 0
         self.listeners: set[asyncio.Event] = set()

@@ -31,7 +31,6 @@ from proconsul.domain.catalog import (
     NodeService,
 )
 from proconsul.domain.errors import DomainError
-from proconsul.runtime.worker import Worker
 from proconsul.envoy.assembly import Assembly, SharedParts
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.escape_hatches import has_resources, with_parsed_resources
@@ -40,6 +39,7 @@ from proconsul.envoy.mesh_gateway import mesh_gateway_resources
 from proconsul.envoy.resources import ResourceSet
 from proconsul.envoy.sidecar import sidecar_resources
 from proconsul.envoy.terminating_gateway import terminating_gateway_resources
+from proconsul.runtime.worker import Worker
 from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.proxycfg")
@@ -122,7 +122,7 @@ class ProxySource:
         """
         answers, assembly = Answers(self._queries), Assembly(self._shared)
         unsubscribe = self._state.subscribe(answers.changed.set)
-        run, last, resources, logged = self._queries.turns.run, None, ResourceSet(), set[str]()
+        run, last, resources, logged = self._queries.scheduler.run, None, ResourceSet(), set[str]()
         unparsed = proxy = NodeService()
         reading = _ReadingToken(proxy_id, token or self._default_token())
         try:
@@ -165,7 +165,7 @@ class ProxySource:
             recheck.cancel()
         if (pause_s := earliest - loop.time()) > 0:
             await asyncio.sleep(pause_s)
-        await self._queries.turns.one_by_one()
+        await self._queries.scheduler.one_by_one()
 
     async def _permitted(self, proxy_id: str, token: str) -> NodeService:
         """Returns the proxy if the token may act for its service.

@@ -19,8 +19,8 @@ from proconsul.cluster.rate import Backoff
 from proconsul.domain.catalog import CONNECT_PROXY, GATEWAY_KINDS, NodeService, Upstream
 from proconsul.domain.config_entries.messages import ServiceConfigResponse
 from proconsul.domain.mesh_requests import ServiceConfigRequest, ServiceId
-from proconsul.runtime.scope import TaskScope
 from proconsul.rpc.caller import RpcCaller
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
 

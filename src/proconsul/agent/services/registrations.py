@@ -42,12 +42,12 @@ from proconsul.domain.definitions import (
     ServiceDefinition,
     UnknownIdError,
 )
+from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.slices import in_slices
-from proconsul.rpc.caller import RpcCaller
 from proconsul.util.clock import Clock, Rng
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 
 log = logging.getLogger("proconsul.agent")
 
@@ -282,7 +282,7 @@ class Registrations:
             log.debug("service exists, not restoring from file: service=%s", service.id)
             self._files.forget_service(service.id)
             return
-        finished(self.add_service(ServiceDefinition(service, token=stored.token)))
+        run_to_completion(self.add_service(ServiceDefinition(service, token=stored.token)))
 
     def _restore_check(self, stored: StoredCheck) -> None:
         """The check starts as critical, unless it is a TTL check whose last report is still valid."""

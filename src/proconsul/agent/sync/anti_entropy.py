@@ -24,8 +24,8 @@ from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
 from proconsul.domain.catalog import Node
 from proconsul.domain.options import NodeSpecificRequest
-from proconsul.runtime.slices import in_slices
 from proconsul.rpc.caller import RpcCaller
+from proconsul.runtime.slices import in_slices
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
 

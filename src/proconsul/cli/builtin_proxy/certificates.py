@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from proconsul.domain import spiffe
+from proconsul.envoy.names import source_hint
 from proconsul.net.stream import PeerInfo, StreamError
 from proconsul.net.tls_config import load_pair
-from proconsul.envoy.names import source_hint
 
 log = logging.getLogger("proconsul.proxy")
 

@@ -26,8 +26,8 @@ from proconsul.net import tcp
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.net.tls import server_handshake
 from proconsul.net.tls_errors import TlsEofError
-from proconsul.util.errors import ProconsulError
 from proconsul.telemetry.metrics import Metrics
+from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.proxy.inbound")
 

@@ -16,12 +16,12 @@ from proconsul.cli.builtin_proxy.certificates import Certificates, service_of
 from proconsul.cli.builtin_proxy.config import PREPARED_QUERY, Upstream
 from proconsul.cli.builtin_proxy.relay import NO_UNACKED_LIMIT, Relay
 from proconsul.cli.client import ApiError, Client
+from proconsul.envoy.names import is_valid_sni, service_sni
 from proconsul.net import tcp
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.net.tls import client_handshake
-from proconsul.envoy.names import is_valid_sni, service_sni
-from proconsul.util.address import Address, host_port
 from proconsul.telemetry.metrics import Metrics
+from proconsul.util.address import Address, host_port
 
 log = logging.getLogger("proconsul.proxy.upstream")
 

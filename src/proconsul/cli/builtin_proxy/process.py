@@ -16,15 +16,15 @@ from proconsul.cli.builtin_proxy.proxy import Proxy
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.connect.proxy_lookup import SIDECAR_KIND
 from proconsul.config.goflags import Parsed
-from proconsul.net.http import HttpServer, Request, Response
-from proconsul.telemetry.metrics_push import MetricsPush, Style
-from proconsul.runtime.open_files import allow_open_files
-from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.http.profiler import Profiler
-from proconsul.util.address import Address
+from proconsul.net.http import HttpServer, Request, Response
+from proconsul.runtime.open_files import allow_open_files
+from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metric_names import MetricNames
 from proconsul.telemetry.metrics import Metrics
+from proconsul.telemetry.metrics_push import MetricsPush, Style
+from proconsul.util.address import Address
 
 log = logging.getLogger("proconsul.proxy")
 
@@ -107,11 +107,11 @@ def _push_metrics(config: ProxyConfig, metrics: Metrics, scope: TaskScope) -> No
 
 
 async def _serve_profiles(address: Address) -> None:
-    profiler, turns = Profiler(), Turns()
+    profiler, scheduler = Profiler(), Scheduler()
 
     async def answer(request: Request) -> Response:
         path, _, query = request.target.decode("latin-1").partition("?")
         name, options = path.removeprefix("/debug/pprof").strip("/"), dict(parse_qsl(query))
-        return await profiler.answer(name, lambda key: options.get(key, ""), turns)
+        return await profiler.answer(name, lambda key: options.get(key, ""), scheduler)
 
     await HttpServer(answer).listen_tcp(address[0] or ANY_ADDRESS, address[1])

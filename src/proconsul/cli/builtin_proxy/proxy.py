@@ -15,10 +15,10 @@ from proconsul.cli.builtin_proxy.inbound import Inbound
 from proconsul.cli.builtin_proxy.outbound import Outbound
 from proconsul.cli.command import CommandError
 from proconsul.net import tcp_server
-from proconsul.runtime.scope import TaskScope
 from proconsul.net.stream import PushStream
-from proconsul.util.address import Address, host_port
+from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
+from proconsul.util.address import Address, host_port
 
 log = logging.getLogger("proconsul.proxy")
 

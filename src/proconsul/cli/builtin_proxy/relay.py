@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from proconsul.runtime.scope import TaskScope
 from proconsul.net.stream import PushStream, StreamError
+from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Labels, Metrics
 
 FLUSH_POLL_S = 0.05

@@ -22,8 +22,8 @@ from proconsul.cli.builtin_proxy.config import (
 )
 from proconsul.cli.client import Client, settings_from
 from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, CommandError, UsageError, out
-from proconsul.cli.patience import WAIT_FLAG, Patience
 from proconsul.cli.connect.proxy_lookup import SIDECAR_KIND, proxy_flags, registration, sidecar_id
+from proconsul.cli.patience import WAIT_FLAG, Patience
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
 from proconsul.telemetry import logs
 from proconsul.util.address import host_port

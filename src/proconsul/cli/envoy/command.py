@@ -14,6 +14,13 @@ from typing import Any
 
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAGS, Command, CommandError, connect, out
+from proconsul.cli.connect.proxy_lookup import (
+    SIDECAR_KIND,
+    only_gateway,
+    proxy_flags,
+    registration,
+    sidecar_id,
+)
 from proconsul.cli.envoy.bootstrap import (
     ADMIN_ACCESS_LOG,
     AgentAddress,
@@ -23,22 +30,15 @@ from proconsul.cli.envoy.bootstrap import (
     resolved,
     with_quick_drain,
 )
-from proconsul.cli.envoy.settings import configured
-from proconsul.cli.envoy.template import TEMPLATE_SETTING, from_template
 from proconsul.cli.envoy.gateway_addresses import (
     ServiceAddress,
     bind_config,
     parse_address,
     parse_named_address,
 )
+from proconsul.cli.envoy.settings import configured
+from proconsul.cli.envoy.template import TEMPLATE_SETTING, from_template
 from proconsul.cli.patience import WAIT_FLAG, Patience
-from proconsul.cli.connect.proxy_lookup import (
-    SIDECAR_KIND,
-    only_gateway,
-    proxy_flags,
-    registration,
-    sidecar_id,
-)
 from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag
 from proconsul.envoy.settings import Settings
 from proconsul.util.address import host_port

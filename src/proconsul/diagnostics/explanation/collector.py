@@ -12,8 +12,8 @@ from proconsul.agent.cache import Rpc
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.judge import judge
 from proconsul.diagnostics.explanation.report import Report
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.scheduler import Turns
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
@@ -24,13 +24,13 @@ ROUNDS_MAX = 7
 """Each round needs the one before: source, listeners, chain, datacenters, targets, details, rights."""
 
 
-async def explain(facts: Facts, token: str, rpc: Rpc, turns: Turns) -> Report:
+async def explain(facts: Facts, token: str, rpc: Rpc, scheduler: Scheduler) -> Report:
     """Completes the facts and returns the report."""
-    return await collect(judge, facts, token, rpc, turns)
+    return await collect(judge, facts, token, rpc, scheduler)
 
 
 async def collect(
-    decide: Callable[[Facts], Steps[T]], facts: Facts, token: str, rpc: Rpc, turns: Turns
+    decide: Callable[[Facts], Steps[T]], facts: Facts, token: str, rpc: Rpc, scheduler: Scheduler
 ) -> T:
     """Repeats `decide` until it lacks no facts. The questions of one round are asked together."""
 
@@ -45,7 +45,7 @@ async def collect(
             fact = Fact(error=str(error) or type(error).__name__)
         facts.known[key] = fact
 
-    report = await turns.run(decide(facts))
+    report = await scheduler.run(decide(facts))
     for _ in range(ROUNDS_MAX):
         missing, facts.missing = facts.missing, {}
         if not missing:
@@ -56,5 +56,5 @@ async def collect(
                 tasks.append(scope.spawn(method, ask(key, method, request)))
                 await asyncio.sleep(0)  # a server answers its own agent without a pause
             await asyncio.wait(tasks)
-        report = await turns.run(decide(facts))
+        report = await scheduler.run(decide(facts))
     return report

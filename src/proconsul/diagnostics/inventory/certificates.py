@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from msgspec import Struct, field
 
-from proconsul.diagnostics.inventory.inquiry import Gap, Inquiry
 from proconsul.agent.mesh import certificates as watch
+from proconsul.diagnostics.inventory.inquiry import Gap, Inquiry
 from proconsul.domain import held_certificates as held
 from proconsul.domain.acl.requests import ACLTokenListRequest
 from proconsul.domain.acl.types import ACLTokenListStub

@@ -8,16 +8,16 @@ from statistics import median
 
 from proconsul.diagnostics.inventory.facts import Datacenter
 from proconsul.diagnostics.inventory.inquiry import Inquiry
-from proconsul.gossip.core.serf.coordinate import Coordinate
 from proconsul.domain.coordinate import DatacenterMap
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
-from proconsul.runtime.scheduler import Turns
+from proconsul.gossip.core.serf.coordinate import Coordinate
 from proconsul.rpc.methods import Empty
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.util.steps import Steps
 
 
 async def collect(
-    inquiry: Inquiry, turns: Turns, *, with_servers: bool
+    inquiry: Inquiry, scheduler: Scheduler, *, with_servers: bool
 ) -> dict[str, Datacenter | None]:
     """Returns the facts by datacenter. `with_servers` adds Raft's members, which needs `operator:read`."""
 
@@ -31,13 +31,13 @@ async def collect(
         if with_servers:
             raft = await inquiry.optional("servers", "Operator.RaftGetConfiguration", request)
             found.servers = (raft and raft.servers) or ()
-        await turns.run(found.fill(dump.nodes or (), entries, queries or (), intentions or ()))
+        await scheduler.run(found.fill(dump.nodes or (), entries, queries or (), intentions or ()))
         return found
 
     maps = await inquiry.ask("Coordinate.ListDatacenters", Empty())
     datacenters = await inquiry.everywhere(fetch)
     for found in filter(None, datacenters.values()):
-        found.nearest = await turns.run(_nearest(found.name, list(datacenters), maps or ()))
+        found.nearest = await scheduler.run(_nearest(found.name, list(datacenters), maps or ()))
     return datacenters
 
 

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
 from proconsul.diagnostics.inventory.facts import Datacenter, Instances
 from proconsul.diagnostics.inventory.inquiry import Gap
-from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
 from proconsul.domain import catalog
 from proconsul.domain.config_entries.kinds import WILDCARD
 from proconsul.domain.discovery_chain.compile import compile_chain

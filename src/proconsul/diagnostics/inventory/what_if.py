@@ -9,7 +9,12 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from proconsul.diagnostics.inventory.consequences import Consequence, Quorum, changed_quorum, consequences
+from proconsul.diagnostics.inventory.consequences import (
+    Consequence,
+    Quorum,
+    changed_quorum,
+    consequences,
+)
 from proconsul.diagnostics.inventory.facts import Datacenter, Estate, Instances
 from proconsul.diagnostics.inventory.inquiry import Gap
 from proconsul.diagnostics.inventory.routes import Route, Routes, Wanted, source_of

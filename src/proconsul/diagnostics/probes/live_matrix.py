@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from proconsul.diagnostics.probes.findings import View
 from proconsul.diagnostics.probes.matrix import PENDING, Matrix, Sighting, compose
 from proconsul.diagnostics.probes.questions import Questions
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.runtime.shared_result import SharedResult, Spawn
-from proconsul.runtime.scheduler import Turns
 
 DATACENTERS_MAX = 64
 REFRESH_S = 2.0
@@ -35,10 +35,15 @@ class LiveMatrix:
         self,
         questions: Questions,
         spawn: Spawn,
-        turns: Turns,
+        scheduler: Scheduler,
         wall: Callable[[], float] = time.time,
     ) -> None:
-        self._questions, self._spawn, self._turns, self._wall = questions, spawn, turns, wall
+        self._questions, self._spawn, self._scheduler, self._wall = (
+            questions,
+            spawn,
+            scheduler,
+            wall,
+        )
         self._sightings: dict[str, Sighting] = {}
         self._polls: dict[str, SharedResult[None]] = {}
         """Has the same keys as `_sightings`, and always the agent's own datacenter."""
@@ -73,7 +78,7 @@ class LiveMatrix:
         await asyncio.wait([poll.start() for poll in self._polls.values()], timeout=TICK_S)
         self._follow_datacenters()  # our own survey may have named more of them
         steps = compose(self._questions.home, dict(self._sightings), self._wall())
-        matrix = await self._turns.run(steps)
+        matrix = await self._scheduler.run(steps)
         if matrix.fingerprint != self._fingerprint:
             # With the time as its base, the index still grows after the agent has restarted.
             self._index = max(self._index + 1, int(self._wall() * 1000))

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import ip_address
 
-from proconsul.diagnostics.probes.findings import Problem
 from proconsul.diagnostics.explanation.report import Hop
+from proconsul.diagnostics.probes.findings import Problem
 from proconsul.federation.reports import Probe
 from proconsul.federation.status_causes import Cause
 from proconsul.rpc import dialer

@@ -1,4 +1,5 @@
-"""The path test. It selects from the survey of the source's server, and asks `diagnostics/explanation` about services."""
+"""The path test. It selects from the survey of the source's server, and asks `diagnostics/explanation` about
+services."""
 
 from __future__ import annotations
 
@@ -6,20 +7,20 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
+from proconsul.diagnostics.explanation.collector import collect, explain
+from proconsul.diagnostics.explanation.facts import Call, Facts
+from proconsul.diagnostics.explanation.instances import instances_hop
+from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.probes import findings
 from proconsul.diagnostics.probes.findings import Problem
 from proconsul.diagnostics.probes.matrix import not_known
 from proconsul.diagnostics.probes.path_ends import End
 from proconsul.diagnostics.probes.path_hops import connection_hops, failed
 from proconsul.diagnostics.probes.questions import Questions
-from proconsul.diagnostics.explanation.collector import collect, explain
-from proconsul.diagnostics.explanation.facts import Call, Facts
-from proconsul.diagnostics.explanation.instances import instances_hop
-from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.domain.errors import ACL_NOT_FOUND
-from proconsul.runtime.scheduler import Turns
 from proconsul.federation.reports import DatacenterProbe, ServerProbe
 from proconsul.federation.status_causes import Cause
+from proconsul.runtime.scheduler import Scheduler
 
 
 class PathTest:
@@ -31,9 +32,9 @@ class PathTest:
         to: End,
         questions: Questions,
         facts: Callable[[Call], Facts],
-        turns: Turns,
+        scheduler: Scheduler,
     ) -> None:
-        self._source, self._to, self._questions, self._turns = source, to, questions, turns
+        self._source, self._to, self._questions, self._scheduler = source, to, questions, scheduler
         self._here = source.datacenter or questions.home
         self._facts = facts(Call(source.service, to.service, self._here, to.datacenter))
 
@@ -55,7 +56,7 @@ class PathTest:
 
     async def _between_services(self) -> Report:
         facts, wanted = self._facts, self._to.datacenter
-        asking = (self._questions.token, self._questions.rpc, self._turns)
+        asking = (self._questions.token, self._questions.rpc, self._scheduler)
         report = await explain(facts, *asking)
         if wanted and report.problem and report.problem.cause == "no-upstream":
             # No upstream names that datacenter, but a redirect or a failover may lead there.
@@ -76,7 +77,7 @@ class PathTest:
             self._facts,
             self._questions.token,
             self._questions.rpc,
-            self._turns,
+            self._scheduler,
         )
 
     async def _between_servers(self, there: str) -> list[Path]:

@@ -14,7 +14,14 @@ from msgspec.structs import replace
 from proconsul.diagnostics.probes.advice import advise
 from proconsul.diagnostics.probes.findings import Problem, State, View, worst
 from proconsul.diagnostics.probes.questions import Questions, Reply, leader_of
-from proconsul.diagnostics.probes.server_rows import Advice, Autopilot, Health, Overview, Server, Severity
+from proconsul.diagnostics.probes.server_rows import (
+    Advice,
+    Autopilot,
+    Health,
+    Overview,
+    Server,
+    Severity,
+)
 from proconsul.domain.autopilot import SERF_ALIVE, ServerHealth
 from proconsul.domain.federation import CANNOT_REPORT
 from proconsul.domain.operator import RaftServer

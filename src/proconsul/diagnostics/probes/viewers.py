@@ -15,8 +15,8 @@ from proconsul.diagnostics.probes.live_matrix import LiveMatrix
 from proconsul.diagnostics.probes.questions import Questions
 from proconsul.diagnostics.probes.servers import ServerOverviews
 from proconsul.domain.errors import RETRY_ELSEWHERE, DomainError
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.runtime.shared_result import Spawn
-from proconsul.runtime.scheduler import Turns
 
 TOKENS_MAX = 32
 
@@ -33,8 +33,8 @@ class Viewer:
 class Viewers:
     """At most `TOKENS_MAX` viewers. The one that has been idle for longest makes room for a new one."""
 
-    def __init__(self, home: str, rpc: Rpc, spawn: Spawn, turns: Turns) -> None:
-        self._home, self._rpc, self._spawn, self._turns = home, rpc, spawn, turns
+    def __init__(self, home: str, rpc: Rpc, spawn: Spawn, scheduler: Scheduler) -> None:
+        self._home, self._rpc, self._spawn, self._scheduler = home, rpc, spawn, scheduler
         self._viewers: dict[str, Viewer] = {}
 
     @contextmanager
@@ -55,4 +55,6 @@ class Viewers:
                 raise DomainError(f"{TOKENS_MAX} tokens follow the federation: {RETRY_ELSEWHERE}")
             del self._viewers[idle[0]]
         questions = Questions(self._rpc, token, self._home)
-        return Viewer(LiveMatrix(questions, self._spawn, self._turns), ServerOverviews(questions))
+        return Viewer(
+            LiveMatrix(questions, self._spawn, self._scheduler), ServerOverviews(questions)
+        )

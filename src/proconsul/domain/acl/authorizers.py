@@ -23,7 +23,7 @@ from proconsul.domain.acl.rules import (
     merged_in_steps,
 )
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 
 
 def _intentions(rules: Iterable[Rule]) -> Iterable[Rule]:
@@ -64,7 +64,7 @@ class PolicyAuthorizer:
         self._queries, self._services, self._sessions = Names(), Names(), Names()
         self._intentions = Names()
         if rules is not NO_RULES:
-            finished(self.fill(rules))
+            run_to_completion(self.fill(rules))
 
     def fill(self, rules: PolicyRules) -> Steps[None]:
         """Gives merged rules to a new authorizer that has none, in steps."""
@@ -238,7 +238,7 @@ def require_for_large_request(rights: Authorizer) -> None:
 
 def authorizer(policies: Iterable[PolicyRules], *, default_allow: bool) -> PolicyAuthorizer:
     """Creates the authorizer of a token with these policies."""
-    return finished(authorizer_in_steps(policies, default_allow=default_allow))
+    return run_to_completion(authorizer_in_steps(policies, default_allow=default_allow))
 
 
 def authorizer_in_steps(

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from proconsul.domain.acl.types import MANAGEMENT_RULES
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
+from proconsul.util.steps import ROWS_PER_STEP, Steps, run_to_completion
 
 DENY, READ, LIST, WRITE = "deny", "read", "list", "write"
 _LEVELS = frozenset({DENY, READ, LIST, WRITE})
@@ -115,7 +115,7 @@ NO_RULES = PolicyRules()
 
 def parse_rules(text: str, syntax: Syntax = Syntax.CURRENT) -> PolicyRules:
     """Parses and checks rules. Raises `RulesError`."""
-    return finished(rules_in_steps(text, syntax))
+    return run_to_completion(rules_in_steps(text, syntax))
 
 
 def rules_in_steps(text: str, syntax: Syntax = Syntax.CURRENT) -> Steps[PolicyRules]:

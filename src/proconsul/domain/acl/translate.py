@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from itertools import groupby
 
 from proconsul.domain.acl.rules import RulesError
-from proconsul.util.steps import Steps, emptied, finished, mapped
+from proconsul.util.steps import Steps, emptied, mapped, run_to_completion
 from proconsul.wire.hcl import HclError, Item, Items, Literal, Node, Token, Values, parse_in_steps
 
 _RENAMED = {
@@ -24,7 +24,7 @@ _WIDTH_MAX = 32
 
 def translate_legacy_rules(text: str) -> str:
     """Returns the rules in the current syntax. Raises `RulesError`."""
-    return finished(translation_steps(text))
+    return run_to_completion(translation_steps(text))
 
 
 def translation_steps(text: str) -> Steps[str]:

@@ -14,7 +14,7 @@ from proconsul.domain.golang.json import free_form, number
 from proconsul.domain.golang.weak_decode import kind_name, weak_steps
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import format_duration_ns
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 
 _ALWAYS: dict[type, frozenset[str]] = {
     c.ServiceConfigEntry: frozenset({"protocol"}),
@@ -53,7 +53,7 @@ def from_map(raw: Any) -> c.ConfigEntry:
 
     Raises `ConfigEntryError` or `WeakDecodeError`.
     """
-    return finished(entry_steps(raw))
+    return run_to_completion(entry_steps(raw))
 
 
 def entry_steps(raw: Any) -> Steps[c.ConfigEntry]:

@@ -40,7 +40,7 @@ from proconsul.domain.mesh_requests import ServiceId
 from proconsul.domain.options import QueryMeta
 from proconsul.domain.unknown_fields import decode_whole, used_paths
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps, Tally, finished
+from proconsul.util.steps import Steps, Tally, run_to_completion
 from proconsul.wire import msgpack
 from proconsul.wire.msgpack_depth import cut_deep_values
 
@@ -209,7 +209,7 @@ class IndexedConfigEntries(_Answer, frozen=True, gc=False):
 
     @override
     def to_wire(self) -> bytes:
-        return b"".join(finished(self.wire_parts(Tally())))
+        return b"".join(run_to_completion(self.wire_parts(Tally())))
 
     @override
     def wire_parts(self, tally: Tally) -> Steps[list[bytes]]:
@@ -269,7 +269,7 @@ class IndexedGenericConfigEntries(_Answer, frozen=True, gc=False):
 
     @override
     def to_wire(self) -> bytes:
-        return b"".join(finished(self.wire_parts(Tally())))
+        return b"".join(run_to_completion(self.wire_parts(Tally())))
 
     @override
     def wire_parts(self, tally: Tally) -> Steps[list[bytes]]:

@@ -20,7 +20,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.validate import free_form_problem
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.goquote import go_quote as quote
-from proconsul.util.steps import Steps, finished, ordered
+from proconsul.util.steps import Steps, ordered, run_to_completion
 
 META_PAIRS_MAX = 64
 META_KEY_LENGTH_MAX = 128
@@ -41,7 +41,7 @@ class InvalidEntryError(DomainError):
 
 def validate(entry: c.ConfigEntry) -> None:
     """Raises `InvalidEntryError` with Consul's text if a normalised entry is invalid."""
-    finished(validation_steps(entry))
+    run_to_completion(validation_steps(entry))
 
 
 def validation_steps(entry: c.ConfigEntry) -> Steps[None]:

@@ -43,7 +43,7 @@ from proconsul.domain.golang.parse import (
     json_steps,
 )
 from proconsul.util.goduration import parse_duration_ns
-from proconsul.util.steps import ROWS_PER_STEP, Steps, finished, mapped
+from proconsul.util.steps import ROWS_PER_STEP, Steps, mapped, run_to_completion
 
 T = TypeVar("T")
 _Field = tuple[str, Any, str, type | None]
@@ -78,7 +78,7 @@ _UNCHANGED = (str, bool)
 
 def decode_struct(value: Any, type_: type[T], where: str = "") -> T:
     """Converts `value` to a struct. Raises `GoDecodeError`."""
-    return finished(struct_steps(value, type_, where))
+    return run_to_completion(struct_steps(value, type_, where))
 
 
 def struct_steps(value: Any, type_: type[T], where: str = "") -> Steps[T]:
@@ -210,7 +210,7 @@ def _convert(value: Any, annotation: Any, shown: str, name: str) -> Any:
         return _duration(value)
     annotation, origin = _shape(annotation)
     if annotation is Any:
-        return finished(float_steps(value))
+        return run_to_completion(float_steps(value))
     if origin is not None:
         raise _mismatch(value, shown, _go_type(annotation))
     return _scalar(value, annotation, shown)
@@ -293,7 +293,7 @@ def _mismatch(value: Any, shown: str, wanted: str) -> GoDecodeError:
 
 def decode_service_definition(value: Any) -> ServiceDefinition:
     """Converts the body of a registration without validating it. Raises `GoDecodeError`."""
-    return finished(definition_steps(value))
+    return run_to_completion(definition_steps(value))
 
 
 def definition_steps(value: Any) -> Steps[ServiceDefinition]:

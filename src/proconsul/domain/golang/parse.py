@@ -15,7 +15,7 @@ import msgspec
 
 from proconsul.util.errors import ProconsulError
 from proconsul.util.nesting import nesting_of
-from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
+from proconsul.util.steps import ROWS_PER_STEP, Steps, run_to_completion
 
 VALUES_MAX = 50_000
 """The limit for lists, maps and their items in one text. The largest real config entries have a tenth of
@@ -55,7 +55,7 @@ def parse_json(body: bytes) -> Any:
 
     Raises `GoDecodeError`, also for more than `VALUES_MAX` values or `NESTING_MAX` levels.
     """
-    return finished(json_steps(body))
+    return run_to_completion(json_steps(body))
 
 
 def punctuation(body: bytes) -> tuple[int, int]:

@@ -19,7 +19,7 @@ from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.golang.parse import is_unset
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration_ns
-from proconsul.util.steps import ROWS_PER_STEP, Steps, finished
+from proconsul.util.steps import ROWS_PER_STEP, Steps, run_to_completion
 
 T = TypeVar("T", bound=GoStruct)
 
@@ -59,7 +59,7 @@ def weak_decode(value: Any, type_: type[T]) -> tuple[T, list[str]]:
 
     Raises `WeakDecodeError` with the first errors.
     """
-    return finished(weak_steps(value, type_))
+    return run_to_completion(weak_steps(value, type_))
 
 
 def weak_steps(value: Any, type_: type[T]) -> Steps[tuple[T, list[str]]]:

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from proconsul.domain.errors import DomainError
-from proconsul.util.steps import Effort, Steps, TooCostlyError, finished
+from proconsul.util.steps import Effort, Steps, TooCostlyError, run_to_completion
 
 if TYPE_CHECKING:
     from proconsul.domain.regexps.engine import Regexp
@@ -49,7 +49,7 @@ def regexp_in_steps(source: str, program_max: int = PROGRAM_MAX) -> Steps[Regexp
 
 def compile_regexp(source: str) -> Regexp:
     """Does the same as `regexp_in_steps`, at once. This may take 40 ms, which is too long for an agent."""
-    return finished(regexp_in_steps(source))
+    return run_to_completion(regexp_in_steps(source))
 
 
 def matching(source: str, texts: Iterable[str], effort: Effort | None = None) -> set[str]:
@@ -57,7 +57,7 @@ def matching(source: str, texts: Iterable[str], effort: Effort | None = None) ->
 
     Raises `RegexpError`, also if that takes too long. Several calls may share an `effort`.
     """
-    return finished(matching_in_steps(source, texts, effort))
+    return run_to_completion(matching_in_steps(source, texts, effort))
 
 
 def matching_in_steps(

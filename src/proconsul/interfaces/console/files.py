@@ -10,10 +10,10 @@ import asyncio
 import hashlib
 from pathlib import Path
 
-from proconsul.net.http import Response
 from proconsul.interfaces.http.api import HttpApi, Route
 from proconsul.interfaces.http.errors import HttpError
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
 from proconsul.rpc.table import Cost
 
 PAGE = Path(__file__).with_name("page")
@@ -50,11 +50,11 @@ def console_routes(content_path: str, directory: str) -> list[Route]:
     """
     root, policy = (Path(directory), b"") if directory else (PAGE, _POLICY_HEAD)
 
-    async def serve(api: HttpApi, ask: Ask) -> Response:
-        body, media_type, tag = await asyncio.to_thread(_read, root, ask.rest)
+    async def serve(api: HttpApi, req: ApiRequest) -> Response:
+        body, media_type, tag = await asyncio.to_thread(_read, root, req.rest)
         # The tag is weak because it also stands for the compressed file.
         head = policy + f"Cache-Control: no-cache\r\nETag: W/{tag}\r\n".encode()
-        if tag in (ask.request.header(b"if-none-match") or ""):
+        if tag in (req.request.header(b"if-none-match") or ""):
             return Response(304, b"", head)
         head += f"Content-Type: {media_type}\r\nX-Content-Type-Options: nosniff\r\n".encode()
         return Response(200, body, head)
@@ -65,14 +65,14 @@ def console_routes(content_path: str, directory: str) -> list[Route]:
     ]
 
 
-def _datacenters(api: HttpApi, ask: Ask) -> Response:
+def _datacenters(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/console
 
     Like the list of all datacenters, it needs no token.
     """
     own = api.config.datacenter
     primary = api.config.primary_datacenter or own
-    return api.json(ask, {"Datacenter": own, "PrimaryDatacenter": primary})
+    return api.json(req, {"Datacenter": own, "PrimaryDatacenter": primary})
 
 
 def _read(root: Path, name: str) -> tuple[bytes, str, str]:

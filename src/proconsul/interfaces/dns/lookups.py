@@ -85,7 +85,7 @@ class Lookups:
         if self._aliases % ALIASES_AT_ONCE == 0:
             if self.now:
                 raise MustWait
-            await self._agent.turns.one_by_one()
+            await self._agent.scheduler.one_by_one()
 
     async def service(self, lookup: ServiceLookup) -> c.IndexedCheckServiceNodes:
         """Returns the instances, healthy or not. Raises `ProconsulError`, `TimeoutError`."""

@@ -20,8 +20,6 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog import CheckServiceNode, Node
 from proconsul.domain.prepared_query import PreparedQuery
-from proconsul.runtime.joint import Joint
-from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.lookups import Lookups
 from proconsul.interfaces.dns.questions import (
@@ -32,6 +30,8 @@ from proconsul.interfaces.dns.questions import (
     datacenter_above,
 )
 from proconsul.interfaces.dns.settings import DnsSettings
+from proconsul.runtime.joint import Joint
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import ROWS_PER_STEP, Steps
 from proconsul.wire import dns
@@ -57,12 +57,12 @@ class _Index(NamedTuple):
 
 
 class Parents:
-    """Finds out if names have others below them. `turns` are the agent's, `clock` returns seconds."""
+    """Finds out if names have others below them. `scheduler` are the agent's, `clock` returns seconds."""
 
     def __init__(
-        self, settings: DnsSettings, turns: Callable[[], Turns], clock: Callable[[], float]
+        self, settings: DnsSettings, scheduler: Callable[[], Scheduler], clock: Callable[[], float]
     ) -> None:
-        self._settings, self._turns, self._clock = settings, turns, clock
+        self._settings, self._scheduler, self._clock = settings, scheduler, clock
         self._indexes: dict[Hashable, _Index] = {}
 
     async def has_names_below(self, labels: Name, lookup: Lookup | None, lookups: Lookups) -> bool:
@@ -128,7 +128,7 @@ class Parents:
             return set()
         if known is None or known.rows is not rows:
             until = 0.0 if lookups.is_own else self._clock() + ELSEWHERE_S
-            names = Joint(self._turns(), partial(_parents, names_of, rows or ()))
+            names = Joint(self._scheduler(), partial(_parents, names_of, rows or ()))
             if len(self._indexes) >= INDEXES_MAX:
                 self._indexes.clear()
             known = self._indexes[key] = _Index(rows, names, until)

@@ -21,7 +21,7 @@ from proconsul.interfaces.dns.settings import DnsSettings, Exchange
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.clock import Rng
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire import dns
 
 QUERY, NOTIFY = 0, 4
@@ -156,7 +156,7 @@ class DnsServer:
         other = self._in_progress.get(key)
         if other is not None:
             await asyncio.wait([other], timeout=EQUAL_WAIT_S)
-            await self._agent.turns.one_by_one()
+            await self._agent.scheduler.one_by_one()
         if self._settings.allow_stale and (kept := self._kept.get(data, ask.tcp)) is not None:
             return kept
         if other is not None:
@@ -187,7 +187,7 @@ class DnsServer:
         found = await self._resolver.pointer(ask, reply)
         self._timed("consul.dns.ptr_query", started)
         if found:
-            return finished(self._encoded(message, reply, is_global=True))
+            return run_to_completion(self._encoded(message, reply, is_global=True))
         if self._recursion.is_available and ask.lookups.now:
             raise MustWait
         return await self._recursed(data, message, ask.question, ask.tcp)

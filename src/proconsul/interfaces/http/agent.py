@@ -13,21 +13,21 @@ from functools import partial
 from typing import Any
 
 from proconsul import CONSUL_VERSION
-from proconsul.gossip.core.serf import Member
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.filters.filter import filter_in_steps
-from proconsul.net.http import Response
-from proconsul.telemetry.logs import Monitor, is_level
-from proconsul.runtime.scheduler import Turns
+from proconsul.gossip.core.serf import Member
 from proconsul.interfaces.http import views
-from proconsul.interfaces.http.responses import text_answer
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.long_json import Portions, Rows, each
-from proconsul.interfaces.http.query import LIST_CHARS_MAX, Ask, parse_bool
-from proconsul.util.goquote import go_quote
+from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest, parse_bool
+from proconsul.interfaces.http.responses import text_answer
+from proconsul.net.http import Response
+from proconsul.runtime.scheduler import Scheduler
+from proconsul.telemetry.logs import Monitor, is_level
 from proconsul.telemetry.metrics import PROMETHEUS_CONTENT_TYPE, Metrics
+from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, Tally, mapped
 
 ALL_SEGMENTS = "_all"
@@ -49,36 +49,36 @@ class _MemberRow(GoStruct, frozen=True, gc=False):
     status: Int64
 
 
-async def self_(api: HttpApi, ask: Ask) -> Response:
+async def self_(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/self"""
-    info = dict(await api.agent.self_info(api.token(ask)))
+    info = dict(await api.agent.self_info(api.token(req)))
     found = info.get("Member")
     if found is not None and not isinstance(found, dict):
         info["Member"] = views.member(found)
-    return api.json(ask, info)
+    return api.json(req, info)
 
 
-async def version(api: HttpApi, ask: Ask) -> Response:
+async def version(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/version: the version of Consul whose API this is, as in `/v1/agent/self`."""
-    authorizer = await api.agent.access.authorizer(api.token(ask))
+    authorizer = await api.agent.access.authorizer(api.token(req))
     if not authorizer.agent_read(api.config.node_name):
         raise PermissionDeniedError
     view = {"SHA": "", "BuildDate": UNKNOWN_DATE, "HumanVersion": CONSUL_VERSION, "FIPS": ""}
-    return api.json(ask, view)
+    return api.json(req, view)
 
 
-async def members(api: HttpApi, ask: Ask) -> Response:
+async def members(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/members"""
-    wan = bool(ask.first("wan"))
-    segment = ask.first("segment")
+    wan = bool(req.first("wan"))
+    segment = req.first("segment")
     if wan and segment not in {"", ALL_SEGMENTS}:
         raise bad_request("Cannot provide a segment with wan=true")
     if segment not in {"", ALL_SEGMENTS}:
         raise HttpError(500, "Network segments are not supported in this version of Consul")
-    found = await api.agent.membership.members(wan, api.token(ask))
-    if expression := ask.first("filter"):
-        found = await api.agent.turns.run(_chosen_members(expression, found))
-    return await api.long_json(ask, Rows(found, each(views.member), weigh=lambda _: MEMBER_BYTES))
+    found = await api.agent.membership.members(wan, api.token(req))
+    if expression := req.first("filter"):
+        found = await api.agent.scheduler.run(_chosen_members(expression, found))
+    return await api.long_json(req, Rows(found, each(views.member), weigh=lambda _: MEMBER_BYTES))
 
 
 def _chosen_members(expression: str, found: Sequence[Member]) -> Steps[list[Member]]:
@@ -89,15 +89,15 @@ def _chosen_members(expression: str, found: Sequence[Member]) -> Steps[list[Memb
     return [found[at] for at in (yield from wanted.values_in_steps(dict(enumerate(rows))))]
 
 
-async def metrics(api: HttpApi, ask: Ask) -> Response:
+async def metrics(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/metrics"""
-    authorizer = await api.agent.access.authorizer(api.token(ask))
+    authorizer = await api.agent.access.authorizer(api.token(req))
     if not authorizer.agent_read(api.config.node_name):
         raise PermissionDeniedError
-    if not _wants_prometheus(ask):
-        summary = await api.agent.turns.run(api.agent.metrics.summary_steps())
+    if not _wants_prometheus(req):
+        summary = await api.agent.scheduler.run(api.agent.metrics.summary_steps())
         lists = {name: Rows(summary[name], list) for name in ("Gauges", "Counters", "Samples")}
-        return await api.long_json(ask, summary | lists)
+        return await api.long_json(req, summary | lists)
     if api.config.prometheus_retention_s <= 0:
         reason = "Prometheus is not enabled since its retention time is not positive"
         return text_answer(415, reason)
@@ -117,10 +117,10 @@ def _exposition(registry: Metrics, tally: Tally) -> Steps[Portions]:
     return tuple(portions)
 
 
-def _wants_prometheus(ask: Ask) -> bool:
-    if ask.first("format") == "prometheus":
+def _wants_prometheus(req: ApiRequest) -> bool:
+    if req.first("format") == "prometheus":
         return True
-    for part in ask.request.header(b"accept")[:LIST_CHARS_MAX].split(","):
+    for part in req.request.header(b"accept")[:LIST_CHARS_MAX].split(","):
         mime, *parameters = (piece.strip() for piece in part.split(";"))
         if mime.lower() == "application/openmetrics-text":
             return True
@@ -129,9 +129,9 @@ def _wants_prometheus(ask: Ask) -> bool:
     return False
 
 
-async def host(api: HttpApi, ask: Ask) -> Response:
+async def host(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/host, reduced to the figures that the kernel provides."""
-    if not (await api.agent.access.authorizer(api.token(ask))).operator_read():
+    if not (await api.agent.access.authorizer(api.token(req))).operator_read():
         raise PermissionDeniedError
     pages = {name: os.sysconf(name) for name in ("SC_PHYS_PAGES", "SC_AVPHYS_PAGES", "SC_PAGESIZE")}
     total = pages["SC_PHYS_PAGES"] * pages["SC_PAGESIZE"]
@@ -153,88 +153,88 @@ async def host(api: HttpApi, ask: Ask) -> Response:
         "CollectionTime": time.time_ns(),
         "Errors": None,
     }
-    return api.json(ask, view)
+    return api.json(req, view)
 
 
-async def join(api: HttpApi, ask: Ask) -> Response:
+async def join(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/join/:address"""
-    wan = bool(ask.first("wan"))
+    wan = bool(req.first("wan"))
     if wan and api.config.wan_join_disabled:
         raise HttpError(
             500, "WAN join is disabled when wan federation via mesh gateways is enabled"
         )
-    await api.agent.membership.join(ask.rest, wan, api.token(ask))
+    await api.agent.membership.join(req.rest, wan, api.token(req))
     return Response()
 
 
-async def leave(api: HttpApi, ask: Ask) -> Response:
+async def leave(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/leave"""
-    await api.agent.leave(api.token(ask))
+    await api.agent.leave(api.token(req))
     return Response()
 
 
-async def force_leave(api: HttpApi, ask: Ask) -> Response:
+async def force_leave(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/force-leave/:node. With `?wan` the node is removed only from the WAN pool."""
     await api.agent.membership.force_leave(
-        ask.rest, ask.has("prune"), api.token(ask), wan_only=ask.has("wan")
+        req.rest, req.has("prune"), api.token(req), wan_only=req.has("wan")
     )
     return Response()
 
 
-async def reload(api: HttpApi, ask: Ask) -> Response:
+async def reload(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/reload"""
-    await api.agent.reload(api.token(ask))
+    await api.agent.reload(api.token(req))
     return Response()
 
 
-async def set_maintenance(api: HttpApi, ask: Ask, service_id: str | None) -> None:
+async def set_maintenance(api: HttpApi, req: ApiRequest, service_id: str | None) -> None:
     """Starts or ends the maintenance of a service, or of the node for None, as `?enable` says."""
-    if _enable(ask):
-        await api.agent.guarded.begin_maintenance(service_id, ask.first("reason"), api.token(ask))
+    if _enable(req):
+        await api.agent.guarded.begin_maintenance(service_id, req.first("reason"), api.token(req))
     else:
-        await api.agent.guarded.end_maintenance(service_id, api.token(ask))
+        await api.agent.guarded.end_maintenance(service_id, api.token(req))
 
 
-def _enable(ask: Ask) -> bool:
-    if not ask.has("enable"):
+def _enable(req: ApiRequest) -> bool:
+    if not req.has("enable"):
         raise bad_request("Missing value for enable")
-    raw = ask.first("enable")
+    raw = req.first("enable")
     enable = parse_bool(raw)
     if enable is None:
         raise bad_request(f"Invalid value for enable: {go_quote(raw)}")
     return enable
 
 
-async def maintenance(api: HttpApi, ask: Ask) -> Response:
+async def maintenance(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/maintenance"""
-    await set_maintenance(api, ask, None)
+    await set_maintenance(api, req, None)
     return Response()
 
 
 log = logging.getLogger("proconsul.http")
 
 
-async def monitor(api: HttpApi, ask: Ask) -> Response:
+async def monitor(api: HttpApi, req: ApiRequest) -> Response:
     """Streams log lines of `?loglevel` (INFO by default) and above, as JSON with `?logjson`.
 
     The stream ends when the client disconnects or its token may no longer read the log.
     """
-    token = api.token(ask)
+    token = api.token(req)
 
     async def permitted() -> bool:
         return (await api.agent.access.authorizer(token)).agent_read(api.config.node_name)
 
     if not await permitted():
         raise PermissionDeniedError
-    level = ask.first("loglevel") or "INFO"
+    level = req.first("loglevel") or "INFO"
     if not is_level(level):
         raise bad_request(f"Bad request: Unknown log level: {level}")
-    lines = _lines(level, permitted, api.agent.turns, as_json=ask.has("logjson"))
+    lines = _lines(level, permitted, api.agent.scheduler, as_json=req.has("logjson"))
     return Response(200, stream=lines)
 
 
 async def _lines(
-    level: str, permitted: Callable[[], Awaitable[bool]], turns: Turns, *, as_json: bool
+    level: str, permitted: Callable[[], Awaitable[bool]], scheduler: Scheduler, *, as_json: bool
 ) -> AsyncIterator[bytes]:
     loop, more = asyncio.get_running_loop(), asyncio.Event()
     source = Monitor(level, as_json=as_json, wake=lambda: _on(loop, more))
@@ -242,7 +242,7 @@ async def _lines(
         while True:
             await more.wait()
             more.clear()
-            await turns.one_by_one()  # one line wakes all monitors
+            await scheduler.one_by_one()  # one line wakes all monitors
             try:
                 if not await permitted():
                     return

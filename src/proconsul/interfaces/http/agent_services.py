@@ -33,11 +33,9 @@ from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.later_fields import without_later_fields
 from proconsul.domain.registration import service_problem
-from proconsul.net.http import Response
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.agent import set_maintenance
-from proconsul.interfaces.http.responses import JSON_HEAD
-from proconsul.interfaces.http.api import Answer, HttpApi
+from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import decode_body
 from proconsul.interfaces.http.catalog_rows import (
     agent_service_tree,
@@ -47,7 +45,9 @@ from proconsul.interfaces.http.catalog_rows import (
 )
 from proconsul.interfaces.http.errors import HttpError, bad_request, undecodable
 from proconsul.interfaces.http.long_json import Portions, Rows, each, each_by_name, long_json, trees
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.responses import JSON_HEAD
+from proconsul.net.http import Response
 from proconsul.util.steps import Steps, Tally, mapped, ordered
 
 log = logging.getLogger("proconsul.http")
@@ -59,45 +59,50 @@ _WORST_FIRST = ("", "maintenance", CRITICAL, WARNING, PASSING)
 """The results of `aggregated_status`."""
 
 
-async def services(api: HttpApi, ask: Ask) -> Response:
+async def services(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/services"""
-    found = await api.agent.access.services(api.token(ask))
-    found = await _filtered(api, ask, dict(found), NodeService)
+    found = await api.agent.access.services(api.token(req))
+    found = await _filtered(api, req, dict(found), NodeService)
     rows = Rows(
         found, each_by_name(views.agent_service), weigh=service_bytes, split=agent_service_tree
     )
-    return await api.long_json(ask, rows)
+    return await api.long_json(req, rows)
 
 
-async def checks(api: HttpApi, ask: Ask) -> Response:
+async def checks(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/checks"""
-    found = dict(await api.agent.access.checks(api.token(ask)))
-    found = await _filtered(api, ask, found, HealthCheck, judged_by_rows=True)
-    return await api.long_json(ask, Rows(found, each_by_name(views.check)))
+    found = dict(await api.agent.access.checks(api.token(req)))
+    found = await _filtered(api, req, found, HealthCheck, judged_by_rows=True)
+    return await api.long_json(req, Rows(found, each_by_name(views.check)))
 
 
 async def _filtered(
-    api: HttpApi, ask: Ask, found: dict[str, T], row: type[T], *, judged_by_rows: bool = False
+    api: HttpApi,
+    req: ApiRequest,
+    found: dict[str, T],
+    row: type[T],
+    *,
+    judged_by_rows: bool = False,
 ) -> dict[str, T]:
     """Returns the entries of `found` that match `?filter=`."""
 
     def steps() -> Steps[dict[str, T]]:
-        wanted = yield from filter_in_steps(ask.first("filter"), row, judged_by_rows=judged_by_rows)
+        wanted = yield from filter_in_steps(req.first("filter"), row, judged_by_rows=judged_by_rows)
         return (yield from wanted.values_in_steps(found))
 
-    return await api.agent.turns.run(steps())
+    return await api.agent.scheduler.run(steps())
 
 
-async def service(api: HttpApi, ask: Ask) -> Response:
+async def service(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/service/:id, which blocks by the hash of its answer and not by index."""
-    wait_s = ask.duration_ns("wait", "Invalid wait time") / 1e9
-    hash_, token = ask.first("hash"), api.token(ask)
+    wait_s = req.duration_ns("wait", "Invalid wait time") / 1e9
+    hash_, token = req.first("hash"), api.token(req)
     wait_s = min(wait_s, HASH_WAIT_S_MAX) if wait_s > 0 else HASH_WAIT_S_MAX
     deadline = time.monotonic() + wait_s
     while True:
-        found = await api.agent.access.visible_service(token, ask.rest)
+        found = await api.agent.access.visible_service(token, req.rest)
         if found is None:
-            raise HttpError(404, f"unknown service ID: {ask.rest}")
+            raise HttpError(404, f"unknown service ID: {req.rest}")
         view = agent_service_tree(found)
         if has_heavy_proxy(found):
             (digest,) = await api.encodings.long(partial(_long_digest, view))
@@ -107,14 +112,14 @@ async def service(api: HttpApi, ask: Ask) -> Response:
         left_s = deadline - time.monotonic()
         if hash_ != content_hash or left_s <= 0:
             break
-        if api.agent.local.service(ask.rest) is found:  # it may have changed while it was hashed
-            await api.agent.local.service_changed(ask.rest, left_s)
-        await api.agent.turns.one_by_one()
+        if api.agent.local.service(req.rest) is found:  # it may have changed while it was hashed
+            await api.agent.local.service_changed(req.rest, left_s)
+        await api.agent.scheduler.one_by_one()
     # Go's struct has the hash before Proxy and Connect.
     tail = {key: view.pop(key) for key in ("Proxy", "Connect") if key in view}
     view = view | {"ContentHash": content_hash} | tail
     head = b"X-Consul-Contenthash: " + content_hash.encode() + b"\r\n"
-    return await api.long_json(ask, view, head)
+    return await api.long_json(req, view, head)
 
 
 def _long_digest(tree: dict[str, object], tally: Tally) -> Steps[Portions]:
@@ -126,10 +131,10 @@ def _long_digest(tree: dict[str, object], tally: Tally) -> Steps[Portions]:
     return (digest.digest(),)
 
 
-async def register_service(api: HttpApi, ask: Ask) -> Response:
+async def register_service(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/service/register"""
     try:
-        definition, idle = await api.decoded(_definition(ask.request.body))
+        definition, idle = await api.decoded(_definition(req.request.body))
     except GoDecodeError as error:
         raise bad_request(f"Request decode failed: {undecodable(error)}") from None
     if idle:
@@ -138,12 +143,12 @@ async def register_service(api: HttpApi, ask: Ask) -> Response:
             definition.service.id,
             ", ".join(idle),
         )
-    replace = ask.has("replace-existing-checks") and ask.first("replace-existing-checks") in {
+    replace = req.has("replace-existing-checks") and req.first("replace-existing-checks") in {
         "",
         "true",
     }
     await api.agent.guarded.add_service(
-        definition, replace_existing_checks=replace, token=api.token(ask)
+        definition, replace_existing_checks=replace, token=api.token(req)
     )
     return Response()
 
@@ -159,31 +164,31 @@ def _definition(body: bytes) -> Steps[tuple[ServiceDefinition, list[str]]]:
     return definition, idle
 
 
-async def deregister_service(api: HttpApi, ask: Ask) -> Response:
+async def deregister_service(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/service/deregister/:id. A missing service is not an error."""
-    if not ask.rest:
+    if not req.rest:
         raise HttpError(500, "ServiceID missing")
     try:
-        await api.agent.guarded.remove_service(ask.rest, api.token(ask))
+        await api.agent.guarded.remove_service(req.rest, api.token(req))
     except UnknownIdError:
         pass
     return Response()
 
 
-async def service_maintenance(api: HttpApi, ask: Ask) -> Response:
+async def service_maintenance(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/service/maintenance/:id"""
-    if not ask.rest:
+    if not req.rest:
         raise bad_request("Missing service ID")
     try:
-        await set_maintenance(api, ask, ask.rest)
+        await set_maintenance(api, req, req.rest)
     except UnknownIdError as error:
         raise HttpError(404, str(error)) from None
     return Response()
 
 
-async def register_check(api: HttpApi, ask: Ask) -> Response:
+async def register_check(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/check/register"""
-    definition = await decode_body(api, ask, CheckDefinition)
+    definition = await decode_body(api, req, CheckDefinition)
     if not definition.name:
         raise bad_request("Missing check name")
     if definition.status and not validate_status(definition.status):
@@ -192,34 +197,34 @@ async def register_check(api: HttpApi, ask: Ask) -> Response:
         definition.validate()
     except DefinitionError as error:
         raise bad_request(f"Invalid check: {error}") from None
-    await api.agent.guarded.add_check(definition, api.token(ask))
+    await api.agent.guarded.add_check(definition, api.token(req))
     return Response()
 
 
-async def deregister_check(api: HttpApi, ask: Ask) -> Response:
+async def deregister_check(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/check/deregister/:id. A missing check is not an error."""
-    if not ask.rest:
+    if not req.rest:
         raise HttpError(500, "CheckID missing")
     try:
-        await api.agent.guarded.remove_check(ask.rest, api.token(ask))
+        await api.agent.guarded.remove_check(req.rest, api.token(req))
     except UnknownIdError:
         pass
     return Response()
 
 
-def pass_check(api: HttpApi, ask: Ask) -> Answer:
+def pass_check(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """PUT /v1/agent/check/pass/:id"""
-    return _update(api, ask, PASSING, ask.first("note"))
+    return _update(api, req, PASSING, req.first("note"))
 
 
-def warn_check(api: HttpApi, ask: Ask) -> Answer:
+def warn_check(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """PUT /v1/agent/check/warn/:id"""
-    return _update(api, ask, WARNING, ask.first("note"))
+    return _update(api, req, WARNING, req.first("note"))
 
 
-def fail_check(api: HttpApi, ask: Ask) -> Answer:
+def fail_check(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """PUT /v1/agent/check/fail/:id"""
-    return _update(api, ask, CRITICAL, ask.first("note"))
+    return _update(api, req, CRITICAL, req.first("note"))
 
 
 class CheckUpdate(GoStruct, frozen=True, gc=False):
@@ -229,48 +234,48 @@ class CheckUpdate(GoStruct, frozen=True, gc=False):
     output: str = ""
 
 
-async def update_check(api: HttpApi, ask: Ask) -> Response:
+async def update_check(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/check/update/:id"""
-    update = await decode_body(api, ask, CheckUpdate)
+    update = await decode_body(api, req, CheckUpdate)
     if not validate_status(update.status):
         raise bad_request(f"Invalid check status: '{update.status}'")
-    return await _update(api, ask, update.status, update.output)
+    return await _update(api, req, update.status, update.output)
 
 
-async def _update(api: HttpApi, ask: Ask, status: str, output: str) -> Response:
-    await api.agent.guarded.update_ttl(ask.rest, status, output, api.token(ask))
+async def _update(api: HttpApi, req: ApiRequest, status: str, output: str) -> Response:
+    await api.agent.guarded.update_ttl(req.rest, status, output, api.token(req))
     return Response()
 
 
-async def health_by_id(api: HttpApi, ask: Ask) -> Response:
+async def health_by_id(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/health/service/id/:id: 200, 429 or 503, depending on the worst check."""
-    if not ask.rest:
+    if not req.rest:
         # Consul answers 500 here, too, although the text says "Bad request".
         raise HttpError(500, "Bad request: Missing serviceID")
-    found = await api.agent.access.visible_service(api.token(ask), ask.rest)
+    found = await api.agent.access.visible_service(api.token(req), req.rest)
     if found is None:
-        reason = f"ServiceId {ask.rest} not found"
-        if _wants_text(ask):
+        reason = f"ServiceId {req.rest} not found"
+        if _wants_text(req):
             return Response(404, b"", _reason_head(reason) + JSON_HEAD)
         missing = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
-        return api.json(ask, missing, _reason_head(reason), 404)
-    health = await api.agent.turns.run(_health(api, found, await _node_checks(api, ask)))
+        return api.json(req, missing, _reason_head(reason), 404)
+    health = await api.agent.scheduler.run(_health(api, found, await _node_checks(api, req)))
     code, status = health.code, health.status
-    if _wants_text(ask):
+    if _wants_text(req):
         return _status_text(code, status)
-    return await api.long_json(ask, _health_view(health), _reason_head(status), code)
+    return await api.long_json(req, _health_view(health), _reason_head(status), code)
 
 
-async def health_by_name(api: HttpApi, ask: Ask) -> Response:
+async def health_by_name(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/health/service/name/:name: the worst state of all instances on this agent."""
-    if not ask.rest:
+    if not req.rest:
         raise HttpError(500, "Bad request: Missing service Name")
-    named = await api.agent.access.services_named(api.token(ask), ask.rest)
-    node_checks = await _node_checks(api, ask)
+    named = await api.agent.access.services_named(api.token(req), req.rest)
+    node_checks = await _node_checks(api, req)
     instances: list[_Health] = []
 
     def worst() -> Steps[tuple[int, str]]:
-        code, status = 404, f"ServiceName {ask.rest} Not Found"
+        code, status = 404, f"ServiceName {req.rest} Not Found"
         for found in named:
             health = yield from _health(api, found, node_checks)
             instances.append(health)
@@ -279,19 +284,19 @@ async def health_by_name(api: HttpApi, ask: Ask) -> Response:
             yield
         return code, status
 
-    code, status = await api.agent.turns.run(worst())
-    if _wants_text(ask):
+    code, status = await api.agent.scheduler.run(worst())
+    if _wants_text(req):
         return _status_text(code, status)
     rows = trees(instances, _health_view, lambda health: instance_bytes(health.instance))
-    return await api.long_json(ask, rows, _reason_head(status), code)
+    return await api.long_json(req, rows, _reason_head(status), code)
 
 
-async def _node_checks(api: HttpApi, ask: Ask) -> list[HealthCheck]:
+async def _node_checks(api: HttpApi, req: ApiRequest) -> list[HealthCheck]:
     """Returns the node's checks, which count for every service. Their notes and outputs need `node:read`."""
     checks = api.agent.local.checks_of("")
-    if not checks or await api.agent.access.reads_node(api.token(ask)):
+    if not checks or await api.agent.access.reads_node(api.token(req)):
         return checks
-    return await api.agent.turns.run(
+    return await api.agent.scheduler.run(
         mapped(checks, lambda check: replace(check, notes="", output=""))
     )
 
@@ -342,10 +347,10 @@ def _is_maintenance(check_id: str) -> bool:
     return check_id.startswith("_service_maintenance:") or check_id == "_node_maintenance"
 
 
-def _wants_text(ask: Ask) -> bool:
-    if ask.request.header(b"accept").startswith("text/plain"):
+def _wants_text(req: ApiRequest) -> bool:
+    if req.request.header(b"accept").startswith("text/plain"):
         return True
-    return ask.first("format") == "text"
+    return req.first("format") == "text"
 
 
 def _reason_head(reason: str) -> bytes:

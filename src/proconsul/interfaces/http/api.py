@@ -21,22 +21,6 @@ from proconsul.domain.decode_steps import ITEM_BYTES
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import VALUES_MAX, GoDecodeError, punctuation
-from proconsul.runtime.fair_slots import FairSlots
-from proconsul.net.http import Request, Response
-from proconsul.net.http.protocol import COUNTED_BYTES_MIN
-from proconsul.runtime.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
-from proconsul.runtime.scheduler import budget_s, caller, client, set_if_changed
-from proconsul.interfaces.http.responses import (
-    JSON_HEAD,
-    NO_ANSWER_HEAD,
-    VARY_HEAD,
-    accepts_gzip,
-    indented,
-    meta_head,
-    question,
-    redirect,
-    text_answer,
-)
 from proconsul.interfaces.http.cross_origin import READS_WITH_EFFECTS, refuse_cross_origin
 from proconsul.interfaces.http.encodings import SharedEncodings
 from proconsul.interfaces.http.errors import HttpError, method_not_allowed, translate
@@ -51,22 +35,38 @@ from proconsul.interfaces.http.options import (
 from proconsul.interfaces.http.paths import Patterns
 from proconsul.interfaces.http.profiler import Profiler
 from proconsul.interfaces.http.query import (
-    Ask,
+    ApiRequest,
     decode_path,
     parse_params,
     split_target,
 )
 from proconsul.interfaces.http.request_log import FailedRequest
+from proconsul.interfaces.http.responses import (
+    JSON_HEAD,
+    NO_ANSWER_HEAD,
+    VARY_HEAD,
+    accepts_gzip,
+    indented,
+    meta_head,
+    question,
+    redirect,
+    text_answer,
+)
 from proconsul.interfaces.http.settings import HttpApiConfig
+from proconsul.net.http import Request, Response
+from proconsul.net.http.protocol import COUNTED_BYTES_MIN
 from proconsul.rpc.table import Cost
+from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
+from proconsul.runtime.scheduler import budget_s, caller, client, set_if_changed
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.http")
 
 T = TypeVar("T")
-Answer: TypeAlias = Response | Coroutine[Any, Any, Response]
-Handler: TypeAlias = Callable[["HttpApi", Ask], Answer]
+HandlerResult: TypeAlias = Response | Coroutine[Any, Any, Response]
+Handler: TypeAlias = Callable[["HttpApi", ApiRequest], HandlerResult]
 
 BODY_BYTES_MAX = 1 << 20
 """The largest body, except for keys, transactions and snapshots, which have their own limits."""
@@ -112,7 +112,7 @@ class HttpApi:
         self.agent = agent
         self.config = config
         self.profiler = Profiler()
-        self.encodings = SharedEncodings(agent.turns)
+        self.encodings = SharedEncodings(agent.scheduler)
         self.estates = FairSlots(ESTATES_MAX)
         self._memory = Quota(REQUESTS_BYTES_MAX)
         self._routes, self._patterns = routes, Patterns(routes)
@@ -129,7 +129,7 @@ class HttpApi:
 
     # -- entry points of the driver
 
-    def __call__(self, request: Request) -> Answer:
+    def __call__(self, request: Request) -> HandlerResult:
         """Answers a request. Returns a coroutine only if something has to be waited for."""
         started = time.perf_counter()
         try:
@@ -174,8 +174,8 @@ class HttpApi:
             path, query = self._path(request)
             if path in self._routes and (refusal := self._check(self._routes[path], path, request)):
                 return refusal
-            ask = Ask(request, path, "", parse_params(query))
-            if ask.first("dc") in ("", self.config.datacenter) and self._may_restore(ask) is False:
+            req = ApiRequest(request, path, "", parse_params(query))
+            if req.first("dc") in ("", self.config.datacenter) and self._may_restore(req) is False:
                 raise PermissionDeniedError
         except ProconsulError as error:
             found = translate(error)
@@ -186,13 +186,13 @@ class HttpApi:
         """Returns True if the agent already knows that the request's token may restore snapshots here."""
         try:
             path, query = self._path(request)
-            return bool(self._may_restore(Ask(request, path, "", parse_params(query))))
+            return bool(self._may_restore(ApiRequest(request, path, "", parse_params(query))))
         except ProconsulError:
             return False
 
-    def _may_restore(self, ask: Ask) -> bool | None:
+    def _may_restore(self, req: ApiRequest) -> bool | None:
         """Returns None if a server would have to be asked. Raises `ProconsulError` for an unknown token."""
-        authorizer = self.agent.access.known(self.token(ask))
+        authorizer = self.agent.access.known(self.token(req))
         return None if authorizer is None else authorizer.snapshot()
 
     @staticmethod
@@ -202,74 +202,80 @@ class HttpApi:
 
     # -- for handlers
 
-    def token(self, ask: Ask) -> str:
+    def token(self, req: ApiRequest) -> str:
         """Returns the request's ACL token, or the agent's default token."""
-        return token_of(ask, self.config)
+        return token_of(req, self.config)
 
     async def decoded(self, steps: Steps[T]) -> T:
         """Runs `steps`, which decode a body, while other requests are served. Raises `GoDecodeError`."""
         try:
-            return await self.agent.turns.run(steps)
+            return await self.agent.scheduler.run(steps)
         except RecursionError:
             raise GoDecodeError("exceeded max depth") from None
 
-    def json(self, ask: Ask, value: Any, head: bytes = b"", status: int = 200) -> Response:
+    def json(self, req: ApiRequest, value: Any, head: bytes = b"", status: int = 200) -> Response:
         """Returns a JSON answer."""
-        return self.encoded(ask, to_json(value), head, status)
+        return self.encoded(req, to_json(value), head, status)
 
     async def long_json(
-        self, ask: Ask, tree: Any, head: bytes = b"", status: int = 200
+        self, req: ApiRequest, tree: Any, head: bytes = b"", status: int = 200
     ) -> Response:
         """Returns a JSON answer that may be long, from a tree that may contain `Rows`."""
         if is_few(tree) and (short := short_json(tree)) is not None:
-            return self.encoded(ask, short, head, status)
-        encode = partial(long_json, tree, pretty=self._pretty(ask))
+            return self.encoded(req, short, head, status)
+        encode = partial(long_json, tree, pretty=self._pretty(req))
         body = await self.encodings.long(encode, row_count(tree))
         return Response(status, head=head + JSON_HEAD, portions=body)
 
-    def encoded(self, ask: Ask, body: bytes, head: bytes = b"", status: int = 200) -> Response:
+    def encoded(
+        self, req: ApiRequest, body: bytes, head: bytes = b"", status: int = 200
+    ) -> Response:
         """Returns a JSON answer from compact JSON. It is indented if the client asked for that."""
-        if self._pretty(ask):
+        if self._pretty(req):
             body = indented(body)
         return Response(status, body, head + JSON_HEAD if head else JSON_HEAD)
 
-    def _pretty(self, ask: Ask) -> bool:
-        return self.config.dev_mode or "pretty" in ask.params
+    def _pretty(self, req: ApiRequest) -> bool:
+        return self.config.dev_mode or "pretty" in req.params
 
     def shared(
-        self, ask: Ask, meta: Any, value: Any, view: Callable[[Any], Any], head: bytes
+        self, req: ApiRequest, meta: Any, value: Any, view: Callable[[Any], Any], head: bytes
     ) -> Response:
         """Returns a JSON answer whose encoding is shared by all requests for the same thing.
 
         `view` converts `value` to its JSON form.
         """
         body = self.encodings.encoded(
-            question(ask), meta.index, value, lambda found: to_json(view(found))
+            question(req), meta.index, value, lambda found: to_json(view(found))
         )
-        return self.encoded(ask, body, head)
+        return self.encoded(req, body, head)
 
-    def shared_tree(self, ask: Ask, meta: Any, value: Any, tree: Any, head: bytes) -> Answer:
+    def shared_tree(
+        self, req: ApiRequest, meta: Any, value: Any, tree: Any, head: bytes
+    ) -> HandlerResult:
         """Does the same for an answer that may be long. `tree` is made of `value` and contains `Rows`."""
-        key = question(ask)
+        key = question(req)
         if is_few(tree):
             body = self.encodings.kept(key, meta.index, value)
             if body is None and (body := short_json(tree)) is not None:
                 self.encodings.keep(key, meta.index, value, body)
             if body is not None:
-                return self.encoded(ask, body, head)
-        return self._long_shared(ask, meta, value, tree, head)
+                return self.encoded(req, body, head)
+        return self._long_shared(req, meta, value, tree, head)
 
-    def shared_rows(self, ask: Ask, meta: Any, rows: Rows[Any], head: bytes) -> Answer:
+    def shared_rows(
+        self, req: ApiRequest, meta: Any, rows: Rows[Any], head: bytes
+    ) -> HandlerResult:
         """Does the same for an answer that consists of a single list or map."""
-        return self.shared_tree(ask, meta, rows.content, rows, head)
+        return self.shared_tree(req, meta, rows.content, rows, head)
 
     async def _long_shared(
-        self, ask: Ask, meta: Any, value: Any, tree: Any, head: bytes
+        self, req: ApiRequest, meta: Any, value: Any, tree: Any, head: bytes
     ) -> Response:
-        pretty = self._pretty(ask)
+        pretty = self._pretty(req)
         encode = partial(long_json, tree, pretty=pretty)
         body = await self.encodings.portions(
-            (question(ask), pretty), meta.index, value, encode, row_count(tree)
+            (question(req), pretty), meta.index, value, encode, row_count(tree)
         )
         return Response(200, head=head + JSON_HEAD, portions=body)
 
@@ -277,11 +283,11 @@ class HttpApi:
         self,
         method: str,
         request: Any,
-        render: Callable[[Any], Answer],
+        render: Callable[[Any], HandlerResult],
         *,
         heed_max_stale: bool = True,
         cache: CacheType | None = None,
-    ) -> Answer:
+    ) -> HandlerResult:
         """Calls `method` and renders the result, at once if the agent can answer at once.
 
         With `heed_max_stale`, an answer older than `max_stale` is fetched again from the leader.
@@ -299,7 +305,7 @@ class HttpApi:
         return bool(request.use_cache) and self.config.use_cache
 
     async def cached(
-        self, kind: CacheType, request: Any, render: Callable[[Any], Answer]
+        self, kind: CacheType, request: Any, render: Callable[[Any], HandlerResult]
     ) -> Response:
         """Renders an answer from the agent's cache. Headers tell its age and whether it was a hit."""
         out, meta = await self.agent.cache.get(kind, request)
@@ -312,7 +318,12 @@ class HttpApi:
         return response
 
     async def _query_later(
-        self, method: str, request: Any, render: Callable[[Any], Answer], *, heed_max_stale: bool
+        self,
+        method: str,
+        request: Any,
+        render: Callable[[Any], HandlerResult],
+        *,
+        heed_max_stale: bool,
     ) -> Response:
         out = await self.agent.rpc(method, request)
         if heed_max_stale and _too_stale(request, out):
@@ -346,37 +357,39 @@ class HttpApi:
             return text_answer(200, "Consul Agent")
         return text_answer(404, "")
 
-    def _ask(self, route: Route, path: str, query: bytes, request: Request) -> Answer:
+    def _ask(self, route: Route, path: str, query: bytes, request: Request) -> HandlerResult:
         params = parse_params(query)
         if (refusal := self._check(route, path, request)) is not None:
             return refusal
-        ask = Ask(request, path, path[len(route.pattern) :], params)
+        req = ApiRequest(request, path, path[len(route.pattern) :], params)
         acls = self.config.acls_enabled
-        token = ask.token() or default_token(self.config) if acls else ""
+        token = req.token() or default_token(self.config) if acls else ""
         if route.pattern not in WITHOUT_NAMESPACES:
-            refuse_other_places(ask)
+            refuse_other_places(req)
         if token and not self.agent.access.has_been_valid(token):
             token = ""  # otherwise every invented token would count as another client
         set_if_changed(client, caller(request.peer[0], token, acls=acls))
         set_if_changed(budget_s, route.cost.computing_s)
         if len(request.body) > COUNTED_BYTES_MIN:
-            return self._ask_large(route, ask)
-        return route.handler(self, ask)
+            return self._ask_large(route, req)
+        return route.handler(self, req)
 
-    async def _ask_large(self, route: Route, ask: Ask) -> Response:
+    async def _ask_large(self, route: Route, req: ApiRequest) -> Response:
         """Answers a request with a large body, if its token may send it and there is memory to decode it."""
-        body = ask.request.body
+        body = req.request.body
         if route.pattern not in _OWN_LIMITS and (refusal := _body_too_large(len(body))) is not None:
             return refusal
         if len(body) > VETTED_BYTES_MIN:
-            require_for_large_request(await self.agent.access.authorizer(self.token(ask)))
-            await self.agent.turns.one_by_one()  # merely copying such a body takes a millisecond
+            require_for_large_request(await self.agent.access.authorizer(self.token(req)))
+            await (
+                self.agent.scheduler.one_by_one()
+            )  # merely copying such a body takes a millisecond
         if route.pattern != "/v1/kv/":
             _, values = punctuation(body)
             charge(2 * ITEM_BYTES * min(values, VALUES_MAX))  # once as JSON, and once as structs
             if len(body) > VETTED_BYTES_MIN:
-                await self.agent.turns.one_by_one()  # counting has taken as long as a slice
-        return await complete(route.handler(self, ask))
+                await self.agent.scheduler.one_by_one()  # counting has taken as long as a slice
+        return await complete(route.handler(self, req))
 
     def _check(self, route: Route, path: str, request: Request) -> Response | None:
         """Applies the rules that do not need the body, and answers OPTIONS. Raises `HttpError`."""
@@ -466,7 +479,7 @@ def _body_too_large(size: int) -> Response | None:
     return None if size <= BODY_BYTES_MAX else too_large(size, BODY_BYTES_MAX)
 
 
-async def complete(answer: Answer) -> Response:
+async def complete(answer: HandlerResult) -> Response:
     """Returns the response, after waiting for it if it is still being made."""
     return answer if isinstance(answer, Response) else await answer
 

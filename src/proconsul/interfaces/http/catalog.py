@@ -25,45 +25,45 @@ from proconsul.domain.options import (
     NodeSpecificRequest,
     ServiceSpecificRequest,
 )
-from proconsul.net.http import Response
 from proconsul.interfaces.http import catalog_rows, views
-from proconsul.interfaces.http.api import Answer, HttpApi
+from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import bad_request, undecodable
 from proconsul.interfaces.http.long_json import Rows
 from proconsul.interfaces.http.options import meta_filters, query_options, query_source
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
 
 T = TypeVar("T")
 
 
-def register(api: HttpApi, ask: Ask) -> Answer:
+def register(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """PUT /v1/catalog/register"""
-    return _write(api, ask, "Catalog.Register", RegisterRequest)
+    return _write(api, req, "Catalog.Register", RegisterRequest)
 
 
-def deregister(api: HttpApi, ask: Ask) -> Answer:
+def deregister(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """PUT /v1/catalog/deregister"""
-    return _write(api, ask, "Catalog.Deregister", DeregisterRequest)
+    return _write(api, req, "Catalog.Deregister", DeregisterRequest)
 
 
-async def _write(api: HttpApi, ask: Ask, method: str, type_: type[Any]) -> Response:
+async def _write(api: HttpApi, req: ApiRequest, method: str, type_: type[Any]) -> Response:
     count(api, method)
-    request = await decode_body(api, ask, type_)
+    request = await decode_body(api, req, type_)
     datacenter = request.datacenter or api.config.datacenter
-    request = msgspec.structs.replace(request, datacenter=datacenter, token=api.token(ask))
+    request = msgspec.structs.replace(request, datacenter=datacenter, token=api.token(req))
     try:
         await api.agent.rpc(method, request)
     except Exception:
         count(api, method, "rpc.error")
         raise
     count(api, method, "api.success")
-    return api.encoded(ask, b"true")
+    return api.encoded(req, b"true")
 
 
-async def decode_body(api: HttpApi, ask: Ask, type_: type[T]) -> T:
+async def decode_body(api: HttpApi, req: ApiRequest, type_: type[T]) -> T:
     """Decodes the request's body into a struct. Raises `HttpError` 400 with Consul's text."""
     try:
-        return await api.decoded(body_steps(ask.request.body, type_))
+        return await api.decoded(body_steps(req.request.body, type_))
     except GoDecodeError as error:
         raise bad_request(f"Request decode failed: {undecodable(error)}") from None
 
@@ -87,137 +87,137 @@ _METRIC_NAMES = {
 }
 
 
-async def datacenters(api: HttpApi, ask: Ask) -> Response:
+async def datacenters(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/catalog/datacenters"""
     count(api, "Catalog.ListDatacenters")
-    options = query_options(ask, api.config)
+    options = query_options(req, api.config)
     del options["datacenter"]
     request = DatacentersRequest(**options)
 
     def render(out: list[str]) -> Response:
         count(api, "Catalog.ListDatacenters", "api.success")
-        return api.json(ask, out)
+        return api.json(req, out)
 
     if api.may_use_cache(request):
         return await api.cached(DATACENTERS, request, render)
     return render(await api.agent.rpc("Catalog.ListDatacenters", request))
 
 
-def nodes(api: HttpApi, ask: Ask) -> Answer:
+def nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/catalog/nodes"""
     count(api, "Catalog.ListNodes")
     request = DCSpecificRequest(
-        source=query_source(ask, api.config),
-        node_meta_filters=meta_filters(ask),
-        **query_options(ask, api.config),
+        source=query_source(req, api.config),
+        node_meta_filters=meta_filters(req),
+        **query_options(req, api.config),
     )
 
-    def render(out: IndexedNodes) -> Answer:
-        return api.shared_rows(ask, out, Rows(out.nodes or [], views.nodes), api.meta(out, request))
+    def render(out: IndexedNodes) -> HandlerResult:
+        return api.shared_rows(req, out, Rows(out.nodes or [], views.nodes), api.meta(out, request))
 
     return api.query("Catalog.ListNodes", request, render)
 
 
-def services(api: HttpApi, ask: Ask) -> Answer:
+def services(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/catalog/services"""
     count(api, "Catalog.ListServices")
     request = DCSpecificRequest(
-        node_meta_filters=meta_filters(ask), **query_options(ask, api.config)
+        node_meta_filters=meta_filters(req), **query_options(req, api.config)
     )
 
-    def render(out: IndexedServices) -> Answer:
+    def render(out: IndexedServices) -> HandlerResult:
         rows = catalog_rows.tags_by_service(out.services or {})
-        return api.shared_rows(ask, out, rows, api.meta(out, request))
+        return api.shared_rows(req, out, rows, api.meta(out, request))
 
     return api.query("Catalog.ListServices", request, render, cache=LIST_SERVICES)
 
 
-def service(api: HttpApi, ask: Ask) -> Answer:
+def service(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/catalog/service/:name"""
-    return _instances(api, ask, service_request(api, ask))
+    return _instances(api, req, service_request(api, req))
 
 
-def connect(api: HttpApi, ask: Ask) -> Answer:
+def connect(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/catalog/connect/:name, the mesh proxies of a service and its native instances."""
-    return _instances(api, ask, msgspec.structs.replace(service_request(api, ask), connect=True))
+    return _instances(api, req, msgspec.structs.replace(service_request(api, req), connect=True))
 
 
-def _instances(api: HttpApi, ask: Ask, request: ServiceSpecificRequest) -> Answer:
+def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -> HandlerResult:
     count(api, "Catalog.ServiceNodes")
 
-    def render(out: IndexedServiceNodes) -> Answer:
+    def render(out: IndexedServiceNodes) -> HandlerResult:
         rows = catalog_rows.service_nodes(out.service_nodes or [])
-        return api.shared_rows(ask, out, rows, api.meta(out, request))
+        return api.shared_rows(req, out, rows, api.meta(out, request))
 
     return api.query("Catalog.ServiceNodes", request, render, cache=CATALOG_SERVICES)
 
 
-def gateway_services(api: HttpApi, ask: Ask) -> Answer:
+def gateway_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/catalog/gateway-services/:gateway"""
-    options = query_options(ask, api.config)
-    if not ask.rest:
+    options = query_options(req, api.config)
+    if not req.rest:
         raise bad_request("Missing gateway name")
-    request = ServiceSpecificRequest(service_name=ask.rest, **options)
+    request = ServiceSpecificRequest(service_name=req.rest, **options)
 
-    def render(out: IndexedGatewayServices) -> Answer:
+    def render(out: IndexedGatewayServices) -> HandlerResult:
         head = api.meta(out, request)
         if out.services is None:
-            return api.json(ask, None, head)
-        return api.shared_rows(ask, out, Rows(out.services, views.gateway_services), head)
+            return api.json(req, None, head)
+        return api.shared_rows(req, out, Rows(out.services, views.gateway_services), head)
 
     return api.query("Catalog.GatewayServices", request, render)
 
 
-def service_request(api: HttpApi, ask: Ask) -> ServiceSpecificRequest:
+def service_request(api: HttpApi, req: ApiRequest) -> ServiceSpecificRequest:
     """Returns the RPC request that all reads about one service use."""
-    options = query_options(ask, api.config)
-    tags = ask.params.get("tag")
-    if not ask.rest:
+    options = query_options(req, api.config)
+    tags = req.params.get("tag")
+    if not req.rest:
         raise bad_request("Missing service name")
     return ServiceSpecificRequest(
-        service_name=ask.rest,
-        source=query_source(ask, api.config),
-        node_meta_filters=meta_filters(ask),
+        service_name=req.rest,
+        source=query_source(req, api.config),
+        node_meta_filters=meta_filters(req),
         service_tags=tags,
         tag_filter=tags is not None,
         **options,
     )
 
 
-def node_request(api: HttpApi, ask: Ask) -> NodeSpecificRequest:
+def node_request(api: HttpApi, req: ApiRequest) -> NodeSpecificRequest:
     """Returns the RPC request that all reads about one node use."""
-    options = query_options(ask, api.config)
-    if not ask.rest:
+    options = query_options(req, api.config)
+    if not req.rest:
         raise bad_request("Missing node name")
-    return NodeSpecificRequest(node=ask.rest, **options)
+    return NodeSpecificRequest(node=req.rest, **options)
 
 
-def node(api: HttpApi, ask: Ask) -> Answer:
+def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/catalog/node/:name"""
     count(api, "Catalog.NodeServices")
-    request = node_request(api, ask)
+    request = node_request(api, req)
 
-    def render(out: IndexedNodeServices) -> Answer:
+    def render(out: IndexedNodeServices) -> HandlerResult:
         head = api.meta(out, request)
         if (found := out.node_services) is None:
-            return api.json(ask, None, head)
+            return api.json(req, None, head)
         services = found.services or {}
         tree = {"Node": views.node(found.node), "Services": catalog_rows.services(services)}
-        return api.shared_tree(ask, out, (found.node, services), tree, head)
+        return api.shared_tree(req, out, (found.node, services), tree, head)
 
     return api.query("Catalog.NodeServices", request, render)
 
 
-def node_services(api: HttpApi, ask: Ask) -> Answer:
+def node_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/catalog/node-services/:name"""
     count(api, "Catalog.NodeServiceList")
-    request = node_request(api, ask)
+    request = node_request(api, req)
 
-    def render(out: IndexedNodeServiceList) -> Answer:
+    def render(out: IndexedNodeServiceList) -> HandlerResult:
         found = out.node_services
         services = None if found.services is None else catalog_rows.services(found.services)
         tree = {"Node": views.node(found.node), "Services": services}
         value = (found.node, found.services)
-        return api.shared_tree(ask, out, value, tree, api.meta(out, request))
+        return api.shared_tree(req, out, value, tree, api.meta(out, request))
 
     return api.query("Catalog.NodeServiceList", request, render)

@@ -25,26 +25,26 @@ from proconsul.domain.config_entries.normal import proxy_defaults_name
 from proconsul.domain.golang.parse import GoDecodeError, float_steps, json_steps
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.mesh_requests import ConfigEntryQuery
-from proconsul.net.http import Response
-from proconsul.interfaces.http.api import Answer, HttpApi
+from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.long_json import Rows, costly_bytes, each, free_form_tree
 from proconsul.interfaces.http.options import query_options
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps
 
 
-async def apply(api: HttpApi, ask: Ask) -> Response:
+async def apply(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/config"""
     try:
-        entry = await api.decoded(_entry(ask.request.body))
+        entry = await api.decoded(_entry(req.request.body))
     except (GoDecodeError, ConfigEntryError, WeakDecodeError) as error:
         raise bad_request(f"Bad request: Request decoding failed: {error}") from None
     op = c.UPSERT
-    if ask.first("cas"):
-        op, entry = c.UPSERT_CAS, replace(entry, modify_index=ask.uint64("cas"))
-    return api.json(ask, await api.agent.rpc("ConfigEntry.Apply", _request(api, ask, op, entry)))
+    if req.first("cas"):
+        op, entry = c.UPSERT_CAS, replace(entry, modify_index=req.uint64("cas"))
+    return api.json(req, await api.agent.rpc("ConfigEntry.Apply", _request(api, req, op, entry)))
 
 
 def _entry(body: bytes) -> Steps[c.ConfigEntry]:
@@ -52,29 +52,29 @@ def _entry(body: bytes) -> Steps[c.ConfigEntry]:
     return (yield from entry_steps((yield from float_steps(value))))
 
 
-def _request(api: HttpApi, ask: Ask, op: str, entry: c.ConfigEntry) -> ConfigEntryRequest:
+def _request(api: HttpApi, req: ApiRequest, op: str, entry: c.ConfigEntry) -> ConfigEntryRequest:
     if c.kind_of(entry) == c.PROXY_DEFAULTS:
         # A server of Consul 1.8 would take any name for `global`.
         entry = replace(entry, name=proxy_defaults_name(entry.name))
-    datacenter = ask.first("dc") or api.config.datacenter
-    return ConfigEntryRequest(op, datacenter, entry, api.token(ask))
+    datacenter = req.first("dc") or api.config.datacenter
+    return ConfigEntryRequest(op, datacenter, entry, api.token(req))
 
 
-def config(api: HttpApi, ask: Ask) -> Answer:
+def config(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET and DELETE /v1/config/:kind[/:name]"""
-    kind, slash, name = ask.rest.partition("/")
-    if ask.request.method == "DELETE":
-        return _delete(api, ask, kind, name if slash else None)
+    kind, slash, name = req.rest.partition("/")
+    if req.request.method == "DELETE":
+        return _delete(api, req, kind, name if slash else None)
     if not slash:
-        return _list(api, ask, kind)
+        return _list(api, req, kind)
 
-    def render(out: ConfigEntryResponse) -> Answer:
+    def render(out: ConfigEntryResponse) -> HandlerResult:
         if out.entry is None:
             wanted = f"{go_quote(kind)} / {go_quote(name)}"
             raise HttpError(404, f"Config entry not found for {wanted}", api.meta(out))
-        return api.shared_tree(ask, out, out.entry, entry_tree(out.entry), api.meta(out))
+        return api.shared_tree(req, out, out.entry, entry_tree(out.entry), api.meta(out))
 
-    request = ConfigEntryQuery(kind=kind, name=name, **query_options(ask, api.config))
+    request = ConfigEntryQuery(kind=kind, name=name, **query_options(req, api.config))
     return api.query("ConfigEntry.Get", request, render)
 
 
@@ -89,27 +89,27 @@ def entry_tree(value: Any) -> Any:
     return free_form_tree(value) if isinstance(value, dict) else value_view(value)
 
 
-def _list(api: HttpApi, ask: Ask, kind: str) -> Answer:
-    def render(out: IndexedConfigEntries) -> Answer:
+def _list(api: HttpApi, req: ApiRequest, kind: str) -> HandlerResult:
+    def render(out: IndexedConfigEntries) -> HandlerResult:
         rows = Rows(out.entries, each(view), weigh=costly_bytes, split=entry_tree)
-        return api.shared_rows(ask, out, rows, api.meta(out))
+        return api.shared_rows(req, out, rows, api.meta(out))
 
-    request = ConfigEntryQuery(kind=kind, **query_options(ask, api.config))
+    request = ConfigEntryQuery(kind=kind, **query_options(req, api.config))
     return api.query("ConfigEntry.List", request, render)
 
 
-async def _delete(api: HttpApi, ask: Ask, kind: str, name: str | None) -> Response:
+async def _delete(api: HttpApi, req: ApiRequest, kind: str, name: str | None) -> Response:
     if name is None:
         raise HttpError(404, "Must provide both a kind and name to delete")
     try:
         entry = make(kind, name)
     except ConfigEntryError as error:
         raise bad_request(str(error)) from None
-    if not ask.has("cas"):
-        await api.agent.rpc("ConfigEntry.Delete", _request(api, ask, "", entry))
-        return api.json(ask, {})
-    entry = replace(entry, modify_index=ask.uint64("cas"))
+    if not req.has("cas"):
+        await api.agent.rpc("ConfigEntry.Delete", _request(api, req, "", entry))
+        return api.json(req, {})
+    entry = replace(entry, modify_index=req.uint64("cas"))
     out: ConfigEntryDeleteResponse = await api.agent.rpc(
-        "ConfigEntry.Delete", _request(api, ask, c.DELETE_CAS, entry)
+        "ConfigEntry.Delete", _request(api, req, c.DELETE_CAS, entry)
     )
-    return api.json(ask, out.deleted)
+    return api.json(req, out.deleted)

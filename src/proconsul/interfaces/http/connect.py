@@ -16,13 +16,13 @@ from proconsul.domain.base import GoStruct, bytes_of
 from proconsul.domain.golang.decode import object_steps, struct_steps
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.net.http import Response
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.long_json import free_form_tree
 from proconsul.interfaces.http.options import query_options
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.views import plain
+from proconsul.net.http import Response
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.gotime import decode_time, format_time
 
@@ -51,45 +51,45 @@ class CAConfiguration(GoStruct, frozen=True, gc=False):
     modify_index: int = 0
 
 
-async def leaf(api: HttpApi, ask: Ask) -> Response:
+async def leaf(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/connect/ca/leaf/:service: certificate and key from the agent's cache."""
-    options = query_options(ask, api.config)
+    options = query_options(req, api.config)
     found = await api.agent.connect.leaf(
-        ask.rest, options["datacenter"], options.get("token", ""), *_waiting(options)
+        req.rest, options["datacenter"], options.get("token", ""), *_waiting(options)
     )
     cert, head = found.cert, _cached(hit=found.hit, age_s=found.age_s)
     head += b"X-Consul-Index: %d\r\n" % cert.modify_index
     times = {"raw_valid_after": _time(cert.raw_valid_after)}
     times["raw_valid_before"] = _time(cert.raw_valid_before)
     body = plain(cert, "agent", "agent_uri", **times)
-    return api.json(ask, body, head)
+    return api.json(req, body, head)
 
 
-async def authorize(api: HttpApi, ask: Ask) -> Response:
+async def authorize(api: HttpApi, req: ApiRequest) -> Response:
     """POST /v1/agent/connect/authorize: may the owner of this certificate connect to `Target`?"""
-    question = await _decoded(api, ask, ConnectAuthorizeRequest)
+    question = await _decoded(api, req, ConnectAuthorizeRequest)
     try:
         allowed, reason, meta = await api.agent.connect.authorize(
-            question.target, question.client_cert_uri, api.token(ask)
+            question.target, question.client_cert_uri, api.token(req)
         )
     except AuthorizeRequestError as error:
         raise bad_request(f"Bad request: {error}") from error
     return api.json(
-        ask, {"Authorized": allowed, "Reason": reason}, _cached(hit=meta.hit, age_s=meta.age_s)
+        req, {"Authorized": allowed, "Reason": reason}, _cached(hit=meta.hit, age_s=meta.age_s)
     )
 
 
-async def configuration(api: HttpApi, ask: Ask) -> Response:
+async def configuration(api: HttpApi, req: ApiRequest) -> Response:
     """GET and PUT /v1/connect/ca/configuration, which contains the CA's key if the user set one."""
-    options = query_options(ask, api.config)
-    if ask.request.method == "GET":
+    options = query_options(req, api.config)
+    if req.request.method == "GET":
         out: ca.CAConfiguration = await api.agent.rpc(
             "ConnectCA.ConfigurationGet", DCSpecificRequest(**options)
         )
         config_tree = free_form_tree(out.config, lambda part, _: _plain(part))
         tree = plain(out, "cluster_id", config=None) | {"Config": config_tree}
-        return await api.long_json(ask, tree)
-    given = await _decoded(api, ask, CAConfiguration)
+        return await api.long_json(req, tree)
+    given = await _decoded(api, req, CAConfiguration)
     config = ca.CAConfiguration(
         provider=given.provider,
         config=given.config,
@@ -112,9 +112,9 @@ async def configuration(api: HttpApi, ask: Ask) -> Response:
     return Response(200)
 
 
-async def _decoded(api: HttpApi, ask: Ask, type_: Any) -> Any:
+async def _decoded(api: HttpApi, req: ApiRequest, type_: Any) -> Any:
     try:
-        value = await api.decoded(object_steps(ask.request.body))
+        value = await api.decoded(object_steps(req.request.body))
         if isinstance(value, dict) and "force_without_cross_signing" in value:
             value = dict(value)
             value["ForceWithoutCrossSigning"] = value.pop("force_without_cross_signing")

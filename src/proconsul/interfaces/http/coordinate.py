@@ -15,14 +15,14 @@ from proconsul.domain.base import bytes_of
 from proconsul.domain.connect import CARoot, IndexedCARoots
 from proconsul.domain.coordinate import CoordinateUpdateRequest, IndexedCoordinates, NodeCoordinate
 from proconsul.domain.options import DCSpecificRequest, NodeSpecificRequest
-from proconsul.net.http import Response
-from proconsul.interfaces.http.api import Answer, HttpApi
+from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import decode_body
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.long_json import Rows, each
 from proconsul.interfaces.http.options import query_options
-from proconsul.interfaces.http.query import Ask, parse_bool
+from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.interfaces.http.views import datacenter_maps, node_coordinate
+from proconsul.net.http import Response
 from proconsul.util.steps import chosen
 from proconsul.wire.gotime import decode_time, format_time
 
@@ -32,66 +32,68 @@ def _require_coordinates(api: HttpApi) -> None:
         raise HttpError(401, "Coordinate support disabled")
 
 
-async def coordinate_update(api: HttpApi, ask: Ask) -> Response:
+async def coordinate_update(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/coordinate/update, for nodes without an agent"""
     _require_coordinates(api)
-    request = await decode_body(api, ask, CoordinateUpdateRequest)
+    request = await decode_body(api, req, CoordinateUpdateRequest)
     request = replace(
         request,
-        datacenter=ask.first("dc") or request.datacenter or api.config.datacenter,
-        token=api.token(ask),
+        datacenter=req.first("dc") or request.datacenter or api.config.datacenter,
+        token=api.token(req),
     )
     await api.agent.rpc("Coordinate.Update", request)
     return Response()
 
 
-async def coordinate_datacenters(api: HttpApi, ask: Ask) -> Response:
+async def coordinate_datacenters(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/coordinate/datacenters"""
     _require_coordinates(api)
     found = await api.agent.rpc("Coordinate.ListDatacenters", None)
-    return await api.long_json(ask, Rows(found or (), datacenter_maps))
+    return await api.long_json(req, Rows(found or (), datacenter_maps))
 
 
-def coordinate_nodes(api: HttpApi, ask: Ask) -> Answer:
+def coordinate_nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/coordinate/nodes"""
     _require_coordinates(api)
-    request = DCSpecificRequest(**query_options(ask, api.config))
+    request = DCSpecificRequest(**query_options(req, api.config))
 
     async def render(out: IndexedCoordinates) -> Response:
-        return await api.long_json(ask, await _of_segment(api, ask, out), api.meta(out))
+        return await api.long_json(req, await _of_segment(api, req, out), api.meta(out))
 
     return api.query("Coordinate.ListNodes", request, render, heed_max_stale=False)
 
 
-def coordinate_node(api: HttpApi, ask: Ask) -> Answer:
+def coordinate_node(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/coordinate/node/:node"""
     _require_coordinates(api)
-    request = NodeSpecificRequest(node=ask.rest, **query_options(ask, api.config))
+    request = NodeSpecificRequest(node=req.rest, **query_options(req, api.config))
 
     async def render(out: IndexedCoordinates) -> Response:
-        found = await _of_segment(api, ask, out)
-        return await api.long_json(ask, found, api.meta(out)) if found.content else Response(404)
+        found = await _of_segment(api, req, out)
+        return await api.long_json(req, found, api.meta(out)) if found.content else Response(404)
 
     return api.query("Coordinate.Node", request, render, heed_max_stale=False)
 
 
-async def _of_segment(api: HttpApi, ask: Ask, out: IndexedCoordinates) -> Rows[NodeCoordinate]:
-    rows, segment = out.coordinates or [], ask.first("segment")
-    if ask.has("segment"):
-        rows = await api.agent.turns.run(chosen(rows, lambda row: row.segment == segment))
+async def _of_segment(
+    api: HttpApi, req: ApiRequest, out: IndexedCoordinates
+) -> Rows[NodeCoordinate]:
+    rows, segment = out.coordinates or [], req.first("segment")
+    if req.has("segment"):
+        rows = await api.agent.scheduler.run(chosen(rows, lambda row: row.segment == segment))
     return Rows(rows, each(node_coordinate))
 
 
-def ca_roots(api: HttpApi, ask: Ask) -> Answer:
+def ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/connect/ca/roots: JSON, or with `?pem=true` the certificates alone."""
-    request = DCSpecificRequest(**query_options(ask, api.config))
-    pem = parse_bool(ask.first("pem")) if ask.first("pem") else False
+    request = DCSpecificRequest(**query_options(req, api.config))
+    pem = parse_bool(req.first("pem")) if req.first("pem") else False
     if pem is None:
         raise bad_request("Bad request: The 'pem' query parameter must be a boolean value")
 
-    def render(out: IndexedCARoots) -> Answer:
+    def render(out: IndexedCARoots) -> HandlerResult:
         if not pem:
-            return _roots(api, ask, out)
+            return _roots(api, req, out)
         chain = "".join(
             text for root in out.roots or () for text in (root.root_cert, *_others(root))
         )
@@ -101,14 +103,14 @@ def ca_roots(api: HttpApi, ask: Ask) -> Answer:
     return api.query("ConnectCA.Roots", request, render, heed_max_stale=False)
 
 
-def agent_ca_roots(api: HttpApi, ask: Ask) -> Answer:
+def agent_ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/agent/connect/ca/roots: the same certificates from the agent's cache.
 
     They are public and cannot be filtered, so all callers share one entry.
     """
-    request = replace(DCSpecificRequest(**query_options(ask, api.config)), token="", filter="")
+    request = replace(DCSpecificRequest(**query_options(req, api.config)), token="", filter="")
 
-    return api.cached(CA_ROOTS, request, lambda out: _roots(api, ask, out))
+    return api.cached(CA_ROOTS, request, lambda out: _roots(api, req, out))
 
 
 def _time(raw: Raw) -> str:
@@ -119,11 +121,11 @@ def _others(root: CARoot) -> list[str]:
     return root.intermediate_certs or []
 
 
-def _roots(api: HttpApi, ask: Ask, out: IndexedCARoots) -> Answer:
+def _roots(api: HttpApi, req: ApiRequest, out: IndexedCARoots) -> HandlerResult:
     roots = Rows(out.roots or (), each(_root))
     tree = {"ActiveRootID": out.active_root_id, "TrustDomain": out.trust_domain, "Roots": roots}
     content = out.active_root_id, out.trust_domain, out.roots
-    return api.shared_tree(ask, out, content, tree, api.meta(out))
+    return api.shared_tree(req, out, content, tree, api.meta(out))
 
 
 def _root(root: CARoot) -> dict[str, Any]:

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from proconsul.net.http import Request
 from proconsul.interfaces.http.errors import HttpError
+from proconsul.net.http import Request
 
 READS_WITH_EFFECTS = ("/v1/agent/connect/ca/leaf/", "/v1/snapshot", "/debug/pprof/")
 """A GET of these paths signs a certificate, writes a snapshot or starts the profiler."""

@@ -14,13 +14,13 @@ from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, Disco
 from proconsul.domain.golang.parse import GoDecodeError, float_steps, json_steps
 from proconsul.domain.golang.weak_decode import WeakDecodeError, kind_name, weak_steps
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
-from proconsul.net.http import Response
-from proconsul.interfaces.http.api import Answer, HttpApi
+from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.config import entry_tree
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.long_json import LIGHT_BYTES, costly_bytes
 from proconsul.interfaces.http.options import query_options
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
 from proconsul.util.steps import Steps
 
 _GATEWAY_MODES = frozenset({"", "none", "local", "remote"})
@@ -34,40 +34,40 @@ class _Overrides(GoStruct, frozen=True, gc=False):
     override_connect_timeout_ns: int = 0
 
 
-def read(api: HttpApi, ask: Ask) -> Answer:
+def read(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET and POST /v1/discovery-chain/:service"""
-    options = query_options(ask, api.config)
-    if not ask.rest:
+    options = query_options(req, api.config)
+    if not req.rest:
         raise bad_request("Bad request: Missing chain name")
-    if ask.request.method == "POST":
-        return _read_overridden(api, ask, options)
-    return _read(api, ask, options)
+    if req.request.method == "POST":
+        return _read_overridden(api, req, options)
+    return _read(api, req, options)
 
 
-async def _read_overridden(api: HttpApi, ask: Ask, options: dict[str, Any]) -> Response:
+async def _read_overridden(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> Response:
     try:
-        given = await api.decoded(_overrides(ask.request.body))
+        given = await api.decoded(_overrides(req.request.body))
     except (GoDecodeError, WeakDecodeError) as error:
         raise bad_request(f"Bad request: Request decoding failed: {error}") from None
     if given.override_mesh_gateway.mode not in _GATEWAY_MODES:
         raise bad_request("Invalid OverrideMeshGateway.Mode parameter")
     overrides = {name: getattr(given, name) for name in _Overrides.__struct_fields__}
-    answer = _read(api, ask, options | overrides)
+    answer = _read(api, req, options | overrides)
     return answer if isinstance(answer, Response) else await answer
 
 
-def _read(api: HttpApi, ask: Ask, options: dict[str, Any]) -> Answer:
+def _read(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResult:
     request = DiscoveryChainRequest(
-        name=ask.rest, evaluate_in_datacenter=ask.first("compile-dc"), **options
+        name=req.rest, evaluate_in_datacenter=req.first("compile-dc"), **options
     )
 
-    def render(out: DiscoveryChainResponse) -> Answer:
+    def render(out: DiscoveryChainResponse) -> HandlerResult:
         head = api.meta(out, request)
         if costly_bytes(out.chain) > LIGHT_BYTES:
-            return api.long_json(ask, {"Chain": entry_tree(out.chain)}, head)
-        if ask.request.method == "POST":
-            return api.json(ask, _view(out.chain), head)
-        return api.shared(ask, out, out.chain, _view, head)
+            return api.long_json(req, {"Chain": entry_tree(out.chain)}, head)
+        if req.request.method == "POST":
+            return api.json(req, _view(out.chain), head)
+        return api.shared(req, out, out.chain, _view, head)
 
     return api.query("DiscoveryChain.Get", request, render, cache=DISCOVERY_CHAIN)
 

@@ -13,29 +13,29 @@ from proconsul.domain.federation import (
     IndexedFederationStates,
 )
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.net.http import Response
 from proconsul.interfaces.http import catalog_rows, views
-from proconsul.interfaces.http.api import Answer, HttpApi
+from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.long_json import Rows, trees
 from proconsul.interfaces.http.options import query_options
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
 from proconsul.wire.gotime import format_time
 
 
-def state(api: HttpApi, ask: Ask) -> Answer:
+def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/internal/federation-state/:dc
 
     As in Consul, `TargetDatacenter` is the datacenter that answers, from `?dc`, and `Datacenter` is
     the one that the answer is about.
     """
-    if not ask.rest:
+    if not req.rest:
         raise bad_request("Bad request: Missing datacenter name")
-    options = query_options(ask, api.config)
+    options = query_options(req, api.config)
     options["target_datacenter"] = options.pop("datacenter")
-    request = FederationStateQuery(datacenter=ask.rest, **options)
+    request = FederationStateQuery(datacenter=req.rest, **options)
 
-    def render(out: FederationStateResponse) -> Answer:
+    def render(out: FederationStateResponse) -> HandlerResult:
         if out.state is None:
             return Response(404)
         view = {
@@ -45,7 +45,7 @@ def state(api: HttpApi, ask: Ask) -> Answer:
             "KnownLeader": out.known_leader,
             "ConsistencyLevel": out.consistency_level,
         }
-        return api.long_json(ask, view, api.meta(out))
+        return api.long_json(req, view, api.meta(out))
 
     return api.query("FederationState.Get", request, render, heed_max_stale=False)
 
@@ -66,24 +66,24 @@ def _gateways(rows: list[CheckServiceNode] | None) -> Rows[CheckServiceNode]:
     return catalog_rows.instances(rows or (), nulls=True)
 
 
-def states(api: HttpApi, ask: Ask) -> Answer:
+def states(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/internal/federation-states"""
-    request = DCSpecificRequest(**query_options(ask, api.config))
+    request = DCSpecificRequest(**query_options(req, api.config))
 
-    def render(out: IndexedFederationStates) -> Answer:
+    def render(out: IndexedFederationStates) -> HandlerResult:
         rows = trees(
             out.states or [],
             state_tree,
             lambda row: catalog_rows.instances_bytes(row.mesh_gateways),
         )
-        return api.shared_rows(ask, out, rows, api.meta(out))
+        return api.shared_rows(req, out, rows, api.meta(out))
 
     return api.query("FederationState.List", request, render, heed_max_stale=False)
 
 
-def mesh_gateways(api: HttpApi, ask: Ask) -> Answer:
+def mesh_gateways(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/internal/federation-states/mesh-gateways"""
-    request = DCSpecificRequest(**query_options(ask, api.config))
+    request = DCSpecificRequest(**query_options(req, api.config))
 
     def view(found: Mapping[str, list[CheckServiceNode] | None]) -> dict[str, Any]:
         return {
@@ -91,21 +91,21 @@ def mesh_gateways(api: HttpApi, ask: Ask) -> Answer:
             for datacenter, gateways in found.items()
         }
 
-    def render(out: DatacenterIndexedCheckServiceNodes) -> Answer:
+    def render(out: DatacenterIndexedCheckServiceNodes) -> HandlerResult:
         found = out.datacenter_nodes or {}
         rows = Rows(found, view, weigh=catalog_rows.instances_bytes, split=_gateways)
-        return api.shared_rows(ask, out, rows, api.meta(out))
+        return api.shared_rows(req, out, rows, api.meta(out))
 
     return api.query("FederationState.ListMeshGateways", request, render, heed_max_stale=False)
 
 
-async def status(api: HttpApi, ask: Ask) -> Response:
+async def status(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation-status: every datacenter as seen from here."""
-    return api.json(ask, await api.agent.federation_status(api.token(ask)))
+    return api.json(req, await api.agent.federation_status(api.token(req)))
 
 
-async def follow_primary(api: HttpApi, ask: Ask) -> Response:
+async def follow_primary(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/operator/federation/follow-primary: accepts the cluster that now answers as the primary."""
-    datacenter = ask.first("dc") or api.config.datacenter
-    request = DCSpecificRequest(datacenter=datacenter, token=api.token(ask))
-    return api.json(ask, {"Changed": await api.agent.rpc("Operator.FollowPrimary", request)})
+    datacenter = req.first("dc") or api.config.datacenter
+    request = DCSpecificRequest(datacenter=datacenter, token=api.token(req))
+    return api.json(req, {"Changed": await api.agent.rpc("Operator.FollowPrimary", request)})

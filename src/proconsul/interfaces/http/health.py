@@ -18,68 +18,68 @@ from proconsul.domain.options import (
     ServiceSpecificRequest,
 )
 from proconsul.domain.row_bytes import checks_cost
-from proconsul.net.http import Response
 from proconsul.interfaces.http import catalog_rows
-from proconsul.interfaces.http.api import Answer, HttpApi, complete
+from proconsul.interfaces.http.api import HandlerResult, HttpApi, complete
 from proconsul.interfaces.http.catalog import node_request, service_request
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.long_json import FEW_ROWS
 from proconsul.interfaces.http.options import meta_filters, query_options, query_source
-from proconsul.interfaces.http.query import Ask, parse_bool
+from proconsul.interfaces.http.query import ApiRequest, parse_bool
+from proconsul.net.http import Response
 from proconsul.util.steps import UNITS_PER_STEP, chosen_by_cost
 
 
-def node(api: HttpApi, ask: Ask) -> Answer:
+def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/health/node/:name"""
-    return _checks(api, ask, "Health.NodeChecks", node_request(api, ask))
+    return _checks(api, req, "Health.NodeChecks", node_request(api, req))
 
 
-def checks(api: HttpApi, ask: Ask) -> Answer:
+def checks(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/health/checks/:service"""
-    return _checks(api, ask, "Health.ServiceChecks", service_request(api, ask))
+    return _checks(api, req, "Health.ServiceChecks", service_request(api, req))
 
 
-def state(api: HttpApi, ask: Ask) -> Answer:
+def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/health/state/:state"""
-    options = query_options(ask, api.config)
-    if not ask.rest:
+    options = query_options(req, api.config)
+    if not req.rest:
         raise bad_request("Missing check state")
     request = ChecksInStateRequest(
-        state=ask.rest,
-        source=query_source(ask, api.config),
-        node_meta_filters=meta_filters(ask),
+        state=req.rest,
+        source=query_source(req, api.config),
+        node_meta_filters=meta_filters(req),
         **options,
     )
-    return _checks(api, ask, "Health.ChecksInState", request)
+    return _checks(api, req, "Health.ChecksInState", request)
 
 
-def _checks(api: HttpApi, ask: Ask, method: str, request: QueryOptions) -> Answer:
-    def render(out: IndexedHealthChecks) -> Answer:
+def _checks(api: HttpApi, req: ApiRequest, method: str, request: QueryOptions) -> HandlerResult:
+    def render(out: IndexedHealthChecks) -> HandlerResult:
         rows = catalog_rows.checks(out.health_checks or [])
-        return api.shared_rows(ask, out, rows, api.meta(out, request))
+        return api.shared_rows(req, out, rows, api.meta(out, request))
 
     return api.query(method, request, render)
 
 
-def service(api: HttpApi, ask: Ask) -> Answer:
+def service(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/health/service/:name, all instances or only those whose checks all pass."""
-    return _instances(api, ask, service_request(api, ask))
+    return _instances(api, req, service_request(api, req))
 
 
-def connect(api: HttpApi, ask: Ask) -> Answer:
+def connect(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/health/connect/:name, the mesh proxies of a service and its native instances."""
-    return _instances(api, ask, replace(service_request(api, ask), connect=True))
+    return _instances(api, req, replace(service_request(api, req), connect=True))
 
 
-def ingress(api: HttpApi, ask: Ask) -> Answer:
+def ingress(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/health/ingress/:name, the ingress gateways that offer the service."""
-    return _instances(api, ask, replace(service_request(api, ask), ingress=True))
+    return _instances(api, req, replace(service_request(api, req), ingress=True))
 
 
-def _instances(api: HttpApi, ask: Ask, request: ServiceSpecificRequest) -> Answer:
+def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -> HandlerResult:
     only_passing = False
-    if ask.has("passing"):
-        raw = ask.first("passing")
+    if req.has("passing"):
+        raw = req.first("passing")
         wanted = parse_bool(raw) if raw else True
         if wanted is None:
             # Consul notices this only after it has the answer, so that the query's errors come first.
@@ -88,14 +88,16 @@ def _instances(api: HttpApi, ask: Ask, request: ServiceSpecificRequest) -> Answe
             )
         only_passing = wanted
 
-    def shown(out: IndexedCheckServiceNodes, found: list[CheckServiceNode]) -> Answer:
-        return api.shared_rows(ask, out, catalog_rows.instances(found), api.meta(out, request))
+    def shown(out: IndexedCheckServiceNodes, found: list[CheckServiceNode]) -> HandlerResult:
+        return api.shared_rows(req, out, catalog_rows.instances(found), api.meta(out, request))
 
     async def passing_of_many(out: IndexedCheckServiceNodes) -> Response:
-        found = await api.agent.turns.run(chosen_by_cost(out.nodes or (), _is_passing, checks_cost))
+        found = await api.agent.scheduler.run(
+            chosen_by_cost(out.nodes or (), _is_passing, checks_cost)
+        )
         return await complete(shown(out, found))
 
-    def render(out: IndexedCheckServiceNodes) -> Answer:
+    def render(out: IndexedCheckServiceNodes) -> HandlerResult:
         found = out.nodes or []
         if not only_passing:
             return shown(out, found)
@@ -114,16 +116,16 @@ def _is_passing(instance: CheckServiceNode) -> bool:
     return all(check.status == PASSING for check in instance.checks or ())
 
 
-def leader(api: HttpApi, ask: Ask) -> Answer:
+def leader(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/status/leader"""
-    return _status(api, ask, "Status.Leader")
+    return _status(api, req, "Status.Leader")
 
 
-def peers(api: HttpApi, ask: Ask) -> Answer:
+def peers(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/status/peers"""
-    return _status(api, ask, "Status.Peers")
+    return _status(api, req, "Status.Peers")
 
 
-async def _status(api: HttpApi, ask: Ask, method: str) -> Response:
-    request = DCSpecificRequest(**query_options(ask, api.config))
-    return api.json(ask, await api.agent.rpc(method, request))
+async def _status(api: HttpApi, req: ApiRequest, method: str) -> Response:
+    request = DCSpecificRequest(**query_options(req, api.config))
+    return api.json(req, await api.agent.rpc(method, request))

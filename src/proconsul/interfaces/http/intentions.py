@@ -13,13 +13,13 @@ from proconsul.domain.config_entries import forms
 from proconsul.domain.golang.decode import object_steps, struct_steps
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.net.http import Response
-from proconsul.interfaces.http.api import Answer, HttpApi
+from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import PERMISSION_DENIED, HttpError, bad_request
 from proconsul.interfaces.http.long_json import Rows, each
 from proconsul.interfaces.http.options import query_options
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.views import plain
+from proconsul.net.http import Response
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 from proconsul.wire.gotime import format_time
@@ -43,24 +43,24 @@ def view(row: ixn.Intention) -> dict[str, Any]:
     )
 
 
-def intentions(api: HttpApi, ask: Ask) -> Answer:
+def intentions(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET and POST /v1/connect/intentions"""
-    if ask.request.method == "POST":
-        return _create(api, ask)
+    if req.request.method == "POST":
+        return _create(api, req)
 
-    def render(out: ixn.IndexedIntentions) -> Answer:
-        return api.shared_rows(ask, out, Rows(out.intentions or [], each(view)), api.meta(out))
+    def render(out: ixn.IndexedIntentions) -> HandlerResult:
+        return api.shared_rows(req, out, Rows(out.intentions or [], each(view)), api.meta(out))
 
-    request = DCSpecificRequest(**query_options(ask, api.config))
+    request = DCSpecificRequest(**query_options(req, api.config))
     return api.query("Intention.List", request, render)
 
 
-async def _create(api: HttpApi, ask: Ask) -> Response:
+async def _create(api: HttpApi, req: ApiRequest) -> Response:
     try:
-        row = await _decoded(api, ask.request.body)
+        row = await _decoded(api, req.request.body)
     except GoDecodeError as error:
         raise HttpError(500, f"Failed to decode request body: {error}") from None
-    return api.json(ask, {"ID": await _apply(api, ask, ixn.CREATE, row)})
+    return api.json(req, {"ID": await _apply(api, req, ixn.CREATE, row)})
 
 
 async def _decoded(api: HttpApi, body: bytes) -> ixn.Intention:
@@ -85,30 +85,30 @@ async def _decoded(api: HttpApi, body: bytes) -> ixn.Intention:
         raise GoDecodeError(str(error).replace("field Intention.", "field .")) from None
 
 
-async def _apply(api: HttpApi, ask: Ask, op: str, row: ixn.Intention) -> Any:
+async def _apply(api: HttpApi, req: ApiRequest, op: str, row: ixn.Intention) -> Any:
     if row.permissions and row.action:  # a server of Consul 1.8 would store the action alone
         raise bad_request("Bad request: Action must be omitted if Permissions are specified")
     request = ixn.IntentionRequest(
-        datacenter=ask.first("dc") or api.config.datacenter,
-        token=api.token(ask),
+        datacenter=req.first("dc") or api.config.datacenter,
+        token=api.token(req),
         op=op,
         intention=row,
     )
     return await api.agent.rpc("Intention.Apply", request)
 
 
-async def intention(api: HttpApi, ask: Ask) -> Response:
+async def intention(api: HttpApi, req: ApiRequest) -> Response:
     """GET, PUT and DELETE /v1/connect/intentions/:id"""
-    if ask.request.method == "PUT":
+    if req.request.method == "PUT":
         try:
-            row = replace(await _decoded(api, ask.request.body), id=ask.rest)
+            row = replace(await _decoded(api, req.request.body), id=req.rest)
         except GoDecodeError as error:
             raise bad_request(f"Bad request: Request decode failed: {error}") from None
-        return api.json(ask, {"ID": await _apply(api, ask, ixn.UPDATE, row)})
-    if ask.request.method == "DELETE":
-        await _apply(api, ask, ixn.DELETE, ixn.Intention(id=ask.rest))
-        return api.json(ask, True)
-    request = m.IntentionQueryRequest(intention_id=ask.rest, **query_options(ask, api.config))
+        return api.json(req, {"ID": await _apply(api, req, ixn.UPDATE, row)})
+    if req.request.method == "DELETE":
+        await _apply(api, req, ixn.DELETE, ixn.Intention(id=req.rest))
+        return api.json(req, True)
+    request = m.IntentionQueryRequest(intention_id=req.rest, **query_options(req, api.config))
     try:
         out: ixn.IndexedIntentions = await api.agent.rpc("Intention.Get", request)
     except ProconsulError as error:
@@ -120,43 +120,43 @@ async def intention(api: HttpApi, ask: Ask) -> Response:
         raise
     if not out.intentions:
         raise HttpError(404)
-    return api.json(ask, view(out.intentions[0]))
+    return api.json(req, view(out.intentions[0]))
 
 
-async def exact(api: HttpApi, ask: Ask) -> Response:
+async def exact(api: HttpApi, req: ApiRequest) -> Response:
     """GET, PUT and DELETE /v1/connect/intentions/exact?source=&destination=
 
     Clients since Consul 1.9 identify an intention this way. Servers need its ID, which is looked up.
     """
     sides = []
     for side in ("source", "destination"):
-        if not (name := ask.first(side)):
+        if not (name := req.first(side)):
             raise bad_request(f"Bad request: required query parameter '{side}' not set")
         sides.append(_match_entry(side, name))
     source, to = sides
-    if ask.request.method == "PUT":
-        return await _upsert(api, ask, source, to)
-    found = await _find(api, ask, source, to)
-    if ask.request.method == "DELETE":
+    if req.request.method == "PUT":
+        return await _upsert(api, req, source, to)
+    found = await _find(api, req, source, to)
+    if req.request.method == "DELETE":
         if found is not None:
-            await _apply(api, ask, ixn.DELETE, ixn.Intention(id=found.id))
-        return api.json(ask, True)
+            await _apply(api, req, ixn.DELETE, ixn.Intention(id=found.id))
+        return api.json(req, True)
     if found is None:
         raise HttpError(404, _NOT_FOUND)
-    return api.json(ask, view(found))
+    return api.json(req, view(found))
 
 
 async def _upsert(
-    api: HttpApi, ask: Ask, source: m.IntentionMatchEntry, to: m.IntentionMatchEntry
+    api: HttpApi, req: ApiRequest, source: m.IntentionMatchEntry, to: m.IntentionMatchEntry
 ) -> Response:
     try:
-        row = await _decoded(api, ask.request.body)
+        row = await _decoded(api, req.request.body)
     except GoDecodeError as error:
         raise bad_request(f"Bad request: Request decode failed: {error}") from None
     if row.source_name not in {"", source.name} or row.destination_name not in {"", to.name}:
         text = "Bad request: source and destination differ between the URL and the body"
         raise bad_request(text)
-    found = await _find(api, ask, source, to)
+    found = await _find(api, req, source, to)
     row = replace(
         row,
         id="" if found is None else found.id,
@@ -165,19 +165,19 @@ async def _upsert(
         destination_namespace=to.namespace,
         destination_name=to.name,
     )
-    await _apply(api, ask, ixn.CREATE if found is None else ixn.UPDATE, row)
-    return api.json(ask, True)
+    await _apply(api, req, ixn.CREATE if found is None else ixn.UPDATE, row)
+    return api.json(req, True)
 
 
 async def _find(
-    api: HttpApi, ask: Ask, source: m.IntentionMatchEntry, to: m.IntentionMatchEntry
+    api: HttpApi, req: ApiRequest, source: m.IntentionMatchEntry, to: m.IntentionMatchEntry
 ) -> ixn.Intention | None:
     """Returns the intention between exactly these two services, or None.
 
     Before a write the primary datacenter is asked, because it decides about intentions.
     """
-    options = query_options(ask, api.config)
-    if ask.request.method != "GET":
+    options = query_options(req, api.config)
+    if req.request.method != "GET":
         primary = api.config.primary_datacenter or api.config.datacenter
         options |= {"datacenter": primary, "require_consistent": True, "allow_stale": False}
     query = m.IntentionQueryMatch(ixn.MATCH_DESTINATION, [to])
@@ -195,15 +195,15 @@ async def _find(
     return None
 
 
-async def match(api: HttpApi, ask: Ask) -> Response:
+async def match(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/connect/intentions/match?by=&name=..."""
-    options = query_options(ask, api.config)
-    by = ask.params.get("by", [])
+    options = query_options(req, api.config)
+    by = req.params.get("by", [])
     if len(by) != 1:
         raise HttpError(500, "required query parameter 'by' not set")
     if by[0] not in (ixn.MATCH_SOURCE, ixn.MATCH_DESTINATION):
         raise HttpError(500, "'by' parameter must be one of 'source' or 'destination'")
-    names = ask.params.get("name")
+    names = req.params.get("name")
     if not names:
         raise HttpError(500, "required query parameter 'name' not set")
     entries = [_match_entry("name", name) for name in names]
@@ -216,16 +216,16 @@ async def match(api: HttpApi, ask: Ask) -> Response:
         name: None if rows is None else Rows(rows, each(view))
         for name, rows in zip(names, matches, strict=True)
     }
-    return await api.long_json(ask, dict(sorted(found.items())))
+    return await api.long_json(req, dict(sorted(found.items())))
 
 
-async def check(api: HttpApi, ask: Ask) -> Response:
+async def check(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/connect/intentions/check?source=&destination="""
-    options = query_options(ask, api.config)
-    kind = ask.params.get("source-type", [ixn.SOURCE_CONSUL])[0]
+    options = query_options(req, api.config)
+    kind = req.params.get("source-type", [ixn.SOURCE_CONSUL])[0]
     sides = []
     for side in ("source", "destination"):
-        values = ask.params.get(side, [])
+        values = req.params.get(side, [])
         if len(values) != 1:
             raise HttpError(500, f"required query parameter '{side}' not set")
         sides.append(values[0])
@@ -237,7 +237,7 @@ async def check(api: HttpApi, ask: Ask) -> Response:
     request = m.IntentionQueryRequest(check=query, **options)
     out: ixn.IntentionQueryCheckResponse = await api.agent.rpc("Intention.Check", request)
     is_allowed = out.allowed and not await _is_denied_here(api, options, source, to)
-    return api.json(ask, {"Allowed": is_allowed})
+    return api.json(req, {"Allowed": is_allowed})
 
 
 async def _is_denied_here(

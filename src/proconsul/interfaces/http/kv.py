@@ -25,13 +25,19 @@ from proconsul.domain.kv import (
     KeyRequest,
     KVSRequest,
 )
-from proconsul.net.http import Response
-from proconsul.interfaces.http.responses import redirect
-from proconsul.interfaces.http.api import KV_HINT, Answer, HttpApi, complete, too_large
+from proconsul.interfaces.http.api import KV_HINT, HandlerResult, HttpApi, complete, too_large
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.long_json import LIGHT_BYTES, Rows
 from proconsul.interfaces.http.options import query_options
-from proconsul.interfaces.http.query import Ask, clean_path, is_clean, is_escaped, split_target
+from proconsul.interfaces.http.query import (
+    ApiRequest,
+    clean_path,
+    is_clean,
+    is_escaped,
+    split_target,
+)
+from proconsul.interfaces.http.responses import redirect
+from proconsul.net.http import Response
 from proconsul.util.errors import ProconsulError
 
 # Clients may store anything as a value: no browser may show it as if it were a page of this agent.
@@ -106,21 +112,21 @@ def _rows(entries: Sequence[DirEntry]) -> Rows[DirEntry]:
     return Rows(entries, entries_view, weigh=_size, split=_fields)
 
 
-def kv(api: HttpApi, ask: Ask) -> Answer:
+def kv(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET, PUT and DELETE of a key, or of all keys below a prefix."""
-    options = query_options(ask, api.config)
-    method = ask.request.method
+    options = query_options(req, api.config)
+    method = req.request.method
     if method == "GET":
-        if not is_clean(ask.path) and not is_escaped(ask.request):
-            return _get_or_redirect(api, ask, options)
-        return _read(api, ask, options)
+        if not is_clean(req.path) and not is_escaped(req.request):
+            return _get_or_redirect(api, req, options)
+        return _read(api, req, options)
     write = {"datacenter": options["datacenter"], "token": options.get("token", "")}
     if method == "PUT":
-        return _put(api, ask, write)
-    return _delete(api, ask, write)
+        return _put(api, req, write)
+    return _delete(api, req, write)
 
 
-async def _get_or_redirect(api: HttpApi, ask: Ask, options: dict[str, Any]) -> Response:
+async def _get_or_redirect(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> Response:
     """Reads a key with `//` or `..` in it, if it exists.
 
     Otherwise it redirects to the clean key, on which clients rely: Consul does so with all of them.
@@ -129,112 +135,112 @@ async def _get_or_redirect(api: HttpApi, ask: Ask, options: dict[str, Any]) -> R
         k: v for k, v in options.items() if k not in {"min_query_index", "max_query_time_ns"}
     }
     try:
-        if ask.has("keys") or ask.has("recurse"):
-            listed = KeyListRequest(prefix=ask.rest, separator="/", **at_once)
+        if req.has("keys") or req.has("recurse"):
+            listed = KeyListRequest(prefix=req.rest, separator="/", **at_once)
             exists = bool((await api.agent.rpc("KVS.ListKeys", listed)).keys)
         else:
-            key_request = KeyRequest(key=ask.rest, **at_once)
+            key_request = KeyRequest(key=req.rest, **at_once)
             exists = bool((await api.agent.rpc("KVS.Get", key_request)).entries)
     except ProconsulError as error:
         if not is_permission_denied(error):
             raise
         exists = False
     if exists:
-        return await complete(_read(api, ask, options))
-    return redirect(clean_path(ask.path), split_target(ask.request.target)[1], ask.request)
+        return await complete(_read(api, req, options))
+    return redirect(clean_path(req.path), split_target(req.request.target)[1], req.request)
 
 
-def _read(api: HttpApi, ask: Ask, options: dict[str, Any]) -> Answer:
-    return _list_keys(api, ask, options) if ask.has("keys") else _get(api, ask, options)
+def _read(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResult:
+    return _list_keys(api, req, options) if req.has("keys") else _get(api, req, options)
 
 
-def _get(api: HttpApi, ask: Ask, options: dict[str, Any]) -> Answer:
-    request = KeyRequest(key=ask.rest, **options)
-    if ask.params and ask.has("recurse"):
+def _get(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResult:
+    request = KeyRequest(key=req.rest, **options)
+    if req.params and req.has("recurse"):
 
-        def render_tree(out: IndexedDirEntries) -> Answer:
+        def render_tree(out: IndexedDirEntries) -> HandlerResult:
             head = api.meta(out)
             if not out.entries:
                 return Response(404, b"", head)
-            return api.shared_rows(ask, out, _rows(out.entries), head)
+            return api.shared_rows(req, out, _rows(out.entries), head)
 
         return api.query("KVS.List", request, render_tree, heed_max_stale=False)
-    _require_key(ask)
+    _require_key(req)
 
-    def render(out: IndexedDirEntries) -> Answer:
+    def render(out: IndexedDirEntries) -> HandlerResult:
         head = api.meta(out)
         if not out.entries:
             return Response(404, b"", head)
-        if ask.params and ask.has("raw"):
+        if req.params and req.has("raw"):
             return Response(200, out.entries[0].value, head + _RAW_HEAD)
         if len(out.entries[0].raw_value) > LIGHT_BYTES:
-            return api.shared_rows(ask, out, _rows(out.entries), head)
-        return api.encoded(ask, to_json(entries_view(out.entries)), head)
+            return api.shared_rows(req, out, _rows(out.entries), head)
+        return api.encoded(req, to_json(entries_view(out.entries)), head)
 
     return api.query("KVS.Get", request, render, heed_max_stale=False)
 
 
-def _list_keys(api: HttpApi, ask: Ask, options: dict[str, Any]) -> Answer:
+def _list_keys(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResult:
     # Consul once misspelt the parameter, and still takes both.
-    separator = ask.first("separator") if ask.has("separator") else ask.first("seperator")
-    request = KeyListRequest(prefix=ask.rest, separator=separator, **options)
+    separator = req.first("separator") if req.has("separator") else req.first("seperator")
+    request = KeyListRequest(prefix=req.rest, separator=separator, **options)
 
-    def render(out: IndexedKeyList) -> Answer:
+    def render(out: IndexedKeyList) -> HandlerResult:
         head = api.meta(out)
-        if not out.keys and ask.rest:
+        if not out.keys and req.rest:
             return Response(404, b"", head)
-        return api.shared_rows(ask, out, Rows(out.keys or [], list, weigh=len), head)
+        return api.shared_rows(req, out, Rows(out.keys or [], list, weigh=len), head)
 
     return api.query("KVS.ListKeys", request, render, heed_max_stale=False)
 
 
-def _put(api: HttpApi, ask: Ask, write: dict[str, str]) -> Answer:
-    _require_key(ask)
+def _put(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResult:
+    _require_key(req)
     op, flags, expected_index, session = KV_SET, 0, 0, ""
-    if ask.params:
-        _refuse_conflicting(ask, "cas", "acquire", "release")
-        flags = ask.uint64("flags") if ask.has("flags") else 0
-        if ask.has("cas"):
-            op, expected_index = KV_CAS, ask.uint64("cas")
+    if req.params:
+        _refuse_conflicting(req, "cas", "acquire", "release")
+        flags = req.uint64("flags") if req.has("flags") else 0
+        if req.has("cas"):
+            op, expected_index = KV_CAS, req.uint64("cas")
         for name, locking in (("acquire", KV_LOCK), ("release", KV_UNLOCK)):
-            if ask.has(name):
-                op, session = locking, ask.first(name)
-    limit, value = api.config.kv_value_bytes_max, ask.request.body
+            if req.has(name):
+                op, session = locking, req.first(name)
+    limit, value = api.config.kv_value_bytes_max, req.request.body
     if len(value) > limit:
         return too_large(len(value), limit, KV_HINT)
-    entry = DirEntry.of(ask.rest, value, flags=flags, modify_index=expected_index, session=session)
-    return _apply(api, ask, KVSRequest(op=op, dir_ent=entry, **write))
+    entry = DirEntry.of(req.rest, value, flags=flags, modify_index=expected_index, session=session)
+    return _apply(api, req, KVSRequest(op=op, dir_ent=entry, **write))
 
 
-def _delete(api: HttpApi, ask: Ask, write: dict[str, str]) -> Answer:
-    _refuse_conflicting(ask, "recurse", "cas")
+def _delete(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResult:
+    _refuse_conflicting(req, "recurse", "cas")
     op, expected_index = KV_DELETE, 0
-    if ask.has("recurse"):
+    if req.has("recurse"):
         op = KV_DELETE_TREE
     else:
-        _require_key(ask)
-    if ask.has("cas"):
-        op, expected_index = KV_DELETE_CAS, ask.uint64("cas")
-    entry = DirEntry(key=ask.rest, modify_index=expected_index)
-    return _apply(api, ask, KVSRequest(op=op, dir_ent=entry, **write))
+        _require_key(req)
+    if req.has("cas"):
+        op, expected_index = KV_DELETE_CAS, req.uint64("cas")
+    entry = DirEntry(key=req.rest, modify_index=expected_index)
+    return _apply(api, req, KVSRequest(op=op, dir_ent=entry, **write))
 
 
-async def _apply(api: HttpApi, ask: Ask, request: KVSRequest) -> Response:
+async def _apply(api: HttpApi, req: ApiRequest, request: KVSRequest) -> Response:
     done = await api.agent.rpc("KVS.Apply", request)
     conditional = request.op in {KV_CAS, KV_DELETE_CAS, KV_LOCK, KV_UNLOCK}
-    return api.encoded(ask, b"true" if done or not conditional else b"false")
+    return api.encoded(req, b"true" if done or not conditional else b"false")
 
 
-def _require_key(ask: Ask) -> None:
-    if not ask.rest:
+def _require_key(req: ApiRequest) -> None:
+    if not req.rest:
         raise bad_request("Missing key name")
 
 
-def _refuse_conflicting(ask: Ask, *names: str) -> None:
-    if sum(1 for name in names if ask.has(name)) > 1:
+def _refuse_conflicting(req: ApiRequest, *names: str) -> None:
+    if sum(1 for name in names if req.has(name)) > 1:
         shown = "&".join(
             f"{quote_plus(key)}={quote_plus(value)}"
-            for key in sorted(ask.params)
-            for value in ask.params[key]
+            for key in sorted(req.params)
+            for value in req.params[key]
         )
         raise bad_request("Conflicting flags: " + shown)

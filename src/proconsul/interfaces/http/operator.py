@@ -23,12 +23,12 @@ from proconsul.domain.operator import (
     Usage,
 )
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
-from proconsul.net.http import Request, Response
-from proconsul.interfaces.http.api import Answer, HttpApi
+from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.options import query_options
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.views import plain
+from proconsul.net.http import Request, Response
 from proconsul.rpc.snapshot_stream import nothing
 from proconsul.util.goduration import format_duration_ns
 from proconsul.wire.gotime import format_time
@@ -37,20 +37,20 @@ _SECOND_NS = 1_000_000_000
 _SERF = ("none", "alive", "leaving", "left", "failed")
 
 
-def raft_configuration(api: HttpApi, ask: Ask) -> Answer:
+def raft_configuration(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/operator/raft/configuration"""
-    request = DCSpecificRequest(**query_options(ask, api.config))
+    request = DCSpecificRequest(**query_options(req, api.config))
 
     def render(out: RaftConfigurationResponse) -> Response:
         servers = [plain(server) for server in out.servers or ()]
-        return api.json(ask, {"Servers": servers or None, "Index": out.index})
+        return api.json(req, {"Servers": servers or None, "Index": out.index})
 
     return api.query("Operator.RaftGetConfiguration", request, render, heed_max_stale=False)
 
 
-async def raft_peer(api: HttpApi, ask: Ask) -> Response:
+async def raft_peer(api: HttpApi, req: ApiRequest) -> Response:
     """DELETE /v1/operator/raft/peer with `?id` or `?address`"""
-    by_id, by_address = ask.has("id"), ask.has("address")
+    by_id, by_address = req.has("id"), req.has("address")
     if not by_id and not by_address:
         raise bad_request(
             "Bad request: Must specify either ?id with the server's ID or ?address with IP:port "
@@ -59,31 +59,31 @@ async def raft_peer(api: HttpApi, ask: Ask) -> Response:
     if by_id and by_address:
         raise bad_request("Bad request: Must specify only one of ?id or ?address")
     request = RaftRemovePeerRequest(
-        datacenter=ask.first("dc") or api.config.datacenter,
-        address=ask.first("address"),
-        id=ask.first("id"),
-        token=api.token(ask),
+        datacenter=req.first("dc") or api.config.datacenter,
+        address=req.first("address"),
+        id=req.first("id"),
+        token=api.token(req),
     )
     await api.agent.rpc(f"Operator.RaftRemovePeerBy{'Address' if by_address else 'ID'}", request)
     return Response(200)
 
 
-async def transfer_leader(api: HttpApi, ask: Ask) -> Response:
+async def transfer_leader(api: HttpApi, req: ApiRequest) -> Response:
     """POST /v1/operator/raft/transfer-leader. `?id` chooses the new leader."""
     request = TransferLeaderRequest(
-        datacenter=ask.first("dc") or api.config.datacenter,
-        id=ask.first("id"),
-        token=api.token(ask),
+        datacenter=req.first("dc") or api.config.datacenter,
+        id=req.first("id"),
+        token=api.token(req),
     )
     out: TransferLeaderResponse = await api.agent.rpc("Operator.TransferLeader", request)
-    return api.json(ask, {"Success": out.success})
+    return api.json(req, {"Success": out.success})
 
 
-def autopilot_configuration(api: HttpApi, ask: Ask) -> Answer:
+def autopilot_configuration(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET and PUT /v1/operator/autopilot/configuration. PUT takes `?cas`."""
-    if ask.request.method == "PUT":
-        return _set_autopilot(api, ask)
-    request = DCSpecificRequest(**query_options(ask, api.config))
+    if req.request.method == "PUT":
+        return _set_autopilot(api, req)
+    request = DCSpecificRequest(**query_options(req, api.config))
 
     def render(out: AutopilotConfig) -> Response:
         view = plain(
@@ -91,51 +91,51 @@ def autopilot_configuration(api: HttpApi, ask: Ask) -> Answer:
             last_contact_threshold_ns=format_duration_ns(out.last_contact_threshold_ns),
             server_stabilization_time_ns=format_duration_ns(out.server_stabilization_time_ns),
         )
-        return api.json(ask, view)
+        return api.json(req, view)
 
     return api.query("Operator.AutopilotGetConfiguration", request, render, heed_max_stale=False)
 
 
-async def _set_autopilot(api: HttpApi, ask: Ask) -> Response:
+async def _set_autopilot(api: HttpApi, req: ApiRequest) -> Response:
     try:
-        config = await api.decoded(body_steps(ask.request.body, AutopilotConfig))
+        config = await api.decoded(body_steps(req.request.body, AutopilotConfig))
     except GoDecodeError as error:
         raise bad_request(f"Bad request: Error parsing autopilot config: {error}") from None
-    cas, index = ask.has("cas"), 0
+    cas, index = req.has("cas"), 0
     if cas:
         try:
-            index = ask.uint64("cas")
+            index = req.uint64("cas")
         except HttpError as error:
             raise bad_request(f"Bad request: Error parsing cas value: {error.text}") from None
     request = AutopilotSetConfigRequest(
-        datacenter=ask.first("dc") or api.config.datacenter,
+        datacenter=req.first("dc") or api.config.datacenter,
         config=replace(config, create_index=0, modify_index=index),
         cas=cas,
-        token=api.token(ask),
+        token=api.token(req),
     )
     done = await api.agent.rpc("Operator.AutopilotSetConfiguration", request)
-    return api.json(ask, bool(done) if cas else True)
+    return api.json(req, bool(done) if cas else True)
 
 
-async def server_health(api: HttpApi, ask: Ask) -> Response:
+async def server_health(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/operator/autopilot/health, with status 429 unless all servers are healthy."""
-    request = DCSpecificRequest(**query_options(ask, api.config))
+    request = DCSpecificRequest(**query_options(req, api.config))
     out: OperatorHealthReply = await api.agent.rpc("Operator.ServerHealth", request)
     view = {
         "Healthy": out.healthy,
         "FailureTolerance": out.failure_tolerance,
         "Servers": [_health(server) for server in out.servers or ()] or None,
     }
-    return api.json(ask, view, status=200 if out.healthy else 429)
+    return api.json(req, view, status=200 if out.healthy else 429)
 
 
-async def autopilot_state(api: HttpApi, ask: Ask) -> Response:
+async def autopilot_state(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/operator/autopilot/state, which clients use since Consul 1.10.
 
     It is built from the servers' health, which every server can report, and lacks the nodes'
     metadata.
     """
-    request = DCSpecificRequest(**query_options(ask, api.config))
+    request = DCSpecificRequest(**query_options(req, api.config))
     out: OperatorHealthReply = await api.agent.rpc("Operator.ServerHealth", request)
     servers = out.servers or []
     view = {
@@ -146,7 +146,7 @@ async def autopilot_state(api: HttpApi, ask: Ask) -> Response:
         "Leader": next((server.id for server in servers if server.leader), ""),
         "Voters": [server.id for server in servers if server.voter],
     }
-    return api.json(ask, view)
+    return api.json(req, view)
 
 
 def _state(server: ServerHealth) -> dict[str, Any]:
@@ -162,18 +162,18 @@ def _state(server: ServerHealth) -> dict[str, Any]:
     }
 
 
-async def usage(api: HttpApi, ask: Ask) -> Response:
+async def usage(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/operator/usage. With `?global` it covers all datacenters."""
-    request = DCSpecificRequest(**query_options(ask, api.config))
+    request = DCSpecificRequest(**query_options(req, api.config))
     out: Usage = await api.agent.rpc("Operator.Usage", request)
     found = dict(out.usage or {})
-    if ask.has("global"):
+    if req.has("global"):
         for name in await api.agent.rpc("Catalog.ListDatacenters", DatacentersRequest()):
             if name not in found:
                 asked = replace(request, datacenter=name, min_query_index=0)
                 found.update((await api.agent.rpc("Operator.Usage", asked)).usage or {})
     view = {name: _usage(found[name]) for name in sorted(found)}
-    return api.json(ask, {"Usage": view}, api.meta(out))
+    return api.json(req, {"Usage": view}, api.meta(out))
 
 
 def _usage(counts: ServiceUsage) -> dict[str, Any]:
@@ -196,17 +196,17 @@ _HEAD = b"Content-Type: application/x-gzip\r\n"
 """The content type that Go derives from the first bytes."""
 
 
-async def snapshot(api: HttpApi, ask: Ask) -> Response:
+async def snapshot(api: HttpApi, req: ApiRequest) -> Response:
     """GET saves and PUT restores a snapshot. With `?stale` any server may save it."""
-    saves = ask.request.method == "GET"
+    saves = req.request.method == "GET"
     request = SnapshotRequest(
-        datacenter=ask.first("dc") or api.config.datacenter,
-        token=api.token(ask),
-        allow_stale=ask.has("stale"),
+        datacenter=req.first("dc") or api.config.datacenter,
+        token=api.token(req),
+        allow_stale=req.has("stale"),
         op=SnapshotOp.SAVE if saves else SnapshotOp.RESTORE,
     )
     if not saves:
-        _, nothing_more = await api.agent.snapshot(request, _body(ask.request))
+        _, nothing_more = await api.agent.snapshot(request, _body(req.request))
         await nothing_more.aclose()
         return Response(200)
     response, archive = await api.agent.snapshot(request, nothing())

@@ -20,12 +20,12 @@ from proconsul.domain.operator import (
     KeyringResponse,
     KeyringResponses,
 )
-from proconsul.net.http import Response
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.long_json import Rows, costly_bytes, each
 from proconsul.interfaces.http.options import wait_options
-from proconsul.interfaces.http.query import Ask, parse_bool
+from proconsul.interfaces.http.query import ApiRequest, parse_bool
+from proconsul.net.http import Response
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 
@@ -37,15 +37,15 @@ _GO_TYPES = {str: "string", int: "uint8", bool: "bool"}
 _DIGITS = re.compile(r"[+-]?[0-9]{1,18}")
 
 
-async def keyring(api: HttpApi, ask: Ask) -> Response:
+async def keyring(api: HttpApi, req: ApiRequest) -> Response:
     """GET, POST, PUT and DELETE /v1/operator/keyring: list, install, use and remove keys."""
-    method = ask.request.method
+    method = req.request.method
     key, token, factor, local_only = ("", "", 0, False)
     if method != "GET":
-        key, token, factor, local_only = await _arguments(api, ask.request.body)
-    if ask.first("relay-factor"):
-        factor = _relay_factor(ask.first("relay-factor"))
-    if raw := ask.first("local-only"):
+        key, token, factor, local_only = await _arguments(api, req.request.body)
+    if req.first("relay-factor"):
+        factor = _relay_factor(req.first("relay-factor"))
+    if raw := req.first("local-only"):
         given = parse_bool(raw)
         if given is None:
             raise bad_request(
@@ -63,7 +63,7 @@ async def keyring(api: HttpApi, ask: Ask) -> Response:
     request = KeyringRequest(
         operation=_OPERATIONS[method],
         key=key,
-        token=api.token(ask) or token,
+        token=api.token(req) or token,
         relay_factor=factor,
         local_only=local_only and method == "GET",
     )
@@ -71,7 +71,7 @@ async def keyring(api: HttpApi, ask: Ask) -> Response:
     rows = answer.responses or []
     if problem := _problems(rows):
         raise HttpError(500, problem)
-    return api.json(ask, [_row(row) for row in rows]) if method == "GET" else Response()
+    return api.json(req, [_row(row) for row in rows]) if method == "GET" else Response()
 
 
 async def _arguments(api: HttpApi, body: bytes) -> tuple[str, str, int, bool]:
@@ -147,25 +147,25 @@ def _sorted(counts: dict[str, int] | None) -> dict[str, int] | None:
     return None if counts is None else dict(sorted(counts.items()))
 
 
-async def event_fire(api: HttpApi, ask: Ask) -> Response:
+async def event_fire(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/event/fire/:name"""
-    if not ask.rest:
+    if not req.rest:
         raise bad_request("Missing name")
     event = UserEvent(
         id=str(uuid.uuid4()),
-        name=ask.rest,
-        node_filter=ask.first("node"),
-        service_filter=ask.first("service"),
-        tag_filter=ask.first("tag"),
-        raw_payload=raw_bytes(ask.request.body or None),
+        name=req.rest,
+        node_filter=req.first("node"),
+        service_filter=req.first("service"),
+        tag_filter=req.first("tag"),
+        raw_payload=raw_bytes(req.request.body or None),
         version=VERSION_MAX,
     )
-    await api.agent.turns.run(check_event(event))
+    await api.agent.scheduler.run(check_event(event))
     request = EventFireRequest(
-        datacenter=ask.first("dc") or api.config.datacenter,
+        datacenter=req.first("dc") or api.config.datacenter,
         name=event.name,
         payload=raw_bytes(encode_event(event)),
-        token=api.token(ask),
+        token=api.token(req),
         allow_stale=True,
     )
     try:
@@ -174,19 +174,19 @@ async def event_fire(api: HttpApi, ask: Ask) -> Response:
         if ACL_NOT_FOUND in str(error):
             raise HttpError(500, str(error)) from None  # Consul does not answer 403 here
         raise
-    return api.json(ask, _event(HeardEvent(event, 0)))
+    return api.json(req, _event(HeardEvent(event, 0)))
 
 
-async def event_list(api: HttpApi, ask: Ask) -> Response:
+async def event_list(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/event/list: the events that this agent received. `?index` waits for a change."""
-    wait_ns, seen = wait_options(ask)
+    wait_ns, seen = wait_options(req)
     wait_s = min(wait_ns / 1e9 or WAIT_S_MAX, WAIT_S_MAX)
-    name = ask.first("name")
+    name = req.first("name")
     events = api.agent.events
     deadline = asyncio.get_running_loop().time() + wait_s
     while True:
         # The token may have lost its rights during the wait.
-        may_read = (await api.agent.access.authorizer(api.token(ask))).event_read
+        may_read = (await api.agent.access.authorizer(api.token(req))).event_read
         changed = events.changed()
         found = [
             heard
@@ -201,9 +201,9 @@ async def event_list(api: HttpApi, ask: Ask) -> Response:
                 await changed.wait()
         except TimeoutError:
             break
-        await api.agent.turns.one_by_one()
+        await api.agent.scheduler.one_by_one()
     rows = Rows(found, each(_event), weigh=lambda heard: costly_bytes(heard.event))
-    return await api.long_json(ask, rows, b"X-Consul-Index: %d\r\n" % index)
+    return await api.long_json(req, rows, b"X-Consul-Index: %d\r\n" % index)
 
 
 def _event(heard: HeardEvent) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from proconsul.agent.access import TOKEN_CHARS_MAX
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.options import QuerySource
 from proconsul.interfaces.http.errors import NO_NAMESPACES, HttpError, bad_request
-from proconsul.interfaces.http.query import LIST_CHARS_MAX, Ask, parse_uint64
+from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest, parse_uint64
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.util.goquote import go_quote
 
@@ -17,9 +17,9 @@ _SHOWN_CHARS_MAX = 128
 """How much of an invalid value an error quotes."""
 
 
-def token_of(ask: Ask, config: HttpApiConfig) -> str:
+def token_of(req: ApiRequest, config: HttpApiConfig) -> str:
     """Returns the request's token, or the agent's default. Raises `AclNotFoundError`."""
-    if token := ask.token():
+    if token := req.token():
         if len(token) > TOKEN_CHARS_MAX:
             raise AclNotFoundError
         return token
@@ -32,27 +32,27 @@ def default_token(config: HttpApiConfig) -> str:
     return str(default()) if callable(default) else str(default)
 
 
-def query_options(ask: Ask, config: HttpApiConfig) -> dict[str, Any]:
+def query_options(req: ApiRequest, config: HttpApiConfig) -> dict[str, Any]:
     """Returns the keyword arguments for a `QueryOptions` with a datacenter. Raises `HttpError`."""
-    params = ask.params
+    params = req.params
     options: dict[str, Any] = {"datacenter": config.datacenter}
-    if token := token_of(ask, config):
+    if token := token_of(req, config):
         options["token"] = token
-    cache_control = ask.request.header(b"cache-control")
+    cache_control = req.request.header(b"cache-control")
     if not params:
         if config.discovery_max_stale_ns > 0:
-            _default_consistency(ask, config, options)
+            _default_consistency(req, config, options)
         if cache_control:
             _cache_control(cache_control, options)
         return options
-    if datacenter := ask.first("dc"):
+    if datacenter := req.first("dc"):
         options["datacenter"] = datacenter
-    if expression := ask.first("filter"):
+    if expression := req.first("filter"):
         options["filter"] = expression
-    _consistency(ask, config, options)
+    _consistency(req, config, options)
     if cache_control:
         _cache_control(cache_control, options)
-    wait_ns, index = wait_options(ask)
+    wait_ns, index = wait_options(req)
     if wait_ns:
         options["max_query_time_ns"] = wait_ns
     if index:
@@ -60,10 +60,10 @@ def query_options(ask: Ask, config: HttpApiConfig) -> dict[str, Any]:
     return options
 
 
-def wait_options(ask: Ask) -> tuple[int, int]:
+def wait_options(req: ApiRequest) -> tuple[int, int]:
     """Returns `?wait` in nanoseconds and `?index`. Each is 0 if it is missing."""
-    wait_ns = ask.duration_ns("wait", "Invalid wait time")
-    if not (raw := ask.first("index")):
+    wait_ns = req.duration_ns("wait", "Invalid wait time")
+    if not (raw := req.first("index")):
         return wait_ns, 0
     index = parse_uint64(raw)
     if index is None:
@@ -71,24 +71,24 @@ def wait_options(ask: Ask) -> tuple[int, int]:
     return wait_ns, index
 
 
-def _consistency(ask: Ask, config: HttpApiConfig, options: dict[str, Any]) -> None:
+def _consistency(req: ApiRequest, config: HttpApiConfig, options: dict[str, Any]) -> None:
     explicit = False
-    if ask.has("stale"):
+    if req.has("stale"):
         options["allow_stale"] = explicit = True
-    if ask.has("consistent"):
+    if req.has("consistent"):
         options["require_consistent"] = explicit = True
-    if ask.has("leader"):
+    if req.has("leader"):
         explicit = True
-    if ask.has("cached"):
+    if req.has("cached"):
         options["use_cache"] = explicit = True
-    if raw := ask.first("max_stale"):
+    if raw := req.first("max_stale"):
         complaint = f"Invalid max_stale value {go_quote(raw[:_SHOWN_CHARS_MAX])}"
-        max_stale_ns = ask.duration_ns("max_stale", complaint)
+        max_stale_ns = req.duration_ns("max_stale", complaint)
         options["max_stale_duration_ns"] = max_stale_ns
         if max_stale_ns > 0:
             options["allow_stale"] = explicit = True
     if not explicit:
-        _default_consistency(ask, config, options)
+        _default_consistency(req, config, options)
     if "require_consistent" in options:
         for option, name in (("allow_stale", "stale"), ("use_cache", "cached")):
             if option in options:
@@ -97,8 +97,8 @@ def _consistency(ask: Ask, config: HttpApiConfig, options: dict[str, Any]) -> No
                 )
 
 
-def _default_consistency(ask: Ask, config: HttpApiConfig, options: dict[str, Any]) -> None:
-    if config.discovery_max_stale_ns > 0 and ask.path.startswith(("/v1/catalog", "/v1/health")):
+def _default_consistency(req: ApiRequest, config: HttpApiConfig, options: dict[str, Any]) -> None:
+    if config.discovery_max_stale_ns > 0 and req.path.startswith(("/v1/catalog", "/v1/health")):
         options["max_stale_duration_ns"] = config.discovery_max_stale_ns
         options["allow_stale"] = True
 
@@ -124,19 +124,19 @@ def _seconds_ns(text: str) -> int:
     return int(text) * SECOND_NS
 
 
-def query_source(ask: Ask, config: HttpApiConfig) -> QuerySource:
+def query_source(req: ApiRequest, config: HttpApiConfig) -> QuerySource:
     """Returns the node, from `?near`, by whose distance results are sorted. `_agent` is this node."""
-    near = ask.first("near")
+    near = req.first("near")
     return QuerySource(
-        datacenter=ask.first("dc") or config.datacenter,
+        datacenter=req.first("dc") or config.datacenter,
         node=config.node_name if near == "_agent" else near,
-        ip=ask.source_ip(),
+        ip=req.source_ip(),
     )
 
 
-def meta_filters(ask: Ask) -> dict[str, str] | None:
+def meta_filters(req: ApiRequest) -> dict[str, str] | None:
     """Returns the pairs of `?node-meta=key:value`, which may be repeated."""
-    pairs = ask.params.get("node-meta")
+    pairs = req.params.get("node-meta")
     if pairs is None:
         return None
     split = (pair.partition(":") for pair in pairs)
@@ -175,20 +175,20 @@ _ELSEWHERE = {
 """Parameters of later clients that name a place outside this datacenter."""
 
 
-def refuse_other_places(ask: Ask) -> None:
+def refuse_other_places(req: ApiRequest) -> None:
     """Raises `HttpError` if a request names a namespace, a partition or a peer.
 
     None of them exists here, so the request would read or write something that the client does not
     mean.
     """
-    if ask.params:
+    if req.params:
         for name, places in _ELSEWHERE.items():
-            if ask.first(name) not in {"", "default"}:
+            if req.first(name) not in {"", "default"}:
                 text = f'Bad request: Invalid query parameter: "{name}" - there are no {places}'
                 raise HttpError(400, text)
-    if ask.request.header(b"x-consul-namespace"):
+    if req.request.header(b"x-consul-namespace"):
         given = 'header: "X-Consul-Namespace"'
-    elif ask.params and ask.first("ns"):
+    elif req.params and req.first("ns"):
         given = 'query parameter: "ns"'
     else:
         return

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from proconsul.net.http import Request
 from proconsul.interfaces.http.query import clean_path, is_clean, is_escaped
+from proconsul.net.http import Request
 
 _WITH_PARTS = frozenset({"/v1/query/", "/v1/acl/token/"})
 """Patterns below which a path has an ID and more. Below all others it is one name or key."""

@@ -13,14 +13,14 @@ from proconsul.domain.errors import QUERY_NOT_FOUND
 from proconsul.domain.golang.decode import has_too_many_fields, object_steps, struct_steps
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest, QuerySource
-from proconsul.net.http import Response
 from proconsul.interfaces.http import catalog_rows
-from proconsul.interfaces.http.api import Answer, HttpApi, complete
+from proconsul.interfaces.http.api import HandlerResult, HttpApi, complete
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.long_json import Rows, each
 from proconsul.interfaces.http.options import consistency_of, query_options, query_source
-from proconsul.interfaces.http.query import Ask, parse_bool
+from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.interfaces.http.views import plain
+from proconsul.net.http import Response
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps
@@ -29,52 +29,52 @@ _INTEGER = re.compile(r"[+-]?\d{1,18}")
 EXECUTE, EXPLAIN = "/execute", "/explain"
 
 
-def general(api: HttpApi, ask: Ask) -> Answer:
+def general(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """POST and GET /v1/query: create one, list all."""
-    if ask.request.method == "POST":
-        return _create(api, ask)
-    request = DCSpecificRequest(**query_options(ask, api.config))
+    if req.request.method == "POST":
+        return _create(api, req)
+    request = DCSpecificRequest(**query_options(req, api.config))
 
-    def render(out: q.IndexedPreparedQueries) -> Answer:
-        return api.long_json(ask, Rows(out.queries or (), each(view)), api.meta(out, request))
+    def render(out: q.IndexedPreparedQueries) -> HandlerResult:
+        return api.long_json(req, Rows(out.queries or (), each(view)), api.meta(out, request))
 
     return api.query("PreparedQuery.List", request, render)
 
 
-async def specific(api: HttpApi, ask: Ask) -> Response:
+async def specific(api: HttpApi, req: ApiRequest) -> Response:
     """Handles everything below /v1/query/. Which methods are allowed depends on the path."""
-    method = ask.request.method
-    run = _execute if ask.path.endswith(EXECUTE) else None
-    run = _explain if ask.path.endswith(EXPLAIN) else run
+    method = req.request.method
+    run = _execute if req.path.endswith(EXECUTE) else None
+    run = _explain if req.path.endswith(EXPLAIN) else run
     allowed = b"GET" if run is not None else b"GET,PUT,DELETE"
     if method == "OPTIONS":
-        return api.json(ask, {}, b"Allow: OPTIONS," + allowed + b"\r\n")
+        return api.json(req, {}, b"Allow: OPTIONS," + allowed + b"\r\n")
     if method not in allowed.decode().split(","):
         raise HttpError(405, f"method {method} not allowed", b"Allow: " + allowed + b"\r\n")
     if run is not None:
-        return await run(api, ask, ask.rest.removesuffix(EXECUTE).removesuffix(EXPLAIN))
+        return await run(api, req, req.rest.removesuffix(EXECUTE).removesuffix(EXPLAIN))
     if method == "GET":
-        return await _get(api, ask)
+        return await _get(api, req)
     op = q.UPDATE if method == "PUT" else q.DELETE
     query = q.PreparedQuery()
-    if op == q.UPDATE and ask.request.body:
-        query = await _decoded(api, ask.request.body)
-    await _apply(api, ask, op, replace(query, id=ask.rest))
+    if op == q.UPDATE and req.request.body:
+        query = await _decoded(api, req.request.body)
+    await _apply(api, req, op, replace(query, id=req.rest))
     return Response(200)
 
 
-async def _create(api: HttpApi, ask: Ask) -> Response:
+async def _create(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(
-        ask, {"ID": await _apply(api, ask, q.CREATE, await _decoded(api, ask.request.body))}
+        req, {"ID": await _apply(api, req, q.CREATE, await _decoded(api, req.request.body))}
     )
 
 
-async def _apply(api: HttpApi, ask: Ask, op: str, query: q.PreparedQuery) -> str:
+async def _apply(api: HttpApi, req: ApiRequest, op: str, query: q.PreparedQuery) -> str:
     request = q.PreparedQueryRequest(
-        datacenter=ask.first("dc") or api.config.datacenter,
+        datacenter=req.first("dc") or api.config.datacenter,
         op=op,
         query=query,
-        token=api.token(ask),
+        token=api.token(req),
     )
     return str(await api.agent.rpc("PreparedQuery.Apply", request))
 
@@ -109,16 +109,16 @@ async def _decoded(api: HttpApi, body: bytes) -> q.PreparedQuery:
         raise bad_request(f"Request decode failed: {error}") from None
 
 
-async def _get(api: HttpApi, ask: Ask) -> Response:
-    options = query_options(ask, api.config)
-    request = q.PreparedQuerySpecificRequest(query_id=ask.rest, **options)
+async def _get(api: HttpApi, req: ApiRequest) -> Response:
+    options = query_options(req, api.config)
+    request = q.PreparedQuerySpecificRequest(query_id=req.rest, **options)
     out = await _asked(api, "PreparedQuery.Get", request)
-    return api.json(ask, [view(query) for query in out.queries or ()], api.meta(out, request))
+    return api.json(req, [view(query) for query in out.queries or ()], api.meta(out, request))
 
 
-async def _execute(api: HttpApi, ask: Ask, name: str) -> Response:
-    request = _request(api, ask, name)
-    if raw := ask.first("connect"):
+async def _execute(api: HttpApi, req: ApiRequest, name: str) -> Response:
+    request = _request(api, req, name)
+    if raw := req.first("connect"):
         connect = parse_bool(raw)
         if connect is None:
             raise HttpError(
@@ -128,7 +128,7 @@ async def _execute(api: HttpApi, ask: Ask, name: str) -> Response:
             )
         request = replace(request, connect=connect)
 
-    def render(out: q.PreparedQueryExecuteResponse) -> Answer:
+    def render(out: q.PreparedQueryExecuteResponse) -> HandlerResult:
         body = {
             "Service": out.service,
             "Nodes": catalog_rows.instances(out.nodes or (), nulls=True),
@@ -137,18 +137,18 @@ async def _execute(api: HttpApi, ask: Ask, name: str) -> Response:
             "Failovers": out.failovers,
             **_meta_view(out, request),
         }
-        return api.long_json(ask, body, api.meta(out, request))
+        return api.long_json(req, body, api.meta(out, request))
 
     if api.may_use_cache(request):
         return await api.cached(PREPARED_QUERY, request, render)
     return await complete(render(await _asked(api, "PreparedQuery.Execute", request)))
 
 
-async def _explain(api: HttpApi, ask: Ask, name: str) -> Response:
-    request = _request(api, ask, name)
+async def _explain(api: HttpApi, req: ApiRequest, name: str) -> Response:
+    request = _request(api, req, name)
     out: q.PreparedQueryExplainResponse = await _asked(api, "PreparedQuery.Explain", request)
     body = {"Query": view(out.query), **_meta_view(out, request)}
-    return api.json(ask, body, api.meta(out, request))
+    return api.json(req, body, api.meta(out, request))
 
 
 async def _asked(api: HttpApi, method: str, request: Any) -> Any:
@@ -164,12 +164,12 @@ async def _asked(api: HttpApi, method: str, request: Any) -> Any:
     return out
 
 
-def _request(api: HttpApi, ask: Ask, name: str) -> q.PreparedQueryExecuteRequest:
+def _request(api: HttpApi, req: ApiRequest, name: str) -> q.PreparedQueryExecuteRequest:
     config = api.config
-    source = query_source(ask, config)
-    options = query_options(ask, config)
+    source = query_source(req, config)
+    options = query_options(req, config)
     limit = 0
-    if raw := ask.first("limit"):
+    if raw := req.first("limit"):
         if _INTEGER.fullmatch(raw) is None:
             raise HttpError(
                 500, f"Bad limit: strconv.Atoi: parsing {go_quote(raw)}: invalid syntax"

@@ -6,8 +6,8 @@ import ipaddress
 import posixpath
 import re
 
-from proconsul.net.http import Request
 from proconsul.interfaces.http.errors import HttpError
+from proconsul.net.http import Request
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.goquote import go_quote
 
@@ -20,7 +20,7 @@ _NO_PARAMS: dict[str, list[str]] = {}
 _UINT64_MAX = (1 << 64) - 1
 
 
-class Ask:
+class ApiRequest:
     """A request in the form that handlers use. `rest` is the path after the route's prefix."""
 
     __slots__ = ("_token", "params", "path", "request", "rest")

@@ -25,9 +25,9 @@ from weakref import WeakValueDictionary
 from msgspec import Struct
 
 from proconsul.agent.agent import Agent
+from proconsul.interfaces.http.responses import contact_head, without_contact
 from proconsul.net.http import Handler, Request, Response
 from proconsul.net.http.repeats import REQUEST_BYTES_MAX
-from proconsul.interfaces.http.responses import contact_head, without_contact
 from proconsul.rpc.grounds import Grounds, collecting
 from proconsul.state.watch import Watch
 from proconsul.telemetry.counted import Counted, noting

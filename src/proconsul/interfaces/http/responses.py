@@ -8,8 +8,8 @@ import re
 import msgspec
 
 from proconsul.domain.options import QueryMeta
+from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest
 from proconsul.net.http import Request, Response
-from proconsul.interfaces.http.query import LIST_CHARS_MAX, Ask
 
 JSON_HEAD = b"Content-Type: application/json\r\n"
 TEXT_HEAD = b"Content-Type: text/plain; charset=utf-8\r\n"
@@ -85,16 +85,16 @@ def accepts_gzip(value: str) -> bool:
     return False
 
 
-def question(ask: Ask) -> object:
+def question(req: ApiRequest) -> object:
     """Returns a key that is the same for all requests that ask for the same thing.
 
     It consists of the path and the parameters, without the token and those about waiting.
     """
-    key: object = ask.path
-    if ask.params:
-        asked = tuple((k, tuple(v)) for k, v in ask.params.items() if k not in _SAME_QUESTION)
-        key = (ask.path, asked) if asked else ask.path
-    if len(ask.request.target) > _QUESTION_BYTES_MAX:
+    key: object = req.path
+    if req.params:
+        asked = tuple((k, tuple(v)) for k, v in req.params.items() if k not in _SAME_QUESTION)
+        key = (req.path, asked) if asked else req.path
+    if len(req.request.target) > _QUESTION_BYTES_MAX:
         return hashlib.sha256(repr(key).encode()).digest()
     return key
 

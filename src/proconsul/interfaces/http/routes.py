@@ -3,36 +3,38 @@
 from __future__ import annotations
 
 from proconsul.agent.agent import Agent
-from proconsul.net.http import Response
-from proconsul.runtime.loading import load
+from proconsul.interfaces.http import (
+    agent,
+    agent_services,
+    catalog,
+    config,
+    connect,
+    coordinate,
+    discovery_chain,
+    federation,
+    health,
+    intentions,
+    kv,
+    operator,
+    ops,
+    pprof,
+    prepared_query,
+    session,
+    txn,
+    ui,
+)
 from proconsul.interfaces.http.acl import endpoints as acl
 from proconsul.interfaces.http.acl import legacy as acl_legacy
 from proconsul.interfaces.http.acl import permissions as acl_rights
 from proconsul.interfaces.http.acl import tokens as acl_tokens
-from proconsul.interfaces.http import agent
-from proconsul.interfaces.http import agent_services
-from proconsul.interfaces.http import catalog
-from proconsul.interfaces.http import config
-from proconsul.interfaces.http import connect
-from proconsul.interfaces.http import coordinate
-from proconsul.interfaces.http import discovery_chain
-from proconsul.interfaces.http import federation
-from proconsul.interfaces.http.diagnostics import probes as federation_survey
-from proconsul.interfaces.http import health
-from proconsul.interfaces.http import intentions
-from proconsul.interfaces.http import kv
-from proconsul.interfaces.http.diagnostics import mesh_why
-from proconsul.interfaces.http import operator
-from proconsul.interfaces.http import ops
-from proconsul.interfaces.http import pprof
-from proconsul.interfaces.http import prepared_query
-from proconsul.interfaces.http import session
-from proconsul.interfaces.http import txn
-from proconsul.interfaces.http import ui
 from proconsul.interfaces.http.api import Handler, HttpApi, Route
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.diagnostics import mesh_why
+from proconsul.interfaces.http.diagnostics import probes as federation_survey
+from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.settings import HttpApiConfig
+from proconsul.net.http import Response
 from proconsul.rpc.table import Cost
+from proconsul.runtime.loading import load
 
 GET, PUT, POST = ("GET",), ("PUT",), ("POST",)
 ANY = ("GET", "PUT", "POST", "DELETE", "HEAD", "PATCH", "OPTIONS")
@@ -201,9 +203,9 @@ def routes() -> dict[str, Route]:
 def _of_estate(name: str) -> Handler:
     """Returns a handler of the module `estate`. Importing that takes long, so a thread does it on demand."""
 
-    async def handler(api: HttpApi, ask: Ask) -> Response:
+    async def handler(api: HttpApi, req: ApiRequest) -> Response:
         module = await load("proconsul.interfaces.http.diagnostics.inventory")
-        response: Response = await getattr(module, name)(api, ask)
+        response: Response = await getattr(module, name)(api, req)
         return response
 
     return handler

@@ -24,13 +24,13 @@ from proconsul.domain.session import (
     SessionRequest,
     SessionSpecificRequest,
 )
-from proconsul.net.http import Response
-from proconsul.interfaces.http.api import Answer, HttpApi
+from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.long_json import Rows, each
 from proconsul.interfaces.http.options import query_options
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.views import plain
+from proconsul.net.http import Response
 
 LOCK_DELAY_NS = 15_000_000_000
 _LOW_DELAY = 1000
@@ -40,12 +40,12 @@ _FIELDS = fields(Session)
 _NAMES = {field.encode_name.lower() for field in _FIELDS}
 
 
-async def create(api: HttpApi, ask: Ask) -> Response:
+async def create(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/session/create: by default, a session that lasts while this node is alive.
 
     Another datacenter does not have this node, or has a different one of the same name.
     """
-    write = _write(api, ask)
+    write = _write(api, req)
     is_remote = write["datacenter"] != api.config.datacenter
     session = Session(
         node="" if is_remote else api.config.node_name,
@@ -54,12 +54,12 @@ async def create(api: HttpApi, ask: Ask) -> Response:
         lock_delay_ns=LOCK_DELAY_NS,
         behavior=BEHAVIOR_RELEASE,
     )
-    if ask.request.body:
-        session = await _merged(api, session, ask.request.body)
+    if req.request.body:
+        session = await _merged(api, session, req.request.body)
     if is_remote and not session.node:
         session = await _held_by_ttl(api, session, write)
     request = SessionRequest(op=SESSION_CREATE, session=_checks_fixed(session), **write)
-    return api.json(ask, {"ID": await api.agent.rpc("Session.Apply", request)})
+    return api.json(req, {"ID": await api.agent.rpc("Session.Apply", request)})
 
 
 async def _held_by_ttl(api: HttpApi, session: Session, where: dict[str, str]) -> Session:
@@ -125,62 +125,62 @@ def _checks_fixed(session: Session) -> Session:
     return session
 
 
-async def destroy(api: HttpApi, ask: Ask) -> Response:
+async def destroy(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/session/destroy/:id"""
-    session = Session(id=_named(ask, "Missing session"))
-    request = SessionRequest(op=SESSION_DESTROY, session=session, **_write(api, ask))
+    session = Session(id=_named(req, "Missing session"))
+    request = SessionRequest(op=SESSION_DESTROY, session=session, **_write(api, req))
     await api.agent.rpc("Session.Apply", request)
-    return api.json(ask, True)
+    return api.json(req, True)
 
 
-async def renew(api: HttpApi, ask: Ask) -> Response:
+async def renew(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/session/renew/:id"""
-    request = _specific(api, ask)
+    request = _specific(api, req)
     out: IndexedSessions = await api.agent.rpc("Session.Renew", request)
     if out.sessions is None:
         raise HttpError(404, f"Session id '{request.session_id}' not found")
-    return api.json(ask, [_view(session) for session in out.sessions])
+    return api.json(req, [_view(session) for session in out.sessions])
 
 
-def info(api: HttpApi, ask: Ask) -> Answer:
+def info(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/session/info/:id"""
-    return _listed(api, ask, "Session.Get", _specific(api, ask))
+    return _listed(api, req, "Session.Get", _specific(api, req))
 
 
-def every(api: HttpApi, ask: Ask) -> Answer:
+def every(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/session/list"""
-    request = SessionSpecificRequest(**query_options(ask, api.config))
-    return _listed(api, ask, "Session.List", request)
+    request = SessionSpecificRequest(**query_options(req, api.config))
+    return _listed(api, req, "Session.List", request)
 
 
-def node(api: HttpApi, ask: Ask) -> Answer:
+def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/session/node/:node"""
-    options = query_options(ask, api.config)
-    request = NodeSpecificRequest(node=_named(ask, "Missing node name"), **options)
-    return _listed(api, ask, "Session.NodeSessions", request)
+    options = query_options(req, api.config)
+    request = NodeSpecificRequest(node=_named(req, "Missing node name"), **options)
+    return _listed(api, req, "Session.NodeSessions", request)
 
 
-def _listed(api: HttpApi, ask: Ask, method: str, request: Any) -> Answer:
-    def render(out: IndexedSessions) -> Answer:
-        return api.long_json(ask, Rows(out.sessions or (), each(_view)), api.meta(out))
+def _listed(api: HttpApi, req: ApiRequest, method: str, request: Any) -> HandlerResult:
+    def render(out: IndexedSessions) -> HandlerResult:
+        return api.long_json(req, Rows(out.sessions or (), each(_view)), api.meta(out))
 
     return api.query(method, request, render, heed_max_stale=False)
 
 
-def _specific(api: HttpApi, ask: Ask) -> SessionSpecificRequest:
-    options = query_options(ask, api.config)
-    name = _named(ask, "Missing session")
+def _specific(api: HttpApi, req: ApiRequest) -> SessionSpecificRequest:
+    options = query_options(req, api.config)
+    name = _named(req, "Missing session")
     return SessionSpecificRequest(session_id=name, session=name, **options)
 
 
-def _named(ask: Ask, complaint: str) -> str:
-    if not ask.rest:
+def _named(req: ApiRequest, complaint: str) -> str:
+    if not req.rest:
         raise bad_request(complaint)
-    return ask.rest
+    return req.rest
 
 
-def _write(api: HttpApi, ask: Ask) -> dict[str, str]:
-    return {"datacenter": ask.first("dc") or api.config.datacenter, "token": api.token(ask)}
+def _write(api: HttpApi, req: ApiRequest) -> dict[str, str]:
+    return {"datacenter": req.first("dc") or api.config.datacenter, "token": api.token(req)}
 
 
 def _view(session: Session) -> dict[str, Any]:

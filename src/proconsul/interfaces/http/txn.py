@@ -29,8 +29,6 @@ from proconsul.domain.txn import (
     TxnServiceOp,
     writes,
 )
-from proconsul.net.http import Response
-from proconsul.runtime.scheduler import BusyError
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.catalog_rows import service_bytes, service_tree
@@ -38,7 +36,9 @@ from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.kv import entries_view
 from proconsul.interfaces.http.long_json import Rows, each, packed_bytes
 from proconsul.interfaces.http.options import query_options
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
+from proconsul.runtime.scheduler import BusyError
 from proconsul.util import gobase64
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, mapped
@@ -83,19 +83,19 @@ class ApiTxnOp(GoStruct, frozen=True, gc=False):
     check: CheckTxnOp | None = None
 
 
-async def txn(api: HttpApi, ask: Ask) -> Response:
+async def txn(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/txn"""
-    ops, writing = await _operations(api, ask)
+    ops, writing = await _operations(api, req)
     if writing:
         request = TxnRequest(
-            datacenter=ask.first("dc") or api.config.datacenter, ops=ops, token=api.token(ask)
+            datacenter=req.first("dc") or api.config.datacenter, ops=ops, token=api.token(req)
         )
         out: TxnResponse = await api.agent.rpc("Txn.Apply", request)
         try:
-            return await api.long_json(ask, _view(out), status=409 if out.errors else 200)
+            return await api.long_json(req, _view(out), status=409 if out.errors else 200)
         except BusyError as error:  # the client must not simply repeat the transaction
             raise OutcomeUnknownError(str(error)) from error
-    read = TxnReadRequest(ops=ops, **query_options(ask, api.config))
+    read = TxnReadRequest(ops=ops, **query_options(req, api.config))
     found: TxnReadResponse = await api.agent.rpc("Txn.Read", read)
     view = _view(found) | {
         "Index": found.index,
@@ -105,16 +105,16 @@ async def txn(api: HttpApi, ask: Ask) -> Response:
     }
     known, contact_ms = found.known_leader, max(found.last_contact_ns, 0) // 1_000_000
     head = f"X-Consul-Knownleader: {str(known).lower()}\r\nX-Consul-Lastcontact: {contact_ms}\r\n"
-    return await api.long_json(ask, view, head.encode(), status=409 if found.errors else 200)
+    return await api.long_json(req, view, head.encode(), status=409 if found.errors else 200)
 
 
-async def _operations(api: HttpApi, ask: Ask) -> tuple[list[TxnOp] | None, int]:
+async def _operations(api: HttpApi, req: ApiRequest) -> tuple[list[TxnOp] | None, int]:
     """Returns the operations in the form that servers take, and how many of them write.
 
     Raises `HttpError`.
     """
     limit = max(api.config.txn_bytes_max, api.config.kv_value_bytes_max)
-    body = ask.request.body
+    body = req.request.body
     if len(body) > limit:
         raise HttpError(
             413,

@@ -29,15 +29,15 @@ from proconsul.domain.options import (
     ServiceDumpRequest,
     ServiceSpecificRequest,
 )
-from proconsul.net.http import Response
-from proconsul.runtime.loading import load
 from proconsul.interfaces.http import catalog_rows, views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.long_json import HEAVY, Rows, packed_bytes, trees
 from proconsul.interfaces.http.options import query_options, wait_options
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
 from proconsul.rpc.blocking import BlockingLimits, wait_s
+from proconsul.runtime.loading import load
 from proconsul.util.distinct import DistinctTexts
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, ordered
@@ -46,23 +46,23 @@ EXTERNAL_SOURCE = "external-source"
 """The key of an instance's metadata that tells from which system it was synchronised."""
 
 
-async def nodes(api: HttpApi, ask: Ask) -> Response:
+async def nodes(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/nodes"""
-    request = DCSpecificRequest(**query_options(ask, api.config))
+    request = DCSpecificRequest(**query_options(req, api.config))
     out: IndexedNodeDump = await _asked(api, "Internal.NodeDump", request)
-    return await api.long_json(ask, trees(out.dump or (), _node), api.meta(out))
+    return await api.long_json(req, trees(out.dump or (), _node), api.meta(out))
 
 
-async def node(api: HttpApi, ask: Ask) -> Response:
+async def node(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/node/:node"""
-    options = query_options(ask, api.config)
-    if not ask.rest:
+    options = query_options(req, api.config)
+    if not req.rest:
         raise bad_request("Missing node name")
-    request = NodeSpecificRequest(node=ask.rest, **options)
+    request = NodeSpecificRequest(node=req.rest, **options)
     out: IndexedNodeDump = await _asked(api, "Internal.NodeInfo", request)
     if not out.dump:
         return Response(404)
-    return await api.long_json(ask, _node(out.dump[0]), api.meta(out))
+    return await api.long_json(req, _node(out.dump[0]), api.meta(out))
 
 
 def _node(row: NodeInfo) -> dict[str, Any]:
@@ -73,19 +73,19 @@ def _node(row: NodeInfo) -> dict[str, Any]:
     }
 
 
-async def services(api: HttpApi, ask: Ask) -> Response:
+async def services(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/services"""
-    request = ServiceDumpRequest(**query_options(ask, api.config))
+    request = ServiceDumpRequest(**query_options(req, api.config))
     out: IndexedCheckServiceNodes = await _asked(api, "Internal.ServiceDump", request)
-    rows = await api.agent.turns.run(_summarised(out.nodes or (), {}))
-    return await api.long_json(ask, rows, api.meta(out))
+    rows = await api.agent.scheduler.run(_summarised(out.nodes or (), {}))
+    return await api.long_json(req, rows, api.meta(out))
 
 
-async def services_everywhere(api: HttpApi, ask: Ask) -> Response:
+async def services_everywhere(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/services, which Consul does not have (docs/all-datacenters.md)."""
-    wait_ns, seen = wait_options(ask)
+    wait_ns, seen = wait_options(req)
     waiting_s = wait_s(wait_ns, BlockingLimits(), random.SystemRandom())
-    token = api.token(ask) if api.config.acls_enabled else ""
+    token = api.token(req) if api.config.acls_enabled else ""
     authorizer = await api.agent.access.authorizer(token)
     await load("proconsul.diagnostics.inventory.service_list")
     listing = await api.agent.service_lists.get(token, authorizer, seen, waiting_s)
@@ -99,21 +99,21 @@ async def services_everywhere(api: HttpApi, ask: Ask) -> Response:
         split=lambda row: views.plain(row, tags=Rows(row.tags, list, weigh=len)),
     )
     tree = {"Datacenters": listing.datacenters, "Services": rows}
-    return await api.long_json(ask, tree, b"X-Consul-Index: %d\r\n" % listing.version)
+    return await api.long_json(req, tree, b"X-Consul-Index: %d\r\n" % listing.version)
 
 
-async def gateway_services(api: HttpApi, ask: Ask) -> Response:
+async def gateway_services(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/gateway-services-nodes/:gateway
 
     It shows also under which addresses an ingress gateway offers the services.
     """
-    options = query_options(ask, api.config)
-    if not ask.rest:
+    options = query_options(req, api.config)
+    if not req.rest:
         raise bad_request("Missing gateway name")
-    request = ServiceSpecificRequest(service_name=ask.rest, **options)
+    request = ServiceSpecificRequest(service_name=req.rest, **options)
     out: IndexedServiceDump = await _asked(api, "Internal.GatewayServiceDump", request)
-    rows = await api.agent.turns.run(_behind_gateway(api, out.dump or (), request.datacenter))
-    return await api.long_json(ask, rows, api.meta(out))
+    rows = await api.agent.scheduler.run(_behind_gateway(api, out.dump or (), request.datacenter))
+    return await api.long_json(req, rows, api.meta(out))
 
 
 def _behind_gateway(

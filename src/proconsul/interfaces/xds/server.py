@@ -14,10 +14,10 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from proconsul.runtime.scheduler import BUSY, Turns
 from proconsul.interfaces.xds.ports import Certificate, Ports
 from proconsul.interfaces.xds.stream import Stream, Streams, Watch
 from proconsul.interfaces.xds.stream_slots import StreamSlots
+from proconsul.runtime.scheduler import BUSY, Scheduler
 from proconsul.util import defaults
 from proconsul.util.defaults import GRPC_PORT
 from proconsul.util.errors import ProconsulError
@@ -49,11 +49,11 @@ class XdsConfig:
 class XdsServer:
     """Serves every proxy of one agent. Needs a running event loop (asyncio's or uvloop's)."""
 
-    def __init__(self, config: XdsConfig, watch: Watch, turns: Turns | None = None) -> None:
-        """`turns` shares the event loop's time with the rest of the agent."""
+    def __init__(self, config: XdsConfig, watch: Watch, scheduler: Scheduler | None = None) -> None:
+        """`scheduler` shares the event loop's time with the rest of the agent."""
         self._config = config
         slots = StreamSlots(config.streams_max, acls=config.acls)
-        self.shared = Streams(watch, Turns() if turns is None else turns, slots)
+        self.shared = Streams(watch, Scheduler() if scheduler is None else scheduler, slots)
         handler, options = self._handler(), self._options()
         self._plain = Ports(config.binds, handler, options)
         self._secure = Ports(config.tls_binds, handler, options)

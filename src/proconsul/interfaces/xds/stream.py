@@ -19,18 +19,18 @@ import grpc.aio
 from envoy.service.discovery.v3 import discovery_pb2
 from google.protobuf import any_pb2
 
-from proconsul.net.buffer import joined
-from proconsul.runtime.fair_slots import FairSlots
-from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.slices import in_slices
-from proconsul.runtime.scheduler import Turns, budget_s, client
 from proconsul.envoy.encoding import BYTES_PER_STEP, encoded, field_head
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.resources import ResourceSet
 from proconsul.interfaces.xds.requests import request_steps
 from proconsul.interfaces.xds.stream_slots import StreamSlots
 from proconsul.interfaces.xds.subscriptions import Refusal, Request, Response, Subscriptions
+from proconsul.net.buffer import joined
 from proconsul.rpc.table import Cost
+from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.scheduler import Scheduler, budget_s, client
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.slices import in_slices
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.steps import Steps
 
@@ -59,8 +59,8 @@ closed when the proxy goes away. For the empty id, it only checks the token and 
 class Streams:
     """The state that all streams of one server share."""
 
-    def __init__(self, watch: Watch, turns: Turns, slots: StreamSlots) -> None:
-        self.watch, self.turns = watch, turns
+    def __init__(self, watch: Watch, scheduler: Scheduler, slots: StreamSlots) -> None:
+        self.watch, self.scheduler = watch, scheduler
         self.slots = slots
         self.first_requests = FairSlots(FIRST_REQUESTS_AT_ONCE, of_client=FIRST_REQUESTS_OF_CLIENT)
         self.names_bytes = 0
@@ -146,7 +146,7 @@ class Stream:
         return None
 
     async def _decoded(self, data: bytes) -> tuple[str, Request]:
-        return await self._shared.turns.run(request_steps(data))
+        return await self._shared.scheduler.run(request_steps(data))
 
     async def _first_request(self) -> Any:
         try:
@@ -175,7 +175,7 @@ class Stream:
                     self._finish(grpc.StatusCode.OK, "")
                     return
                 # Sending a change to other proxies is more urgent than reading this acknowledgement.
-                await self._shared.turns.one_by_one()
+                await self._shared.scheduler.one_by_one()
                 _, request = await self._decoded(data)
                 del data
         except ProconsulError as error:  # also if the agent is busy
@@ -184,7 +184,7 @@ class Stream:
     async def _handle(self, request: Request) -> None:
         """Raises `WireError` if the peer exceeds a bound."""
         async with self._using:
-            refusal = await self._shared.turns.run(self._subscriptions.handle(request))
+            refusal = await self._shared.scheduler.run(self._subscriptions.handle(request))
         if refusal is not None:
             self._refused(refusal)
         if not self._subscriptions.is_idle:
@@ -252,7 +252,7 @@ class Stream:
         data = await joined(await in_slices(_message(response)))
         if len(data) > BYTES_PER_STEP:
             # gRPC copies it at once, and many proxies may get such a response.
-            await self._shared.turns.one_by_one()
+            await self._shared.scheduler.one_by_one()
         await self._context.write(data)
 
     def _token(self) -> str:

@@ -19,8 +19,8 @@ from proconsul.net.http.repeats import Repeatable, Repeats
 from proconsul.net.http.spool import Spools
 from proconsul.net.http.tls_listener import TlsListener
 from proconsul.runtime.pace import TaskPace
-from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.scheduler import TurnTime
+from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.unsent import Unsent
 from proconsul.telemetry.metrics import Metrics
 

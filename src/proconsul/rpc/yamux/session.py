@@ -14,6 +14,9 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
+from proconsul.net.buffer import StreamError, WaiterSet
+from proconsul.net.stream import PeerInfo, PushStream
+from proconsul.net.unfinished import Unfinished
 from proconsul.rpc.yamux.core import (
     Event,
     RemoteGoAway,
@@ -27,12 +30,9 @@ from proconsul.rpc.yamux.core import (
     WindowOpened,
     YamuxConfig,
 )
-from proconsul.net.buffer import StreamError, WaiterSet
-from proconsul.runtime.burst import Burst
-from proconsul.net.stream import PeerInfo, PushStream
-from proconsul.runtime.scheduler import Crowd
-from proconsul.net.unfinished import Unfinished
 from proconsul.rpc.yamux.stream import YamuxStream
+from proconsul.runtime.burst import Burst
+from proconsul.runtime.scheduler import Crowd
 from proconsul.util.address import host_port
 
 log = logging.getLogger("proconsul.rpc")

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
-from proconsul.rpc.yamux.core import SessionClosedError
 from proconsul.net.buffer import ReceiveBuffer, StreamError, WaiterSet, again
 from proconsul.net.stream import PeerInfo, PushStream, Receiver
 from proconsul.rpc.methods import WRITES
+from proconsul.rpc.yamux.core import SessionClosedError
 
 if TYPE_CHECKING:
     from proconsul.rpc.yamux.session import YamuxSession

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.enforce import (
     ACLAuthorizationResponse,
     RemoteACLAuthorizationRequest,
@@ -12,10 +13,9 @@ from proconsul.domain.acl.enforce import (
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl import bootstrap, leader, legacy, logins, policies, roles, tokens
-from proconsul.acl.resolver import TokenResolver
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.context import ServerContext
-from proconsul.server.subsystem import Subject
+from proconsul.server.subsystem import Subsystem
 
 
 async def _authorize(  # noqa: ASYNC124 - as all handlers
@@ -33,13 +33,13 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
     ]
 
 
-def access_control(context: ServerContext, resolver: TokenResolver) -> Subject:
+def access_control(context: ServerContext, resolver: TokenResolver) -> Subsystem:
     """All of `ACL`, the rows that every ACL system has, and the duties of the leader."""
     system = AclSystem(context, resolver)
-    return Subject(
+    return Subsystem(
         endpoints(system),
         partial(leader.initialize, system),
-        leader.duties(system),
+        leader.leader_routines(system),
         loops={"acl-cache": resolver.watch_remote_rows, "token-watches": resolver.watches.run},
         replicators=system.replication.by_kind if system.replication is not None else {},
     )

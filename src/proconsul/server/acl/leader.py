@@ -20,9 +20,9 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.base import encode, raw_bytes
 from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import is_uuid
-from proconsul.runtime.slices import in_slices
 from proconsul.federation.replicator import Replicator
 from proconsul.rpc.blocking import next_change
+from proconsul.runtime.slices import in_slices
 from proconsul.server.acl.replication import BATCH_DELETES_MAX, batches
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.subsystem import Work
@@ -55,7 +55,7 @@ async def initialize(system: AclSystem) -> None:
     await _ensure_anonymous(system)
 
 
-def duties(system: AclSystem) -> dict[str, Work]:
+def leader_routines(system: AclSystem) -> dict[str, Work]:
     """The loops of the leader, by their names."""
     loops: dict[str, Work] = {}
     if not system.settings.enabled:

@@ -10,6 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from proconsul.acl.resolver import ROOTS
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL, legacy_of, legacy_policy
@@ -20,9 +21,8 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import new_id
-from proconsul.acl.resolver import ROOTS
-from proconsul.server.acl.system import AclDisabledError, AclSystem
 from proconsul.server.acl.filtering import require
+from proconsul.server.acl.system import AclDisabledError, AclSystem
 from proconsul.server.reads import RequestError, meta, read
 from proconsul.util.defaults import ANONYMOUS_SECRET
 
@@ -111,9 +111,12 @@ class Legacy:
         token, _, policies = await self._system.resolver.rows_of(request.acl)
         if not policies:
             raise AclNotFoundError
-        turns, versions = self._context.turns, [(row.id, row.modify_index) for row in policies]
-        merged = await turns.run(self._system.resolver.merged_rules(policies))
-        policy = await turns.run(legacy_policy(versions, merged))
+        scheduler, versions = (
+            self._context.scheduler,
+            [(row.id, row.modify_index) for row in policies],
+        )
+        merged = await scheduler.run(self._system.resolver.merged_rules(policies))
+        policy = await scheduler.run(legacy_policy(versions, merged))
         settings = self._system.settings
         parent = "manage" if token.type == t.TYPE_MANAGEMENT else settings.default_policy
         tag = f"{parent}:{policy['ID']}"

@@ -12,8 +12,8 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.system import AclSystem
 from proconsul.server.acl.filtering import require
+from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError, read
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES
 

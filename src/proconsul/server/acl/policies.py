@@ -10,8 +10,8 @@ from proconsul.domain.messages import MessageType
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import identified, rows_of_token
-from proconsul.server.acl.system import AclSystem
 from proconsul.server.acl.filtering import require
+from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError, meta, read
 from proconsul.state.table import POLICIES
 from proconsul.util.steps import Steps, mapped
@@ -70,7 +70,7 @@ class Policies:
             yield from mapped(valid, lambda policy: rows.update({policy.id: policy}))
             return (yield from rows_of_token(request.policy_ids, rows))
 
-        found = await self._context.turns.run(asked())
+        found = await self._context.scheduler.run(asked())
         return r.ACLPolicyBatchResponse(policies=found, **meta(self._context, 0))
 
     async def set(self, request: r.ACLPolicySetRequest, call: Call) -> t.ACLPolicy:

@@ -19,11 +19,11 @@ from proconsul.domain.acl.requests import ACLReplicationStatus
 from proconsul.domain.base import encode
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import ZERO_TIME, raw_time
-from proconsul.runtime.slices import in_slices
-from proconsul.telemetry.timing import timed
 from proconsul.federation.replicator import Pace, Progress, Replicator
+from proconsul.runtime.slices import in_slices
 from proconsul.server.acl.replicated import Kind, Policies, ReplicationError, Roles, Tokens
 from proconsul.server.context import ServerContext
+from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, ordered
 

@@ -16,8 +16,8 @@ from proconsul.server.acl.checks import (
     rows_of_token,
     service_identities,
 )
-from proconsul.server.acl.system import AclSystem
 from proconsul.server.acl.filtering import require
+from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import meta, read
 from proconsul.state.acl_queries import leads_to
 from proconsul.state.table import POLICIES, ROLES
@@ -74,9 +74,9 @@ class Roles:
             **{link.id: None for link in token.roles or ()},
             **{role.id: role for role in valid},
         }
-        found = await self._context.turns.run(rows_of_token(request.role_ids, rows))
+        found = await self._context.scheduler.run(rows_of_token(request.role_ids, rows))
         if found:
-            found = await self._context.turns.run(self._rows.refreshed(ROLES, found))
+            found = await self._context.scheduler.run(self._rows.refreshed(ROLES, found))
         return r.ACLRoleBatchResponse(roles=found, **meta(self._context, 0))
 
     async def set(self, request: r.ACLRoleSetRequest, call: Call) -> t.ACLRole:

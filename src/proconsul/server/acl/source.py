@@ -10,12 +10,12 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.authorizers import EVERYTHING
-from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
 from proconsul.acl.settings import AclSettings
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.authorizers import EVERYTHING
+from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.state.acl import Named
 from proconsul.state.store import Store
 from proconsul.state.table import POLICIES, ROLES, TOKENS, Table
@@ -73,7 +73,7 @@ def resolver(context: ServerContext) -> TokenResolver:
             time.monotonic,
             context.unix_ns,
             context.metrics,
-            context.turns,
+            context.scheduler,
         ),
     )
 

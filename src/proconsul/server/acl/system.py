@@ -14,16 +14,16 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.rules import RulesError, Syntax, rules_in_steps
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import ACL_DISABLED, DomainError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.server.acl.replication import AclReplication
-from proconsul.acl.resolver import TokenResolver
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, scan
-from proconsul.state.watch import Answer
+from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, mapped
 
 Request = TypeVar("Request", bound=GoStruct)
@@ -98,7 +98,7 @@ class AclSystem:
     async def listed(
         self,
         request: QueryOptions,
-        rows: Callable[[], Steps[Answer[list[T]]]],
+        rows: Callable[[], Steps[QueryResult[list[T]]]],
         build: Callable[[list[Any]], dict[str, Any]],
         response: type[M],
         shown: Callable[[T], Any] = lambda row: row,
@@ -108,9 +108,9 @@ class AclSystem:
         Callers do not share the evaluation, because tokens expire without a commit.
         """
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = yield from rows()
-            return Answer(
+            return QueryResult(
                 index, build(list(filter(None, (yield from mapped(found, shown))))), watch
             )
 
@@ -131,7 +131,7 @@ class AclSystem:
     async def check_rules(self, owner: str, rules: str, syntax: Syntax) -> None:
         """Raises `RequestError` for invalid rules. Logs unknown keys with the name of their `owner`."""
         try:
-            parsed = await self.context.turns.run(rules_in_steps(rules, syntax))
+            parsed = await self.context.scheduler.run(rules_in_steps(rules, syntax))
         except RulesError as error:
             raise RequestError(str(error)) from error
         if parsed.warning:

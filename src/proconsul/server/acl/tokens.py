@@ -11,6 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from proconsul.acl.resolver import ROOTS
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import NIL, raw_bytes
@@ -25,9 +26,8 @@ from proconsul.server.acl.checks import (
     service_identities,
     token_id,
 )
-from proconsul.acl.resolver import ROOTS
-from proconsul.server.acl.system import AclSystem
 from proconsul.server.acl.filtering import require
+from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError, read
 from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES, ROLES, TOKENS

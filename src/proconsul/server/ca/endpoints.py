@@ -24,7 +24,7 @@ from proconsul.server.ca.signing import LeafSigner
 from proconsul.server.ca.trust import trust_mesh_roots
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, read
-from proconsul.server.subsystem import Subject, Work
+from proconsul.server.subsystem import Subsystem, Work
 
 log = logging.getLogger("proconsul.connect.ca")
 
@@ -142,7 +142,7 @@ class AutoEncrypt:
         )
 
 
-def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Subject:
+def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Subsystem:
     """All of `ConnectCA` and `AutoEncrypt`. The leader keeps the certificates of the CA valid."""
     authority = CertificateAuthority(context)
     ca = ConnectCa(context, authority, LeafSigner(authority))
@@ -155,20 +155,20 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
         Endpoint(METHODS["AutoEncrypt.Sign"], Cost.SIGNING, AutoEncrypt(context, tls).sign),
     ]
     if not context.config.connect_enabled:
-        return Subject(endpoints)
-    duties: dict[str, Work] = {"ca-pruning": authority.prune_forever}
+        return Subsystem(endpoints)
+    leader_routines: dict[str, Work] = {"ca-pruning": authority.prune_forever}
     replicators = {}
     if not authority.is_primary:
         secondary = SecondaryCa(authority)
         replicators["ca-roots"] = secondary.replicator
-        duties |= {"ca": secondary.follow, "ca-renewal": secondary.renew_forever}
+        leader_routines |= {"ca": secondary.follow, "ca-renewal": secondary.renew_forever}
     loops: dict[str, Work] = {}
     if context.config.auto_encrypt and tls is not None:
         loops["auto-encrypt"] = partial(trust_mesh_roots, context.store, tls)
-    return Subject(
+    return Subsystem(
         endpoints,
         prepare=authority.initialize_primary if authority.is_primary else None,
-        duties=duties,
+        leader_routines=leader_routines,
         loops=loops,
         replicators=replicators,
     )

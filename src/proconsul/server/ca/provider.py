@@ -105,9 +105,9 @@ class Provider(Struct, frozen=True):
 
     def _make_root(self, serial: int, now: datetime) -> tuple[str, str]:
         # X.509 costs memory and time. It is imported only when something is signed, in a thread.
-        from proconsul.pki.mesh_keys import compact_id, generate
         from proconsul.pki import ca as x509
         from proconsul.pki import certificates as certs
+        from proconsul.pki.mesh_keys import compact_id, generate
 
         config = self.config
         if config.private_key:

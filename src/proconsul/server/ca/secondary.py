@@ -246,9 +246,9 @@ def _active(answer: ca.IndexedCARoots) -> ca.CARoot:
 
 def _request(provider: Provider) -> tuple[str, str]:
     from proconsul.domain.spiffe import authority_common_name
-    from proconsul.pki.mesh_keys import compact_id, generate
     from proconsul.pki.ca import authority_request
     from proconsul.pki.certificates import key_pem_of
+    from proconsul.pki.mesh_keys import compact_id, generate
 
     config, trust = provider.config, provider.trust
     key = generate(config.private_key_type, config.private_key_bits)

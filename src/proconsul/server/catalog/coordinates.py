@@ -8,12 +8,12 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from proconsul.cluster.router import Router
-from proconsul.gossip.core.serf import Coordinate, Member, MemberStatus
 from proconsul.domain import coordinate as co
 from proconsul.domain import options as o
 from proconsul.domain.bounds import long_name, too_long
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
+from proconsul.gossip.core.serf import Coordinate, Member, MemberStatus
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc.methods import METHODS, Empty
 from proconsul.rpc.shared_reads import SharedReads
@@ -22,7 +22,7 @@ from proconsul.server.catalog.reconcile import server_of
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
 from proconsul.state.coordinates import is_valid
-from proconsul.state.watch import Answer
+from proconsul.state.watch import QueryResult
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, chosen
@@ -44,7 +44,7 @@ class Coordinates:
         self._context, self._wan = context, wan
         self._pending: dict[tuple[str, str], co.NodeCoordinate] = {}
         self._discarded = 0
-        self._reads = SharedReads(context.store, context.turns)
+        self._reads = SharedReads(context.store, context.scheduler)
 
     async def update(self, request: co.CoordinateUpdateRequest, call: Call) -> Empty:
         if not is_valid(request.coord):
@@ -98,12 +98,12 @@ class Coordinates:
     async def list_nodes(self, request: o.DCSpecificRequest, call: Call) -> co.IndexedCoordinates:
         authorizer = call.authorizer
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, rows, watch = yield from self._context.store.coordinates.all(
                 readable=authorizer.node_read_any()
             )
             rows = yield from chosen(rows, lambda row: authorizer.node_read(row.node))
-            return Answer(index, {"coordinates": rows}, watch)
+            return QueryResult(index, {"coordinates": rows}, watch)
 
         sharing = Sharing(self._reads, "ListNodes", authorizer)
         return await scan(self._context, request, sharing, query, co.IndexedCoordinates)

@@ -37,18 +37,18 @@ from proconsul.server.catalog.registration import prepared_command, prepared_reg
 from proconsul.server.catalog.write_permissions import vet_deregister, vet_register
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, count_query, refuse, scan
-from proconsul.server.subsystem import Subject
+from proconsul.server.subsystem import Subsystem
 from proconsul.state.catalog_queries import CatalogQueries
 from proconsul.state.catalog_results import has_meta, service_node
-from proconsul.state.watch import Answer
+from proconsul.state.watch import QueryResult
 from proconsul.util.distinct import DistinctTexts
 from proconsul.util.steps import (
     ROWS_PER_STEP,
     Steps,
     chosen,
-    finished,
     mapped,
     ordered,
+    run_to_completion,
 )
 
 MESH_GATEWAYS_MAX = 512
@@ -62,7 +62,7 @@ class Catalog:
     def __init__(self, context: ServerContext, datacenters: Callable[[], list[str]]) -> None:
         """`datacenters()` returns all known ones, the nearest first."""
         self._context, self._datacenters = context, datacenters
-        self._reads = SharedReads(context.store, context.turns)
+        self._reads = SharedReads(context.store, context.scheduler)
 
     async def register(self, request: c.RegisterRequest, call: Call) -> Empty:
         check_node(request.node, request.id)
@@ -70,9 +70,9 @@ class Catalog:
             raise RequestError("Must provide address if SkipNodeUpdate is not set")
         refuse(excess(Checks=request.checks) or excess_in_node(request.as_node(), "NodeMeta"))
         if len(request.checks or ()) > ROWS_PER_STEP or not is_short(request.service):
-            request, encoded = await self._context.turns.run(prepared_command(request))
+            request, encoded = await self._context.scheduler.run(prepared_command(request))
         else:
-            request, encoded = finished(prepared_registration(request)), b""
+            request, encoded = run_to_completion(prepared_registration(request)), b""
         if not call.authorizer.is_unrestricted():
             await self._context.settled(MessageType.REGISTER, request)
         vet_register(request, call.authorizer, self._context.store.catalog)
@@ -95,7 +95,7 @@ class Catalog:
     async def list_nodes(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedNodes:
         authorizer = call.authorizer
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             wanted = yield from filter_in_steps(request.filter, c.Node)
             index, rows, watch = yield from self._context.store.catalog.nodes(
                 request.node_meta_filters, readable=authorizer.node_read_any()
@@ -103,7 +103,7 @@ class Catalog:
             rows = yield from chosen(rows, lambda row: authorizer.node_read(row.node))
             rows = yield from wanted.rows_in_steps(rows)
             rows = yield from near(self._context, request.source, rows, lambda row: row.node)
-            return Answer(index, {"nodes": rows}, watch)
+            return QueryResult(index, {"nodes": rows}, watch)
 
         sharing = Sharing(self._reads, "ListNodes", authorizer)
         return await scan(self._context, request, sharing, query, c.IndexedNodes)
@@ -111,21 +111,21 @@ class Catalog:
     async def list_services(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedServices:
         authorizer = call.authorizer
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             if request.filter:
                 return (yield from self._chosen_services(request, authorizer))
             index, found, watch = yield from self._context.store.catalog.services(
                 request.node_meta_filters, readable=authorizer.service_read_any()
             )
             shown = yield from chosen(found.items(), lambda item: authorizer.service_read(item[0]))
-            return Answer(index, {"services": dict(shown)}, watch)
+            return QueryResult(index, {"services": dict(shown)}, watch)
 
         sharing = Sharing(self._reads, "ListServices", authorizer)
         return await scan(self._context, request, sharing, query, c.IndexedServices)
 
     def _chosen_services(
         self, request: o.DCSpecificRequest, authorizer: Authorizer
-    ) -> Steps[Answer[dict[str, Any]]]:
+    ) -> Steps[QueryResult[dict[str, Any]]]:
         """Returns the services with an instance that matches the filter and whose node may be read."""
         wanted = yield from filter_in_steps(request.filter, c.ServiceNode)
         index, dump, watch = yield from self._context.store.catalog.service_dump(
@@ -136,17 +136,17 @@ class Catalog:
         dump = yield from chosen(dump, lambda row: has_meta(row.node.meta, meta))
         rows = yield from mapped(dump, lambda row: service_node(row.node, row.service))
         rows = yield from wanted.rows_in_steps(rows)
-        return Answer(index, {"services": (yield from _names_and_tags(rows))}, watch)
+        return QueryResult(index, {"services": (yield from _names_and_tags(rows))}, watch)
 
     async def service_list(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedServiceList:
         authorizer = call.authorizer
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = yield from self._context.store.catalog.services(
                 readable=authorizer.service_read_any()
             )
             names = yield from chosen(found, authorizer.service_read)
-            return Answer(index, {"services": [c.ServiceName(name) for name in names]}, watch)
+            return QueryResult(index, {"services": [c.ServiceName(name) for name in names]}, watch)
 
         sharing = Sharing(self._reads, "ServiceList", authorizer)
         return await scan(self._context, request, sharing, query, c.IndexedServiceList)
@@ -160,7 +160,7 @@ class Catalog:
         if request.connect and not authorizer.service_read(request.service_name):
             return c.IndexedServiceNodes()
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             wanted = yield from filter_in_steps(request.filter, c.ServiceNode)
             catalog, name = self._context.store.catalog, request.service_name
             index, rows, watch = yield from catalog.service_nodes(
@@ -174,7 +174,7 @@ class Catalog:
             rows = yield from allowed_service_nodes(rows, authorizer)
             rows = yield from wanted.rows_in_steps(rows)
             rows = yield from near(self._context, request.source, rows, lambda row: row.node)
-            return Answer(index, {"service_nodes": rows}, watch)
+            return QueryResult(index, {"service_nodes": rows}, watch)
 
         count_query(self._context, "consul.catalog.service.query", request.service_name)
         sharing = Sharing(self._reads, "ServiceNodes", authorizer)
@@ -187,16 +187,16 @@ class Catalog:
             raise RequestError("Must provide node")
         authorizer = call.authorizer
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             wanted = yield from filter_in_steps(request.filter, c.NodeService)
             index, found, watch = yield from self._context.store.catalog.node_services(
                 request.node, authorizer.node_read
             )
             if found is None:
-                return Answer(index, {"node_services": None}, watch)
+                return QueryResult(index, {"node_services": None}, watch)
             allowed = yield from allowed_services((found.services or {}).values(), authorizer)
             services = yield from wanted.values_in_steps({row.id: row for row in allowed})
-            return Answer(index, {"node_services": replace(found, services=services)}, watch)
+            return QueryResult(index, {"node_services": replace(found, services=services)}, watch)
 
         sharing = Sharing(self._reads, "NodeServices", authorizer)
         return await scan(self._context, request, sharing, query, c.IndexedNodeServices)
@@ -208,19 +208,19 @@ class Catalog:
             raise RequestError("Must provide node")
         authorizer = call.authorizer
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             wanted = yield from filter_in_steps(request.filter, c.NodeService)
             index, found, watch = yield from self._context.store.catalog.node_services(
                 request.node, authorizer.node_read
             )
             if found is None:
-                return Answer(index, {"node_services": c.NodeServiceList()}, watch)
+                return QueryResult(index, {"node_services": c.NodeServiceList()}, watch)
             services = (found.services or {}).values()
             allowed = yield from allowed_services(services, authorizer)
             shown = yield from wanted.rows_in_steps(allowed)
             # null if the node has no services, an empty list if all of them are hidden or filtered out
             some = shown if services or request.filter else None
-            return Answer(index, {"node_services": c.NodeServiceList(found.node, some)}, watch)
+            return QueryResult(index, {"node_services": c.NodeServiceList(found.node, some)}, watch)
 
         sharing = Sharing(self._reads, "NodeServiceList", authorizer)
         return await scan(self._context, request, sharing, query, c.IndexedNodeServiceList)
@@ -294,7 +294,7 @@ def refuse_surplus_gateway(node: str, service: c.NodeService, stored: CatalogQue
 
 def catalog(
     context: ServerContext, wan: GossipPool | None, datacenters: Callable[[], list[str]]
-) -> Subject:
+) -> Subsystem:
     """All of `Catalog`, `Health`, `Coordinate`, and the dumps of `Internal`."""
     coordinates = Coordinates(context, wan)
     endpoints = [
@@ -304,4 +304,4 @@ def catalog(
         *Internal(context).endpoints(),
         *coordinates.endpoints(),
     ]
-    return Subject(endpoints, loops={"coordinates": coordinates.flush_forever})
+    return Subsystem(endpoints, loops={"coordinates": coordinates.flush_forever})

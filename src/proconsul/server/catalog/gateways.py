@@ -20,7 +20,7 @@ from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, scan
-from proconsul.state.watch import Answer
+from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, chosen, mapped
 
 
@@ -29,7 +29,7 @@ class Gateways:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store, context.turns)
+        self._reads = SharedReads(context.store, context.scheduler)
 
     async def services(
         self, request: o.ServiceSpecificRequest, call: Call
@@ -39,14 +39,14 @@ class Gateways:
         if not authorizer.service_read(request.service_name):
             raise PermissionDeniedError
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, rows, watch = yield from self._context.store.gateways.services_of(
                 request.service_name
             )
             shown = yield from chosen(rows, lambda row: _sees_names(authorizer, row))
             # Consul answers null only if ACLs are off and there are no services.
             is_null = not rows and authorizer.is_unrestricted()
-            return Answer(index, {"services": None if is_null else shown}, watch)
+            return QueryResult(index, {"services": None if is_null else shown}, watch)
 
         sharing = Sharing(self._reads, "GatewayServices", authorizer)
         return await scan(self._context, request, sharing, query, IndexedGatewayServices)
@@ -68,7 +68,7 @@ class Gateways:
 
     def _with_instances(
         self, gateway: str, authorizer: Authorizer
-    ) -> Steps[Answer[dict[str, Any]]]:
+    ) -> Steps[QueryResult[dict[str, Any]]]:
         store = self._context.store
         index, services, watch = yield from store.gateways.services_of(gateway)
         watches = []
@@ -82,7 +82,7 @@ class Gateways:
                 rows.append(ServiceInfo(gateway_service=service))
             yield
         rows = yield from chosen(rows, lambda row: _sees(authorizer, row))
-        return Answer(index, {"dump": rows or None}, store.catalog.merged(watch, watches))
+        return QueryResult(index, {"dump": rows or None}, store.catalog.merged(watch, watches))
 
     def endpoints(self) -> list[Endpoint]:
         """The methods of `Catalog` and `Internal` about gateways."""

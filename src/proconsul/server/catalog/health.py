@@ -22,7 +22,7 @@ from proconsul.server.acl.filtering import (
 from proconsul.server.catalog.near import near
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, count_query, scan
-from proconsul.state.watch import Answer
+from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, chosen
 
 _NOWHERE = QuerySource()
@@ -33,25 +33,25 @@ class Health:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store, context.turns)
+        self._reads = SharedReads(context.store, context.scheduler)
 
     async def _checks(
         self,
         method: str,
         request: o.QueryOptions,
         authorizer: Authorizer,
-        query: Callable[[], Steps[Answer[list[c.HealthCheck]]]],
+        query: Callable[[], Steps[QueryResult[list[c.HealthCheck]]]],
         source: QuerySource = _NOWHERE,
     ) -> c.IndexedHealthChecks:
         """Returns the checks from `query` that the caller may see and that match the filter."""
 
-        def shown() -> Steps[Answer[dict[str, Any]]]:
+        def shown() -> Steps[QueryResult[dict[str, Any]]]:
             wanted = yield from filter_in_steps(request.filter, c.HealthCheck)
             index, rows, watch = yield from query()
             rows = yield from chosen(rows, lambda row: sees_check(authorizer, row))
             rows = yield from wanted.rows_in_steps(rows)
             rows = yield from near(self._context, source, rows, lambda row: row.node)
-            return Answer(index, {"health_checks": rows}, watch)
+            return QueryResult(index, {"health_checks": rows}, watch)
 
         sharing = Sharing(self._reads, method, authorizer)
         return await scan(self._context, request, sharing, shown, c.IndexedHealthChecks)
@@ -61,7 +61,7 @@ class Health:
     ) -> c.IndexedHealthChecks:
         authorizer = call.authorizer
 
-        def query() -> Steps[Answer[list[c.HealthCheck]]]:
+        def query() -> Steps[QueryResult[list[c.HealthCheck]]]:
             return self._context.store.catalog.checks_in_state(
                 request.state, request.node_meta_filters, readable=authorizer.node_read_any()
             )
@@ -71,7 +71,7 @@ class Health:
     async def node_checks(
         self, request: o.NodeSpecificRequest, call: Call
     ) -> c.IndexedHealthChecks:
-        def query() -> Steps[Answer[list[c.HealthCheck]]]:
+        def query() -> Steps[QueryResult[list[c.HealthCheck]]]:
             readable = call.authorizer.node_read_any()
             return self._context.store.catalog.node_checks(request.node, readable=readable)
 
@@ -84,7 +84,7 @@ class Health:
             raise RequestError("Tag filtering is not supported")
         authorizer = call.authorizer
 
-        def query() -> Steps[Answer[list[c.HealthCheck]]]:
+        def query() -> Steps[QueryResult[list[c.HealthCheck]]]:
             catalog = self._context.store.catalog
             return catalog.service_checks(
                 visible_name(request.service_name, authorizer, catalog.spellings_in_checks),
@@ -107,7 +107,7 @@ class Health:
         tags = wanted_tags(request)
         meta = (request.node_meta_filters or {}).items()
 
-        def found() -> Steps[Answer[list[c.CheckServiceNode]]]:
+        def found() -> Steps[QueryResult[list[c.CheckServiceNode]]]:
             store = self._context.store
             name = visible_name(request.service_name, authorizer, store.catalog.spellings)
             if request.ingress and not request.connect and not tags:
@@ -116,7 +116,7 @@ class Health:
                 name, tags=tags, connect=request.connect, readable=readable_services(authorizer)
             )
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             wanted = yield from filter_in_steps(request.filter, c.CheckServiceNode)
             index, rows, watch = yield from found()
             if meta:
@@ -124,7 +124,7 @@ class Health:
             rows = yield from allowed_instances(rows, authorizer)
             rows = yield from wanted.rows_in_steps(rows)
             rows = yield from near(self._context, request.source, rows, lambda row: row.node.node)
-            return Answer(index, {"nodes": rows}, watch)
+            return QueryResult(index, {"nodes": rows}, watch)
 
         count_query(self._context, "consul.health.service.query", request.service_name)
         sharing = Sharing(self._reads, "ServiceNodes", authorizer)

@@ -13,7 +13,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import allowed_dump, allowed_instances
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import Sharing, scan
-from proconsul.state.watch import Answer
+from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
 
 
@@ -22,7 +22,7 @@ class Internal:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store, context.turns)
+        self._reads = SharedReads(context.store, context.scheduler)
 
     async def node_info(self, request: o.NodeSpecificRequest, call: Call) -> c.IndexedNodeDump:
         return await self._dump(request, request.node, call)
@@ -35,7 +35,7 @@ class Internal:
     ) -> c.IndexedNodeDump:
         authorizer = call.authorizer
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             # Consul's NodeInfo takes no filter.
             wanted = yield from filter_in_steps(options.filter if node is None else "", c.NodeInfo)
             index, rows, watch = yield from self._context.store.catalog.node_dump(
@@ -43,7 +43,7 @@ class Internal:
             )
             rows = yield from allowed_dump(rows, authorizer)
             rows = yield from wanted.rows_in_steps(rows)
-            return Answer(index, {"dump": rows}, watch)
+            return QueryResult(index, {"dump": rows}, watch)
 
         sharing = Sharing(self._reads, "NodeDump" if node is None else "NodeInfo", authorizer)
         return await scan(self._context, options, sharing, query, c.IndexedNodeDump)
@@ -52,7 +52,7 @@ class Internal:
         kind = request.service_kind if request.use_service_kind else None
         authorizer = call.authorizer
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             wanted = yield from filter_in_steps(request.filter, c.CheckServiceNode)
             catalog, since = self._context.store.catalog, request.mesh_since
             readable = authorizer.node_read_any() and authorizer.service_read_any()
@@ -63,7 +63,7 @@ class Internal:
             rows = yield from allowed_instances(rows, authorizer)
             rows = yield from wanted.rows_in_steps(rows)
             fields = {"nodes": rows} if since is None else (yield from self._changes(rows, since))
-            return Answer(index, fields, watch)
+            return QueryResult(index, fields, watch)
 
         sharing = Sharing(self._reads, "ServiceDump", authorizer)
         return await scan(self._context, request, sharing, query, c.ServiceDump)

@@ -10,16 +10,16 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.domain.messages import MessageType
-from proconsul.runtime.channel import Channel, Overflow
+from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.gossip.pool import GossipPool
 from proconsul.raft.node import RaftNode
+from proconsul.runtime.channel import Channel, Overflow
 from proconsul.runtime.slices import in_slices
-from proconsul.telemetry.timing import timed
 from proconsul.server.catalog import reconcile
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.raft_members import RaftMembers
+from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import ROWS_PER_STEP, chosen, mapped
 

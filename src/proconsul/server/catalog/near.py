@@ -6,9 +6,9 @@ import math
 from collections.abc import Callable
 from typing import TypeVar
 
-from proconsul.gossip.core.serf.coordinate import Coordinate as Position
 from proconsul.domain.coordinate import Coordinate
 from proconsul.domain.options import QuerySource
+from proconsul.gossip.core.serf.coordinate import Coordinate as Position
 from proconsul.server.context import ServerContext
 from proconsul.state.store import Store
 from proconsul.util.steps import Steps, ordered

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from proconsul.cluster.server_meta import ServerMeta, parse_server
-from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.domain.catalog import (
     CONSUL_SERVICE,
     CRITICAL,
@@ -25,6 +24,7 @@ from proconsul.domain.catalog import (
     RegisterRequest,
     Weights,
 )
+from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, chosen, ordered
 

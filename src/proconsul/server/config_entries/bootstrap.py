@@ -41,7 +41,7 @@ async def _can_have(context: ServerContext, entry: ConfigEntry) -> bool:
     """
     try:
         refuse_beside_consul(context)
-        await context.turns.run(check_fit(context.store, entry))
+        await context.scheduler.run(check_fit(context.store, entry))
     except RequestError as error:
         log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
     return not context.has_consul_servers()

@@ -20,7 +20,7 @@ from proconsul.server.acl.filtering import require
 from proconsul.server.config_entries.admission import require_for_entries
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, refuse, scan
-from proconsul.state.watch import Answer
+from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
 
 CONNECT_NOT_ENABLED = "Connect must be enabled in order to use this endpoint"
@@ -31,7 +31,7 @@ class DiscoveryChain:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store, context.turns)
+        self._reads = SharedReads(context.store, context.scheduler)
 
     async def get(self, request: DiscoveryChainRequest, call: Call) -> DiscoveryChainResponse:
         require(call.authorizer.service_read(request.name))
@@ -47,7 +47,7 @@ class DiscoveryChain:
         )
         store = self._context.store
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             while True:
                 require_for_entries(store, request.name, call.authorizer.service_read)
                 found = store.config_entries.get(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
@@ -64,7 +64,7 @@ class DiscoveryChain:
                     continue  # an entry has changed in the meantime
                 if problem is not None:
                     raise problem
-                return Answer(index, fields, watch)
+                return QueryResult(index, fields, watch)
 
         sharing = Sharing(self._reads, "Get", call.authorizer)
         return await scan(self._context, request, sharing, query, DiscoveryChainResponse)

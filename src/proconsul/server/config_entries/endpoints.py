@@ -28,10 +28,10 @@ from proconsul.domain.config_entries.services import (
 from proconsul.domain.config_entries.validation import validation_steps
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
-from proconsul.runtime.fair_slots import FairSlots
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.fair_slots import FairSlots
 from proconsul.server.acl.filtering import require
 from proconsul.server.config_entries.admission import (
     OF_CHAINS,
@@ -45,8 +45,8 @@ from proconsul.server.config_entries.replication import replicator
 from proconsul.server.context import ServerContext
 from proconsul.server.intentions.entries import check_fit, commit_entry, refuse_beside_consul
 from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
-from proconsul.server.subsystem import Subject
-from proconsul.state.watch import Answer
+from proconsul.server.subsystem import Subsystem
+from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, chosen
 
 R = TypeVar("R", ce.IndexedConfigEntries, ce.IndexedGenericConfigEntries)
@@ -64,22 +64,22 @@ class ConfigEntries:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store, context.turns)
+        self._reads = SharedReads(context.store, context.scheduler)
         self._changing_chain = FairSlots(1)
 
     async def apply(self, request: ce.ConfigEntryRequest, call: Call) -> bool:
         context = self._context
-        entry = await context.turns.run(_normalized(request.entry))
+        entry = await context.scheduler.run(_normalized(request.entry))
         op = request.op if request.op == c.UPSERT_CAS else c.UPSERT
         request = replace(request, op=op, entry=entry)
         if entry.kind == c.SERVICE_INTENTIONS:
             self._require_write(entry, call)  # before the work of compiling regular expressions
-        await context.turns.run(validation_steps(entry))
+        await context.scheduler.run(validation_steps(entry))
         self._require_write(entry, call)
-        await context.turns.run(self._require_spellings(entry, call))
-        await context.turns.run(check_fit(context.store, entry))
+        await context.scheduler.run(self._require_spellings(entry, call))
+        await context.scheduler.run(check_fit(context.store, entry))
         async with self._alone(entry):
-            await context.turns.run(check_chain_sizes(context.store, entry))
+            await context.scheduler.run(check_chain_sizes(context.store, entry))
             if entry.kind == c.SERVICE_INTENTIONS:
                 await context.settled(MessageType.SERVICE_INTENTIONS, request)
             self._require_write(entry, call)  # the stored entry may have changed meanwhile
@@ -129,9 +129,9 @@ class ConfigEntries:
         )
         request = replace(request, entry=entry)
         self._require_write(entry, call)
-        await context.turns.run(check_fit(context.store, make(entry.kind, entry.name)))
+        await context.scheduler.run(check_fit(context.store, make(entry.kind, entry.name)))
         async with self._alone(entry):
-            await context.turns.run(check_chain_sizes(context.store, entry, deleted=True))
+            await context.scheduler.run(check_chain_sizes(context.store, entry, deleted=True))
             if request.op == c.DELETE_CAS:
                 await context.settled(MessageType.CONFIG_ENTRY, request)
             self._require_write(entry, call)
@@ -186,10 +186,10 @@ class ConfigEntries:
         """Returns the entries of one kind, or all, that the caller may read."""
         authorizer = call.authorizer
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = yield from self._context.store.config_entries.all(kind)
             readable = yield from chosen(found, lambda entry: can_read(entry, authorizer))
-            return Answer(index, shown(tuple(readable)), watch)
+            return QueryResult(index, shown(tuple(readable)), watch)
 
         sharing = Sharing(self._reads, f"List {kind}", authorizer)
         return await scan(self._context, request, sharing, query, type_)
@@ -201,11 +201,11 @@ class ConfigEntries:
         require(call.authorizer.service_read(request.name))
         refuse(excess(Upstreams=request.upstreams, UpstreamIDs=request.upstream_ids))
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             entries = self._context.store.config_entries
             index, service, watch = entries.of_type(c.ServiceConfigEntry, request.name)
             require(service is None or can_read(service, call.authorizer))
-            return Answer(index, (yield from self._resolved(request, service)), watch)
+            return QueryResult(index, (yield from self._resolved(request, service)), watch)
 
         sharing = Sharing(self._reads, "ResolveServiceConfig", call.authorizer)
         return await scan(self._context, request, sharing, query, ce.ServiceConfigResponse)
@@ -249,11 +249,11 @@ def _overlaid(proxy: c.ProxyConfigEntry, service: c.ServiceConfigEntry) -> dict[
     }
 
 
-def config_entries(context: ServerContext) -> Subject:
+def config_entries(context: ServerContext) -> Subsystem:
     """All of `ConfigEntry` and `DiscoveryChain`. The leader of a secondary copies the primary's entries."""
     entries, chains = ConfigEntries(context), DiscoveryChain(context)
     copying = replicator(context)
-    return Subject(
+    return Subsystem(
         [
             Endpoint(
                 METHODS["ConfigEntry.Apply"],
@@ -276,6 +276,6 @@ def config_entries(context: ServerContext) -> Subject:
             ),
         ],
         prepare=partial(bootstrap_config_entries, context),
-        duties={"config-entry-replication": copying.run} if copying is not None else {},
+        leader_routines={"config-entry-replication": copying.run} if copying is not None else {},
         replicators={"config-entries": copying} if copying is not None else {},
     )

@@ -17,8 +17,8 @@ from proconsul.domain.commands import check_command
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import ConfigEntryRequest, IndexedGenericConfigEntries
 from proconsul.domain.messages import MessageType
-from proconsul.runtime.slices import in_slices
 from proconsul.federation.replicator import CANNOT_STORE, NAMES_PER_LINE, Progress, Replicator
+from proconsul.runtime.slices import in_slices
 from proconsul.server.config_entries.transition import Operation, content, key_of, plan
 from proconsul.state.errors import StateError
 from proconsul.util.errors import WireError

@@ -22,8 +22,8 @@ from proconsul.server.acl.filtering import allowed_instances
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
-from proconsul.server.subsystem import Subject, Work
-from proconsul.state.watch import Answer
+from proconsul.server.subsystem import Subsystem, Work
+from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
 
 DATACENTERS_MAX = 1024
@@ -35,7 +35,7 @@ class FederationStates:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store, context.turns)
+        self._reads = SharedReads(context.store, context.scheduler)
 
     async def apply(self, request: f.FederationStateRequest, call: Call) -> bool:
         if not call.authorizer.operator_write():
@@ -51,7 +51,7 @@ class FederationStates:
             _ = state.updated_at_ns  # raises if servers could not read it from the log
         elif request.op != f.FEDERATION_DELETE:
             raise RequestError(f"Invalid federation state operation: {request.op}")
-        encoded = await self._context.turns.run(encode_joined(request))
+        encoded = await self._context.scheduler.run(encode_joined(request))
         result = await self._context.apply(MessageType.FEDERATION_STATE, request, encoded=encoded)
         return result if isinstance(result, bool) else False
 
@@ -93,14 +93,14 @@ class FederationStates:
     ) -> c.DatacenterIndexedCheckServiceNodes:
         authorizer = call.authorizer
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, states, watch = self._context.store.federation.all()
             found = {}
             for state in states:
                 rows = yield from allowed_instances(state.mesh_gateways or [], authorizer)
                 if rows:
                     found[state.datacenter] = rows
-            return Answer(index, {"datacenter_nodes": found}, watch)
+            return QueryResult(index, {"datacenter_nodes": found}, watch)
 
         sharing = Sharing(self._reads, "ListMeshGateways", authorizer)
         return await scan(
@@ -108,17 +108,17 @@ class FederationStates:
         )
 
 
-def federation_states(context: ServerContext, port: FederationPort) -> Subject:
+def federation_states(context: ServerContext, port: FederationPort) -> Subsystem:
     """All of `FederationState`. The leader publishes its datacenter's gateways."""
     states, config = FederationStates(context), context.config
-    duties: dict[str, Work] = {}
+    leader_routines: dict[str, Work] = {}
     if port.replicator is not None:
-        duties["federation-state-replication"] = port.replicator.run
+        leader_routines["federation-state-replication"] = port.replicator.run
     if config.federation_anti_entropy:
         publishing = FederationStateAntiEntropy(port, context.unix_ns)
-        duties["federation-state-anti-entropy"] = publishing.run
+        leader_routines["federation-state-anti-entropy"] = publishing.run
         if config.identity.is_primary:
-            duties["federation-state-pruning"] = lambda: prune_forever(
+            leader_routines["federation-state-pruning"] = lambda: prune_forever(
                 port, config.federation_prune_s
             )
     endpoints = [
@@ -128,4 +128,4 @@ def federation_states(context: ServerContext, port: FederationPort) -> Subject:
         Endpoint(METHODS["FederationState.ListMeshGateways"], Cost.ROWS, states.list_mesh_gateways),
     ]
     replicators = {"federation-states": port.replicator} if port.replicator is not None else {}
-    return Subject(endpoints, duties=duties, replicators=replicators)
+    return Subsystem(endpoints, leader_routines=leader_routines, replicators=replicators)

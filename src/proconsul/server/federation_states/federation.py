@@ -10,19 +10,19 @@ from typing import TYPE_CHECKING
 
 from proconsul.cluster.rate import Signal
 from proconsul.cluster.retry_join import Resolver
-from proconsul.gossip.core.serf import MemberStatus
 from proconsul.domain.catalog import MESH_GATEWAY
-from proconsul.runtime.loops import EventLoop
-from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.slices import in_slices
 from proconsul.federation.dialer import FederationDialer
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.joining import Greeter, PrimaryGatewayRefresher, WanJoiner
 from proconsul.federation.locator import GatewayLocator
 from proconsul.federation.routed import RoutedDatacenters
 from proconsul.federation.wan_transport import WanTransport
+from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.dialer import Destination
+from proconsul.runtime.loops import EventLoop
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.slices import in_slices
 from proconsul.util.address import host_port
 
 if TYPE_CHECKING:

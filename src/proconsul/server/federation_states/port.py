@@ -20,21 +20,21 @@ from proconsul.domain.federation import (
 )
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.runtime.loading import load
-from proconsul.runtime.shared_result import SharedResult
-from proconsul.runtime.slices import in_slices
-from proconsul.net.tls_config import TlsContexts
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.replication import federation_state_replicator
 from proconsul.federation.replicator import ReplicationStatus
+from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.blocking import next_change
+from proconsul.runtime.loading import load
+from proconsul.runtime.shared_result import SharedResult
+from proconsul.runtime.slices import in_slices
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.defaults import STATUS_S
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 
 if TYPE_CHECKING:
     from proconsul.federation.status import WanServer
@@ -81,7 +81,7 @@ class FederationPort:
         return self._context.store.federation.all().value
 
     def local_gateways(self) -> Sequence[CheckServiceNode]:
-        return finished(self._context.store.catalog.service_dump(MESH_GATEWAY)).value
+        return run_to_completion(self._context.store.catalog.service_dump(MESH_GATEWAY)).value
 
     # -- FederationServer ------------------------------------------------------------------
 
@@ -94,7 +94,7 @@ class FederationPort:
             await in_slices(store.catalog.service_dump(MESH_GATEWAY))
             watches = (
                 store.federation.all().watch,
-                finished(store.catalog.service_dump(MESH_GATEWAY, readable=False)).watch,
+                run_to_completion(store.catalog.service_dump(MESH_GATEWAY, readable=False)).watch,
             )
             if seen() != before:
                 return

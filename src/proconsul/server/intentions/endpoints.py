@@ -21,16 +21,16 @@ from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.intention_entries import source_id
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import id_problem
-from proconsul.runtime.fair_slots import FairSlots
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.fair_slots import FairSlots
 from proconsul.server.context import ServerContext
 from proconsul.server.intentions.entries import change_source
 from proconsul.server.intentions.replication import replicator, write_datacenter
 from proconsul.server.reads import RequestError, Sharing, refuse, scan
-from proconsul.server.subsystem import Subject
-from proconsul.state.watch import Answer
+from proconsul.server.subsystem import Subsystem
+from proconsul.state.watch import QueryResult
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, chosen
 
@@ -44,7 +44,7 @@ class Intentions:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store, context.turns)
+        self._reads = SharedReads(context.store, context.scheduler)
         self._changing_entry = FairSlots(1)
         """Two changes of one entry must not begin from the same version."""
 
@@ -57,7 +57,7 @@ class Intentions:
         intentions = self._context.store.intentions
         old = None
         if request.op != ixn.CREATE:
-            old = (await self._context.turns.run(intentions.find(intention.id))).value
+            old = (await self._context.scheduler.run(intentions.find(intention.id))).value
         if intention.permissions or (old and intentions.source_between(old)):
             async with self._changing_entry.slot():
                 return await self._apply_to_entry(request.op, intention, old, authorizer)
@@ -142,13 +142,13 @@ class Intentions:
             raise RequestError(problem)
         intentions = self._context.store.intentions
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, intention, watch = yield from intentions.find(request.intention_id)
             if intention is None:
                 raise RequestError(NOT_FOUND)
             if not ixn.can_read(intention, call.authorizer):
                 raise PermissionDeniedError
-            return Answer(index, {"intentions": [intention]}, watch)
+            return QueryResult(index, {"intentions": [intention]}, watch)
 
         sharing = Sharing(self._reads, "Get", call.authorizer)
         return await scan(self._context, request, sharing, query, ixn.IndexedIntentions)
@@ -156,19 +156,21 @@ class Intentions:
     async def list(self, request: o.DCSpecificRequest, call: Call) -> ixn.IndexedIntentions:
         authorizer = call.authorizer
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             wanted = yield from filter_in_steps(request.filter, ixn.Intention)
             index, found, watch = yield from self._context.store.intentions.all()
             shown = yield from chosen(
                 found.all, lambda intention: ixn.can_read(intention, authorizer)
             )
-            return Answer(index, {"intentions": (yield from wanted.rows_in_steps(shown))}, watch)
+            return QueryResult(
+                index, {"intentions": (yield from wanted.rows_in_steps(shown))}, watch
+            )
 
-        def stored() -> Steps[Answer[dict[str, Any]]]:
+        def stored() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = yield from self._context.store.intentions.stored()
             rows = yield from chosen(found.rows, lambda row: ixn.can_read(row, authorizer))
             entries = yield from chosen(found.entries, lambda entry: can_read(entry, authorizer))
-            return Answer(index, {"intentions": rows, "entries": entries}, watch)
+            return QueryResult(index, {"intentions": rows, "entries": entries}, watch)
 
         sharing = Sharing(self._reads, "List", authorizer)
         asked = stored if request.stored_intentions else query
@@ -185,7 +187,7 @@ class Intentions:
         if not all(call.authorizer.intention_read(entry.name) for entry in entries):
             raise PermissionDeniedError
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = yield from self._context.store.intentions.all()
             matches, count = list[list[ixn.Intention] | None](), 0
             for entry in entries:
@@ -196,7 +198,7 @@ class Intentions:
                 matches.append(found.matching(match.type, entry) or None)
                 count += len(matches[-1] or ())
                 yield
-            return Answer(index, {"matches": matches}, watch)
+            return QueryResult(index, {"matches": matches}, watch)
 
         sharing = Sharing(self._reads, "Match", call.authorizer)
         return await scan(self._context, request, sharing, query, ixn.IndexedIntentionMatches)
@@ -214,7 +216,7 @@ class Intentions:
         if not call.authorizer.service_read(to):
             raise PermissionDeniedError
         entry = m.IntentionMatchEntry(query.destination_namespace, to)
-        found = (await self._context.turns.run(self._context.store.intentions.all())).value
+        found = (await self._context.scheduler.run(self._context.store.intentions.all())).value
         for intention in found.matching(ixn.MATCH_DESTINATION, entry):
             decision = ixn.decides(intention, query.source_namespace, query.source_name)
             if decision is not None:
@@ -227,14 +229,14 @@ def _refuse_duplicate(other: ixn.Intention | None) -> None:
         raise RequestError(f"duplicate intention found: {other.summary}")
 
 
-def intentions(context: ServerContext) -> Subject:
+def intentions(context: ServerContext) -> Subsystem:
     """All of `Intention`. The leader of a secondary copies the primary's intentions, and writes go there."""
     endpoints, copying = Intentions(context), replicator(context)
 
     def to_primary(request: ixn.IntentionRequest) -> ixn.IntentionRequest:
         return replace(request, datacenter=write_datacenter(context) or request.datacenter)
 
-    return Subject(
+    return Subsystem(
         [
             Endpoint(METHODS["Intention.Apply"], Cost.WRITE, endpoints.apply, prepare=to_primary),
             Endpoint(METHODS["Intention.Get"], Cost.ROWS, endpoints.get, token_last=True),
@@ -242,6 +244,6 @@ def intentions(context: ServerContext) -> Subject:
             Endpoint(METHODS["Intention.Match"], Cost.ROWS, endpoints.match),
             Endpoint(METHODS["Intention.Check"], Cost.ROWS, endpoints.check),
         ],
-        duties={"intention-replication": copying.run} if copying is not None else {},
+        leader_routines={"intention-replication": copying.run} if copying is not None else {},
         replicators={"intentions": copying} if copying is not None else {},
     )

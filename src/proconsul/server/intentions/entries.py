@@ -124,8 +124,8 @@ async def change_source(
     op = c.UPSERT if sources else c.DELETE
     request = ConfigEntryRequest(op, context.datacenter, normalize(entry))
     if not delete:
-        await context.turns.run(validation_steps(request.entry))
-        await context.turns.run(check_fit(context.store, request.entry))
+        await context.scheduler.run(validation_steps(request.entry))
+        await context.scheduler.run(check_fit(context.store, request.entry))
     await context.settled(MessageType.SERVICE_INTENTIONS, request)
     if not delete:
         refuse_beside_consul(context)

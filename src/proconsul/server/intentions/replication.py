@@ -22,8 +22,8 @@ from proconsul.domain.intention import Intention
 from proconsul.domain.intention_entries import as_rows
 from proconsul.domain.messages import MessageType
 from proconsul.domain.txn import TxnOp, TxnRequest
-from proconsul.runtime.slices import in_slices
 from proconsul.federation.replicator import CANNOT_STORE, Pace, Progress, Replicator
+from proconsul.runtime.slices import in_slices
 from proconsul.server.acl.replication import batches
 from proconsul.server.intentions.entries import commit_entry
 from proconsul.state.intentions import Stored

@@ -20,8 +20,8 @@ from proconsul.server.context import ServerContext
 from proconsul.server.kv.leader import LockDelays, reap_forever
 from proconsul.server.kv.txn import Txn
 from proconsul.server.reads import RequestError, Sharing, read, scan
-from proconsul.server.subsystem import Subject
-from proconsul.state.watch import Answer
+from proconsul.server.subsystem import Subsystem
+from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, chosen, emptied
 
 log = logging.getLogger("proconsul.server.kvs")
@@ -32,7 +32,7 @@ class Kvs:
 
     def __init__(self, context: ServerContext, lock_delays: LockDelays) -> None:
         self._context, self._lock_delays = context, lock_delays
-        self._reads = SharedReads(context.store, context.turns)
+        self._reads = SharedReads(context.store, context.scheduler)
 
     async def apply(self, request: kv.KVSRequest, call: Call) -> bool:
         key = request.dir_ent.key
@@ -70,14 +70,14 @@ class Kvs:
         authorizer = call.authorizer
         self._require_list(authorizer, request.key)
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             scopes = authorizer.key_scopes(request.key)
             index, rows, watch = yield from self._context.store.kv.entries(request.key, scopes)
             if not authorizer.is_unrestricted():
                 unfiltered = rows
                 rows = yield from chosen(unfiltered, lambda row: authorizer.key_read(row.key))
                 yield from emptied(unfiltered)
-            return Answer(index, {"entries": rows or None}, watch)
+            return QueryResult(index, {"entries": rows or None}, watch)
 
         sharing = Sharing(self._reads, "List", authorizer)
         return await scan(self._context, request, sharing, query, kv.IndexedDirEntries)
@@ -86,14 +86,14 @@ class Kvs:
         authorizer = call.authorizer
         self._require_list(authorizer, request.prefix)
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, keys, watch = yield from self._context.store.kv.keys(
                 request.prefix,
                 request.separator,
                 None if authorizer.is_unrestricted() else authorizer.key_read,
                 authorizer.key_scopes(request.prefix),
             )
-            return Answer(index, {"keys": keys or None}, watch)
+            return QueryResult(index, {"keys": keys or None}, watch)
 
         sharing = Sharing(self._reads, "ListKeys", authorizer)
         return await scan(self._context, request, sharing, query, kv.IndexedKeyList)
@@ -104,7 +104,7 @@ class Kvs:
             require(authorizer.key_list(prefix))
 
 
-def key_value_store(context: ServerContext) -> Subject:
+def key_value_store(context: ServerContext) -> Subsystem:
     """All of `KVS` and `Txn`. The leader forgets old deletions."""
     lock_delays = LockDelays(time.monotonic)
     context.store.on_lock_delay = lock_delays.begin
@@ -117,4 +117,4 @@ def key_value_store(context: ServerContext) -> Subject:
         Endpoint(METHODS["KVS.ListKeys"], Cost.ROWS, kvs.list_keys),
         *Txn(context, lock_delays).endpoints(),
     ]
-    return Subject(endpoints, duties={"tombstones": lambda: reap_forever(context)})
+    return Subsystem(endpoints, leader_routines={"tombstones": lambda: reap_forever(context)})

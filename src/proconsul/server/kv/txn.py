@@ -78,7 +78,7 @@ class Txn:
         if answer.errors:
             return TxnResponse(None, _numbered(answer.errors, prepared))
         allowed = _allowed(answer.results, call.authorizer, "is done, but ")
-        return TxnResponse(await self._context.turns.run(allowed))
+        return TxnResponse(await self._context.scheduler.run(allowed))
 
     async def _execute(
         self, request: TxnRequest, prepared: dict[int, TxnOp], encoded: dict[int, Raw]
@@ -119,7 +119,7 @@ class Txn:
                     yield
             return found
 
-        return await self._context.turns.run(steps())
+        return await self._context.scheduler.run(steps())
 
     def _prepared(
         self, ops: list[TxnOp | str], authorizer: Authorizer
@@ -197,7 +197,7 @@ class Txn:
         if errors:
             return TxnReadResponse(errors=_numbered(errors, prepared), **head)
         allowed = _allowed(results, call.authorizer)
-        return TxnReadResponse(results=await self._context.turns.run(allowed), **head)
+        return TxnReadResponse(results=await self._context.scheduler.run(allowed), **head)
 
     def endpoints(self) -> list[Endpoint]:
         """All of `Txn`."""

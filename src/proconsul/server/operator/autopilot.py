@@ -14,15 +14,15 @@ from msgspec.structs import replace
 
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.versions import may_vote
-from proconsul.gossip.core.serf import Member, MemberStatus
-from proconsul.raft.core.replication import SILENCE_S, next_heartbeats
 from proconsul.domain import autopilot as ap
 from proconsul.domain.base import decode
 from proconsul.domain.operator import AutopilotConfig
+from proconsul.gossip.core.serf import Member, MemberStatus
+from proconsul.raft.core.replication import SILENCE_S, next_heartbeats
+from proconsul.rpc.methods import RaftStats
 from proconsul.runtime.pace import TaskPace
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.slices import in_slices
-from proconsul.rpc.methods import RaftStats
 from proconsul.server.catalog import reconcile
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError

@@ -21,7 +21,7 @@ from proconsul.server.operator.census import CertificateCensus
 from proconsul.server.operator.gossip_ops import GossipOps
 from proconsul.server.operator.status import RaftViews, Status
 from proconsul.server.reads import RequestError, read
-from proconsul.server.subsystem import Subject
+from proconsul.server.subsystem import Subsystem
 from proconsul.state.usage import usage
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
@@ -138,7 +138,7 @@ def operator(
     raft: RaftNode,
     views: RaftViews,
     network: ServerNetwork,
-) -> Subject:
+) -> Subsystem:
     """All of `Operator` and `Status`, gossip keys and user events. Autopilot runs on the leader."""
     gossip = network.gossip
     autopilot = Autopilot(context, raft, views, gossip, network.connections)
@@ -155,7 +155,7 @@ def operator(
         Endpoint(METHODS["Operator.ServerHealth"], Cost.POINT, operator.health),
         Endpoint(METHODS["Operator.Usage"], Cost.ROWS, operator.usage),
         *Status(views).endpoints(),
-        *CertificateCensus(gossip.lan, context.turns, context.spawn).endpoints(network.router),
+        *CertificateCensus(gossip.lan, context.scheduler, context.spawn).endpoints(network.router),
         *GossipOps(context, gossip.lan, gossip.wan, network.router.datacenters).endpoints(),
     ]
-    return Subject(endpoints, operator.prepare, duties={"autopilot": autopilot.run})
+    return Subsystem(endpoints, operator.prepare, leader_routines={"autopilot": autopilot.run})

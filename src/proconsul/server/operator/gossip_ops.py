@@ -7,15 +7,15 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from proconsul.gossip.core.serf import SerfError
 from proconsul.domain import operator as ops
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.gossip.core.serf import SerfError
 from proconsul.gossip.key_manager import KeyManager
 from proconsul.gossip.pool import GossipPool
-from proconsul.runtime.scope import TaskScope
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, meta
 from proconsul.util.errors import ProconsulError

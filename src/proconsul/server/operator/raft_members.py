@@ -10,8 +10,8 @@ import asyncio
 import logging
 
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
-from proconsul.gossip.core.serf import Member
 from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS
+from proconsul.gossip.core.serf import Member
 from proconsul.gossip.pool import GossipPool
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.slices import in_slices

@@ -14,17 +14,17 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import IO, TYPE_CHECKING, BinaryIO, TypeVar, cast
 
-from proconsul.raft.core.types import LeadershipLost
 from proconsul.domain import errors
 from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
-from proconsul.runtime.loading import load
+from proconsul.net.stream import PushStream
+from proconsul.raft.core.types import LeadershipLost
 from proconsul.raft.node import RaftNode, RestoreUndecided
 from proconsul.raft.snapshots import Snapshot
-from proconsul.net.stream import PushStream
 from proconsul.rpc.dialer import Dialer, HopError
 from proconsul.rpc.snapshot_stream import Answer, SnapshotRelay, serve
+from proconsul.runtime.loading import load
 from proconsul.server.intentions.entries import refuse_beside_consul
 from proconsul.state.errors import FsmError
 from proconsul.state.restore import config_entry_kinds

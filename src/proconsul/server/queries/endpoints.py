@@ -10,6 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from proconsul.acl.resolver import TokenResolver
 from proconsul.domain import prepared_query as q
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.types import REDACTED
@@ -17,18 +18,17 @@ from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.query_template import compile_template
-from proconsul.runtime.fair_slots import FairSlots
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.acl.resolver import TokenResolver
+from proconsul.runtime.fair_slots import FairSlots
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.execution import Execution, QueryNotFoundError
 from proconsul.server.reads import RequestError, Sharing, meta, read, scan
-from proconsul.server.subsystem import Subject
+from proconsul.server.subsystem import Subsystem
 from proconsul.state.keys import uuid_key
 from proconsul.state.prepared_queries import QueryError
-from proconsul.state.watch import Answer
+from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, mapped
 
 log = logging.getLogger("proconsul.prepared_query")
@@ -39,7 +39,7 @@ class PreparedQueries:
 
     def __init__(self, context: ServerContext, execution: Execution) -> None:
         self._context, self._execution = context, execution
-        self._reads = SharedReads(context.store, context.turns)
+        self._reads = SharedReads(context.store, context.scheduler)
         self._limited = FairSlots(1)
         """Held while a query that counts towards the limits is stored, so that the next check includes it."""
 
@@ -84,7 +84,7 @@ class PreparedQueries:
     async def _check_room(self, query: q.PreparedQuery) -> None:
         """Refuses a query without a name if its session, or all sessions, hold too many of them."""
         stored = self._context.store.queries.unnamed_bytes(without=query.id)
-        used, needed = await self._context.turns.run(stored), q.counted_bytes(query)
+        used, needed = await self._context.scheduler.run(stored), q.counted_bytes(query)
         for owner, size, size_max in (
             ("this session", used[uuid_key(query.session)], q.SESSION_BYTES_MAX),
             ("all sessions", used.total(), q.UNNAMED_BYTES_MAX),
@@ -109,8 +109,8 @@ class PreparedQueries:
     async def _check_template(self, query: q.PreparedQuery) -> None:
         """Refuses templates that no server accepts, and those that this server could not execute."""
         try:
-            template = await self._context.turns.run(compile_template(query))
-            await self._context.turns.run(template.render(query.name))
+            template = await self._context.scheduler.run(compile_template(query))
+            await self._context.scheduler.run(template.render(query.name))
         except DomainError as error:
             raise RequestError(f"failed compiling template: {error}") from error
 
@@ -130,11 +130,11 @@ class PreparedQueries:
     ) -> q.IndexedPreparedQueries:
         authorizer = call.authorizer
 
-        def query() -> Answer[q.PreparedQuery]:
+        def query() -> QueryResult[q.PreparedQuery]:
             index, found, watch = self._context.store.queries.get(request.query_id)
             if found is None:
                 raise QueryNotFoundError
-            return Answer(index, found, watch)
+            return QueryResult(index, found, watch)
 
         def build(found: q.PreparedQuery) -> dict[str, Any]:
             if found.acl_prefix is None:  # everybody who knows the ID may see it
@@ -144,10 +144,10 @@ class PreparedQueries:
         return await read(self._context, request, query, build, q.IndexedPreparedQueries)
 
     async def every(self, request: DCSpecificRequest, call: Call) -> q.IndexedPreparedQueries:
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = yield from self._context.store.queries.all()
             shown = yield from mapped(found, lambda row: _visible(call.authorizer, row))
-            return Answer(index, {"queries": list(filter(None, shown)) or None}, watch)
+            return QueryResult(index, {"queries": list(filter(None, shown)) or None}, watch)
 
         sharing = Sharing(self._reads, "List", call.authorizer)
         return await scan(self._context, request, sharing, query, q.IndexedPreparedQueries)
@@ -196,7 +196,7 @@ def _by_itself(_request: object) -> bool:
 
 def prepared_queries(
     context: ServerContext, tokens: TokenResolver, datacenters: Callable[[], list[str]]
-) -> Subject:
+) -> Subsystem:
     """All of `PreparedQuery`. `datacenters()` returns all known ones, the nearest first."""
     execution = Execution(context, tokens, datacenters)
     queries = PreparedQueries(context, execution)
@@ -215,4 +215,4 @@ def prepared_queries(
             resolves=_by_itself,
         ),
     ]
-    return Subject(endpoints)
+    return Subsystem(endpoints)

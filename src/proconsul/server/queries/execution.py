@@ -12,12 +12,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from proconsul.acl.resolver import TokenResolver
 from proconsul.domain import prepared_query as q
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.errors import QUERY_NOT_FOUND, DomainError
 from proconsul.domain.options import QueryOptions, QuerySource
 from proconsul.rpc.table import Call
-from proconsul.acl.resolver import TokenResolver
 from proconsul.server.acl.filtering import allowed_instances, readable_services
 from proconsul.server.catalog.near import nearest_first
 from proconsul.server.context import ServerContext
@@ -51,8 +51,10 @@ class Execution:
     async def resolved(self, request: q.PreparedQueryExecuteRequest) -> q.PreparedQuery:
         """Returns the query for an ID or a name, with its template filled in. Raises `DomainError`."""
         await self._consistent(request)
-        queries, turns = self._context.store.queries, self._context.turns
-        found = await turns.run(queries.resolve(request.query_id_or_name, request.agent.segment))
+        queries, scheduler = self._context.store.queries, self._context.scheduler
+        found = await scheduler.run(
+            queries.resolve(request.query_id_or_name, request.agent.segment)
+        )
         if found is None:
             raise QueryNotFoundError
         return found
@@ -102,7 +104,7 @@ class Execution:
 
         return q.PreparedQueryExecuteResponse(
             service=query.service.service,
-            nodes=q.InAnyOrder(await context.turns.run(found())),
+            nodes=q.InAnyOrder(await context.scheduler.run(found())),
             dns=query.dns,
             datacenter=context.datacenter,
             **meta(context, 0),
@@ -120,7 +122,7 @@ class Execution:
         node = await self._near(source.node or query.service.near, source, request.agent)
         if not node or datacenter != self._context.datacenter:
             return rows
-        rows = await self._context.turns.run(
+        rows = await self._context.scheduler.run(
             nearest_first(self._context.store, node, rows, lambda row: row.node.node)
         )
         return node_first(node, rows)
@@ -136,7 +138,7 @@ class Execution:
                 " provided. No distance sorting will be done."
             )
             return ""
-        nodes = await self._context.turns.run(self._context.store.catalog.nodes())
+        nodes = await self._context.scheduler.run(self._context.store.catalog.nodes())
         return next((row.node for row in nodes.value if row.address == source.ip), "")
 
     async def _failed_over(

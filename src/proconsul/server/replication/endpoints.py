@@ -12,7 +12,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
 from proconsul.server.replication.fingerprint import gather_in_order
-from proconsul.server.subsystem import Subject
+from proconsul.server.subsystem import Subsystem
 
 RETRY_S = 1.0
 
@@ -28,7 +28,7 @@ async def problems(context: ServerContext, replicators: Mapping[str, Replicator]
     return {kind: loop.status.problem for kind, loop in replicators.items() if loop.status.problem}
 
 
-def replication(context: ServerContext, replicators: Mapping[str, Replicator]) -> Subject:
+def replication(context: ServerContext, replicators: Mapping[str, Replicator]) -> Subsystem:
     """Returns both endpoints. The leader answers them."""
 
     async def list_problems(_request: DCSpecificRequest, call: Call) -> dict[str, str]:
@@ -45,7 +45,7 @@ def replication(context: ServerContext, replicators: Mapping[str, Replicator]) -
             raise RequestError(f"{context.datacenter} is the primary: run this in a secondary")
         return await context.primary.follow()
 
-    return Subject(
+    return Subsystem(
         [
             Endpoint(METHODS["Internal.ReplicationProblems"], Cost.POINT, list_problems),
             Endpoint(METHODS["Operator.FollowPrimary"], Cost.WRITE, follow),

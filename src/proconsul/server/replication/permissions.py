@@ -16,7 +16,7 @@ from proconsul.domain.acl.types import ID_SECRET, ACLPolicy, ACLRole, ACLToken
 from proconsul.server.replication.fingerprint import Read, gather_in_order, unless_disabled
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 FilteredResource: TypeAlias = Literal["service", "intention"]
 
@@ -61,9 +61,11 @@ async def _linked_rows(
     roles: list[ACLRole] = []
     if ids := [link.id for link in token.roles or ()]:
         roles = (await read("ACL.RoleResolve", token=token.secret_id, role_ids=ids)).roles or []
-    ids = finished(identities.linked_policies(token, roles))
+    ids = run_to_completion(identities.linked_policies(token, roles))
     found = await gather_in_order(*(_policy(read, token, policy_id) for policy_id in ids))
-    return roles, finished(identities.valid_policies(token, roles, filter(None, found), datacenter))
+    return roles, run_to_completion(
+        identities.valid_policies(token, roles, filter(None, found), datacenter)
+    )
 
 
 async def _policy(read: Read, token: ACLToken, policy_id: str) -> ACLPolicy | None:

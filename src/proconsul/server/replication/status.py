@@ -34,7 +34,9 @@ async def _problems(server: Server, token: str) -> list[dict[str, Any]] | None:
     if meta is not None and not meta.is_proconsul:
         return None
     loops = {
-        kind: loop for subject in server.subjects for kind, loop in subject.replicators.items()
+        kind: loop
+        for subsystem in server.subsystems
+        for kind, loop in subsystem.replicators.items()
     }
     if server.is_leader:
         reasons = await problems(context, loops)

@@ -14,16 +14,16 @@ from proconsul import VERSION
 from proconsul.domain.catalog import CRITICAL, CheckServiceNode
 from proconsul.domain.federation import ServerReport
 from proconsul.domain.golang.json import to_json
-from proconsul.raft.node import RaftNode
 from proconsul.federation import reports
 from proconsul.federation.replicator import ReplicationStatus, Replicator
 from proconsul.federation.status import GATEWAYS_MAX
 from proconsul.federation.status_rows import rfc3339
+from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.operator.status import RaftViews
-from proconsul.util.address import host_port
 from proconsul.telemetry.metrics import INTERVAL_S, Interval
+from proconsul.util.address import host_port
 
 OUTPUT_CHARS_MAX = 300
 _BLOCK_BYTES = 512

@@ -19,18 +19,18 @@ from proconsul.domain.federation import (
     ServerReport,
     ServerReportRequest,
 )
-from proconsul.raft.node import RaftNode
-from proconsul.runtime.shared_result import SharedResult
 from proconsul.federation.replicator import Replicator
+from proconsul.raft.node import RaftNode
 from proconsul.rpc.cross_dc import CROSS_DC_SERVERS_MAX
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.shared_result import SharedResult
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.routes import ServerRoutes
-from proconsul.server.subsystem import Subject
+from proconsul.server.subsystem import Subsystem
 from proconsul.util.defaults import STATUS_S
 
 FRESH_S = 1.0
@@ -92,7 +92,7 @@ def reports(
     replicators: Mapping[str, Replicator],
     raft: RaftNode,
     views: RaftViews,
-) -> Subject:
+) -> Subsystem:
     """Returns both endpoints. The code that makes the reports is loaded with the first request."""
 
     async def make_survey() -> ServerReport:
@@ -111,7 +111,7 @@ def reports(
     survey = SharedResult("federation-survey", make_survey, context.spawn, FRESH_S)
     details = SharedResult("server-details", make_details, context.spawn, FRESH_S)
     shared = {"Internal.FederationSurvey": survey, "Internal.ServerDetails": details}
-    return Subject(
+    return Subsystem(
         [
             Endpoint(METHODS[method], Cost.EVERYBODY, partial(relay.answer, method, own))
             for method, own in shared.items()

@@ -20,8 +20,8 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, meta, read, refuse, scan
 from proconsul.server.sessions.timers import SessionTimers
-from proconsul.server.subsystem import Subject
-from proconsul.state.watch import Answer
+from proconsul.server.subsystem import Subsystem
+from proconsul.state.watch import QueryResult
 from proconsul.util.goduration import format_duration_ns, parse_duration_ns
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, chosen
@@ -37,7 +37,7 @@ class Sessions:
     def __init__(self, context: ServerContext, timers: SessionTimers) -> None:
         self._context, self._timers = context, timers
         self._ttl_ns_min = int(context.config.session_ttl_min_s * 1e9)
-        self._reads = SharedReads(context.store, context.turns)
+        self._reads = SharedReads(context.store, context.scheduler)
 
     async def apply(self, request: s.SessionRequest, call: Call) -> str:
         session = request.session
@@ -122,14 +122,14 @@ class Sessions:
         method: str,
         request: o.QueryOptions,
         call: Call,
-        rows: Callable[[], Steps[Answer[list[s.Session]]]],
+        rows: Callable[[], Steps[QueryResult[list[s.Session]]]],
     ) -> s.IndexedSessions:
         authorizer = call.authorizer
 
-        def query() -> Steps[Answer[dict[str, Any]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = yield from rows()
             shown = yield from chosen(found, lambda row: authorizer.session_read(row.node))
-            return Answer(index, {"sessions": shown or None}, watch)
+            return QueryResult(index, {"sessions": shown or None}, watch)
 
         sharing = Sharing(self._reads, method, authorizer)
         return await scan(self._context, request, sharing, query, s.IndexedSessions)
@@ -169,7 +169,7 @@ def _allowed(rows: list[s.Session], authorizer: Authorizer) -> dict[str, Any]:
     return {"sessions": [row for row in rows if authorizer.session_read(row.node)] or None}
 
 
-def sessions(context: ServerContext) -> Subject:
+def sessions(context: ServerContext) -> Subsystem:
     """All of `Session`, and the timers of the leader."""
     timers = SessionTimers(context)
     sessions = Sessions(context, timers)
@@ -185,4 +185,4 @@ def sessions(context: ServerContext) -> Subject:
         Endpoint(METHODS["Session.NodeSessions"], Cost.ROWS, sessions.node_sessions),
         Endpoint(METHODS["Session.Renew"], Cost.POINT, sessions.renew),
     ]
-    return Subject(endpoints, duties={"sessions": timers.run})
+    return Subsystem(endpoints, leader_routines={"sessions": timers.run})

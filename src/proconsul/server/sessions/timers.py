@@ -10,9 +10,9 @@ import logging
 
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import SESSION_DESTROY, Session, SessionRequest
+from proconsul.runtime.scheduler import Crowd
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.slices import in_slices
-from proconsul.runtime.scheduler import Crowd
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration

@@ -46,11 +46,11 @@ class Faults:
             "needless snapshot": self._needless_snapshot,
             "restore": self._restore,
         }
-        duties: list[Callable[[], None]] = [self._snapshot, self._transfer]
+        leader_routines: list[Callable[[], None]] = [self._snapshot, self._transfer]
         if world.membership:
-            duties += [self._change, self._change, self._remove_leader]
+            leader_routines += [self._change, self._change, self._remove_leader]
         names = focus or rng.sample(list(kinds), rng.randint(2, 7))
-        self._kinds = [kinds[name] for name in names] + duties
+        self._kinds = [kinds[name] for name in names] + leader_routines
         self._muting = False
         self._gap_s = rng.choice([0.15, 0.4, 1.0])
         self.stopped = stopped

@@ -17,15 +17,15 @@ from services_support import all_rights, check_spec, tokens
 
 from proconsul.agent.checks import aliases as alias_checks
 from proconsul.agent.checks.aliases import AliasChecks, judged
+from proconsul.agent.checks.docker import DockerHost, parse_host, run_in_container
+from proconsul.agent.checks.network import ProbeError
 from proconsul.agent.checks.probes import CheckSpec, Probes
+from proconsul.agent.checks.scripts import run_script
 from proconsul.agent.services.local import LocalState
 from proconsul.domain import catalog as c
 from proconsul.domain.errors import NoServersError
-from proconsul.agent.checks.scripts import run_script
-from proconsul.agent.checks.docker import DockerHost, parse_host, run_in_container
-from proconsul.agent.checks.network import ProbeError
 from proconsul.runtime.scope import TaskScope
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 
 def script(code: str, **fields: Any) -> tuple[str, str]:
@@ -208,7 +208,8 @@ def test_aliases_are_as_healthy_as_what_they_stand_for(
     checks: list[c.HealthCheck], expected: tuple[str, str, bool]
 ) -> None:
     assert (
-        finished(judged(check_spec("a", alias_node="n", alias_service="web"), checks)) == expected
+        run_to_completion(judged(check_spec("a", alias_node="n", alias_service="web"), checks))
+        == expected
     )
 
 

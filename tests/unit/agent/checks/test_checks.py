@@ -7,13 +7,13 @@ from collections.abc import Callable
 import pytest
 from services_support import check_spec
 
+from proconsul.agent.checks import network as probes
 from proconsul.agent.checks import probes as check_probes
 from proconsul.agent.checks import runner as checks
 from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.checks.runner import CheckRunner
 from proconsul.agent.services.local import LocalStateError
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
-from proconsul.agent.checks import network as probes
 from proconsul.runtime.scope import TaskScope
 
 Result = tuple[str, str, str]

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from proconsul.agent.mesh.certificates import AGENT_METRIC, CertificateWatch, Use
-from proconsul.testing.certs import TestAuthority
 from proconsul.telemetry.metrics import Metrics
+from proconsul.testing.certs import TestAuthority
 
 HOUR_S = 3600.0
 

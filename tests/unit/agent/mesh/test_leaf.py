@@ -21,14 +21,14 @@ from proconsul.agent.mesh.leaf import LeafManager
 from proconsul.agent.mesh.leaf_request import LeafRequest
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.pki.mesh_keys import generate
-from proconsul.runtime.scope import TaskScope
 from proconsul.pki.certificates import key_pem_of
+from proconsul.pki.mesh_keys import generate
 from proconsul.rpc.table import Call
+from proconsul.runtime.scope import TaskScope
 from proconsul.server.ca.endpoints import ConnectCa
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from proconsul.telemetry.metrics import Metrics
 
 WEB = LeafRequest("dc1", service="web")
 ALL = AllowAll()

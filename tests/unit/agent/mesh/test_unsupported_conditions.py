@@ -24,7 +24,7 @@ from proconsul.domain.intention_entries import as_rows
 from proconsul.domain.messages import MessageType
 from proconsul.envoy.rbac import access_of
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 JWT = {"Providers": [{"Name": "okta"}]}
 WEB = {"SourceName": "web", "DestinationName": "api", "Action": "allow"}
@@ -62,7 +62,7 @@ def _authorize(rows: list[ixn.Intention], namespace: str = "default") -> bool:
 def _decisions(*rows: ixn.Intention) -> dict[str, bool]:
     """Returns whether web may call api if the servers send these intentions, by who evaluates them."""
     matches = ixn.IndexedIntentionMatches(matches=[list(rows)])
-    access = finished(access_of(rows, default_allows=False))
+    access = run_to_completion(access_of(rows, default_allows=False))
     grant = access.sources.get("web", access.others)
     mesh = TwoDatacenters()
     mesh.dc1.configure("service-defaults", "api", Protocol="http")
@@ -136,6 +136,6 @@ def test_a_replicated_row_keeps_its_condition(condition: dict[str, Any]) -> None
 def test_entries_become_rows_that_allow_no_more() -> None:
     sources = [SourceIntention("web", "allow"), SourceIntention("db", "allow", peer="other")]
     entry = ServiceIntentionsConfigEntry(name="api", sources=sources, jwt=JWT)
-    assert [(row.source_name, row.action) for row in finished(as_rows([], [entry]))] == [
+    assert [(row.source_name, row.action) for row in run_to_completion(as_rows([], [entry]))] == [
         ("web", "deny")
     ]

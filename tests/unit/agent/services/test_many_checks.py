@@ -34,7 +34,7 @@ from proconsul.domain.definitions import (
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.slices import in_slices
 from proconsul.testing import virtual_time
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 TTL = CheckType(ttl_ns=3600 * 10**9)
 LARGE_TAGS = ["x" * 60_000]
@@ -110,7 +110,7 @@ def test_an_alias_shows_a_later_service_only_with_the_right_to_read_it(
 ) -> None:
     async def test(registrations: Registrations, state: LocalState) -> None:
         web = _service("web", CheckType(alias_service="db"), token=token)
-        finished(registrations.add_service(web, local=local))
+        run_to_completion(registrations.add_service(web, local=local))
         await asyncio.sleep(1)
         before = _result(state, "service:web")
         await registrations.register_services([_service("db", TTL)])
@@ -131,7 +131,7 @@ def test_an_alias_fails_with_its_node_but_quotes_it_only_with_the_right_to_read_
 ) -> None:
     async def test(registrations: Registrations, state: LocalState) -> None:
         web = _service("web", CheckType(alias_service="web"), token=token)
-        finished(registrations.add_service(web, local=local))
+        run_to_completion(registrations.add_service(web, local=local))
         await registrations.register_check(CheckDefinition(name="disk", ttl_ns=TTL.ttl_ns))
         registrations.heartbeat("disk", c.WARNING, "secret")
         await asyncio.sleep(1)
@@ -163,13 +163,13 @@ def test_a_change_concerns_only_the_aliases_of_its_service() -> None:
         await asyncio.sleep(1)
         registrations.heartbeat("service:s7", c.PASSING, "")
         lines = Lines("testing/virtual_time.py")
-        await lines.busiest_turn(_turns(50))
+        await lines.busiest_turn(_scheduler(50))
         assert lines.count < 20_000
 
     _run(test)
 
 
-async def _turns(count: int) -> None:
+async def _scheduler(count: int) -> None:
     for _ in range(count):
         await asyncio.sleep(0)
 

@@ -10,7 +10,7 @@ from proconsul.agent.services import sidecars
 from proconsul.domain.catalog import NodeService, ServiceConnect
 from proconsul.domain.definitions import DefinitionError, ServiceDefinition
 from proconsul.domain.golang.decode import decode_service_definition
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 PORTS = (21000, 21001)
 
@@ -18,7 +18,7 @@ PORTS = (21000, 21001)
 def expanded(
     given: ServiceDefinition, known: dict[str, NodeService], ports: tuple[int, int]
 ) -> list[ServiceDefinition]:
-    return finished(sidecars.expanded(given, lambda: known, ports))
+    return run_to_completion(sidecars.expanded(given, lambda: known, ports))
 
 
 def definition(sidecar: dict[str, Any] | None, **fields: Any) -> ServiceDefinition:

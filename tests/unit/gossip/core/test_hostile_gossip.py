@@ -21,7 +21,7 @@ from proconsul.gossip.core.serf import MemberStatus, QueryEvent, Serf, SerfConfi
 from proconsul.gossip.core.serf.delegate import SerfDelegate
 from proconsul.gossip.core.serf.lamport import RING_BYTES_MAX, RecentRing
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire import memberlist as ml
 from proconsul.wire import serf as wire
 from proconsul.wire.memberlist_packet import make_compound, unwrap_packet
@@ -132,12 +132,12 @@ def test_a_state_of_unknown_keys_is_decoded_in_steps() -> None:
 
 def test_a_key_in_a_state_cannot_be_a_list() -> None:
     with pytest.raises(WireError, match="malformed"):
-        finished(decode_state(b"\x02\x81" + pack([[[]] * 1000] * 100) + b"\0"))
+        run_to_completion(decode_state(b"\x02\x81" + pack([[[]] * 1000] * 100) + b"\0"))
 
 
 def test_all_events_that_we_remember_for_one_time_can_be_read_again() -> None:
     state = wire.PushPull(1, {}, [], 1, [wire.RecentEvents(1, (("e", b"x" * 500),) * 1024)], 1)
-    assert finished(decode_state(finished(encode_state(state)))) == state
+    assert run_to_completion(decode_state(run_to_completion(encode_state(state)))) == state
 
 
 def test_the_highest_status_time_does_not_break_later_exchanges() -> None:
@@ -145,8 +145,11 @@ def test_the_highest_status_time_does_not_break_later_exchanges() -> None:
     tell(serf, alive("x"), ml.encode_dead(ml.Dead(1, "x", "y")))
     delegate = SerfDelegate(serf.node)
     state = wire.PushPull(1, {"x": 2**64 - 1}, ["x"], 1, [], 1)
-    finished(delegate.merge_remote_state(finished(encode_state(state)), False))
-    assert finished(decode_state(finished(delegate.local_state(False)))).left_members == []
+    run_to_completion(delegate.merge_remote_state(run_to_completion(encode_state(state)), False))
+    assert (
+        run_to_completion(decode_state(run_to_completion(delegate.local_state(False)))).left_members
+        == []
+    )
 
 
 def leave(ltime: int, name: str, *, prune: bool = False) -> bytes:

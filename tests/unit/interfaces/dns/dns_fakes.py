@@ -18,11 +18,11 @@ from proconsul.domain.prepared_query import (
     PreparedQuery,
     PreparedQueryExecuteResponse,
 )
-from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings
-from proconsul.util.errors import ProconsulError
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.telemetry.metrics import Metrics
+from proconsul.util.errors import ProconsulError
 
 
 def instance(
@@ -66,7 +66,7 @@ class FakeAgent:
         self.services = services
         self.queries: list[str] = []
         """Names of prepared queries that find nothing."""
-        self.shared_turns: Turns | None = None
+        self.shared_turns: Scheduler | None = None
         self.later = False
         self.error: Exception | None = None
         self.last_contact_ns = 0
@@ -74,9 +74,9 @@ class FakeAgent:
         self.calls: list[tuple[str, Any]] = []
 
     @property
-    def turns(self) -> Turns:
+    def scheduler(self) -> Scheduler:
         """Unless several questions share a loop, each has all the time that it needs."""
-        return Turns(slice_s=60.0) if self.shared_turns is None else self.shared_turns
+        return Scheduler(slice_s=60.0) if self.shared_turns is None else self.shared_turns
 
     def state_version(self) -> int | None:
         return self.version

@@ -15,11 +15,11 @@ from turn_calls import Calls
 from proconsul.domain.catalog import CheckServiceNode, IndexedNodes
 from proconsul.domain.errors import NoLeaderError, NoPathToDatacenterError
 from proconsul.domain.prepared_query import InAnyOrder
-from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.dns import answer_cache, parents, preparation, resolver
 from proconsul.interfaces.dns import server as dns_server
 from proconsul.interfaces.dns.instances import Instance, Shape, instances_of, rfc1464
 from proconsul.interfaces.dns.reverse import reverse_address
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.util.steps import Steps
 from proconsul.wire import dns
 
@@ -168,7 +168,7 @@ def test_others_have_their_turn_while_many_instances_are_made_ready() -> None:
     ask = Asked(agent)
 
     async def scene() -> None:
-        agent.shared_turns = Turns()
+        agent.shared_turns = Scheduler()
         answers = [ask.server.handle(query, "192.0.2.1", False) for _ in range(3)]
         done = asyncio.gather(*(one for one in answers if asyncio.iscoroutine(one)))
         turned = 0
@@ -233,7 +233,7 @@ def test_an_answer_that_takes_time_is_made_once_for_equal_questions(
     query = bytes(dnslib.DNSRecord.question("web.service.consul", "SRV").pack())
 
     async def scene() -> None:
-        agent.shared_turns = Turns()
+        agent.shared_turns = Scheduler()
         questions = [ask.server.handle(query, f"192.0.2.{n % clients}", False) for n in range(20)]
         tried = len(agent.calls)
         await asyncio.gather(*(one for one in questions if asyncio.iscoroutine(one)))
@@ -615,7 +615,7 @@ def test_the_largest_answers_are_made_in_short_turns(kind: str) -> None:
         answers.append(outcome if outcome is None or isinstance(outcome, bytes) else await outcome)
 
     async def test() -> int:
-        agent.shared_turns = Turns(clock=lambda: calls.count * 0.5e-6)  # 4,000 calls in a slice
+        agent.shared_turns = Scheduler(clock=lambda: calls.count * 0.5e-6)  # 4,000 calls in a slice
         return await calls.most_in_a_turn(lambda: asyncio.gather(ask(), ask(), ask()))
 
     assert asyncio.run(test()) < 20_000

@@ -16,7 +16,7 @@ from proconsul.interfaces.dns import addresses, resolver
 from proconsul.interfaces.dns.instances import Shape, instances_of
 from proconsul.interfaces.dns.reply import Reply, trim
 from proconsul.util.errors import WireError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 from proconsul.wire import dns
 
 META = {f"k{number}": "v" for number in range(1024)}
@@ -41,7 +41,9 @@ def test_a_large_instance_is_a_step_of_its_own(row: CheckServiceNode) -> None:
 @given(st.lists(CHECKS, max_size=8))
 def test_one_check_in_each_state_gives_the_same_weight(checks: list[HealthCheck]) -> None:
     row = replace(PLAIN, checks=checks)
-    assert addresses.weight(finished(addresses.with_few_checks(row))) == addresses.weight(row)
+    assert addresses.weight(run_to_completion(addresses.with_few_checks(row))) == addresses.weight(
+        row
+    )
 
 
 def test_a_long_name_is_refused_before_its_escapes_are_read() -> None:

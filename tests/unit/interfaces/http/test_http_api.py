@@ -17,10 +17,10 @@ from msgspec.structs import replace
 from proconsul.domain import catalog as c
 from proconsul.domain import federation as f
 from proconsul.domain.errors import RETRY_ELSEWHERE, RETRY_LATER, DomainError
-from proconsul.net.http import Request
-from proconsul.runtime.scheduler import ANONYMOUS, BUSY, BusyError, budget_s, client
 from proconsul.interfaces.http.routes import routes
+from proconsul.net.http import Request
 from proconsul.rpc.table import Cost
+from proconsul.runtime.scheduler import ANONYMOUS, BUSY, BusyError, budget_s, client
 
 
 @pytest.mark.parametrize(

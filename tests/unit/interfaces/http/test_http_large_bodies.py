@@ -16,9 +16,9 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import NOBODY
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.golang.parse import VALUES_MAX
-from proconsul.net.http import Request
 from proconsul.interfaces.http import api as api_module
 from proconsul.interfaces.http.api import BODY_BYTES_MAX, VETTED_BYTES_MIN, HttpApi
+from proconsul.net.http import Request
 from proconsul.testing.durations import assert_brief
 
 PAUSE_CPU_S_MAX = 0.1

@@ -14,8 +14,8 @@ from proconsul.domain.config_entries.forms import view
 from proconsul.domain.config_entries.messages import ConfigEntryResponse
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv import DirEntry
-from proconsul.interfaces.http.responses import indented
 from proconsul.interfaces.http.kv import entries_view
+from proconsul.interfaces.http.responses import indented
 
 NAMES = [f"<service-{number}>" for number in range(1000)]
 SERVICES = [kinds.IngressService(name=name) for name in NAMES]

@@ -30,14 +30,14 @@ from proconsul.domain.config_entries.messages import IndexedConfigEntries
 from proconsul.domain.golang import json as golang_json
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv import DirEntry
-from proconsul.net.http import Response
-from proconsul.runtime.scheduler import Turns
 from proconsul.interfaces.http import encodings as encodings_module
 from proconsul.interfaces.http import long_json
-from proconsul.interfaces.http.responses import indented
 from proconsul.interfaces.http.encodings import SharedEncodings
 from proconsul.interfaces.http.long_json import Rows, plain
-from proconsul.util.steps import finished
+from proconsul.interfaces.http.responses import indented
+from proconsul.net.http import Response
+from proconsul.runtime.scheduler import Scheduler
+from proconsul.util.steps import run_to_completion
 
 COUNT = 300
 
@@ -205,13 +205,13 @@ maps = st.dictionaries(st.text(max_size=4), st.integers(), max_size=100)
 @given(trees | rows.map(lambda many: Rows(many, list)) | maps.map(lambda many: Rows(many, dict)))
 def test_any_tree_has_the_bytes_of_its_plain_form(tree: Any) -> None:
     compact = to_json(plain(tree))
-    assert b"".join(finished(long_json.long_json(tree))) == compact
-    assert b"".join(finished(long_json.long_json(tree, pretty=True))) == indented(compact)
+    assert b"".join(run_to_completion(long_json.long_json(tree))) == compact
+    assert b"".join(run_to_completion(long_json.long_json(tree, pretty=True))) == indented(compact)
 
 
 def test_text_that_is_not_utf_8_is_replaced_in_long_answers_too() -> None:
     many = ["a\udcff", "<"] * 100
-    assert b"".join(finished(long_json.long_json(Rows(many, list)))) == to_json(many)
+    assert b"".join(run_to_completion(long_json.long_json(Rows(many, list)))) == to_json(many)
 
 
 def test_a_large_answer_leaves_the_loop_free_while_it_is_made() -> None:
@@ -220,11 +220,11 @@ def test_a_large_answer_leaves_the_loop_free_while_it_is_made() -> None:
         found.entries = {f"{n:05}": DirEntry.of(f"{n:05}", b"x" * 100) for n in range(20_000)}
         api, _ = make(found)
         asking = asyncio.create_task(ask(api, "GET", "/v1/kv/?recurse"))
-        turns = 0
+        scheduler = 0
         while not asking.done():
             await asyncio.sleep(0)
-            turns += 1
-        assert turns > 5
+            scheduler += 1
+        assert scheduler > 5
         assert len(asking.result().portions) > 20
 
     asyncio.run(run())
@@ -302,7 +302,7 @@ def test_few_rows_with_large_values_are_many_bytes() -> None:
 
 def test_what_is_kept_is_bounded_in_bytes() -> None:
     async def run() -> None:
-        encodings = SharedEncodings(Turns(), bytes_max=100_000)
+        encodings = SharedEncodings(Scheduler(), bytes_max=100_000)
 
         async def ask_for(key: int, rows: int) -> None:
             many = ["x" * 98] * rows
@@ -328,7 +328,7 @@ def test_answers_that_cannot_be_compressed_in_time_are_sent_as_they_are(
     monkeypatch.setattr(encodings_module, "TO_ZIP_BYTES_MAX", 150_000)
 
     async def run() -> None:
-        encodings = SharedEncodings(Turns())
+        encodings = SharedEncodings(Scheduler())
         answers = [Response(200, bytes([number]) * 100_000) for number in range(5)]
         await asyncio.gather(*map(encodings.compress_large, answers))
         assert [len(answer.body) for answer in answers] == [0, 0, 100_000, 100_000, 100_000]
@@ -395,7 +395,7 @@ def test_long_questions_are_not_kept_with_their_answers() -> None:
 
 def test_the_rows_of_an_abandoned_answer_are_not_kept() -> None:
     async def run() -> None:
-        encodings, many = SharedEncodings(Turns(slice_s=0)), ["x"] * 1000
+        encodings, many = SharedEncodings(Scheduler(slice_s=0)), ["x"] * 1000
         asking = asyncio.ensure_future(
             encodings.portions("key", 1, many, partial(long_json.long_json, Rows(many, list)), 1000)
         )

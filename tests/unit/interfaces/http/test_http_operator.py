@@ -19,10 +19,10 @@ from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
-from proconsul.net.http import Request, Response
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
+from proconsul.net.http import Request, Response
 from proconsul.rpc.snapshot_stream import Answer
 from proconsul.wire.gotime import encode_time
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proconsul.net.http.message import Request
 from proconsul.interfaces.http.request_log import failed_request, shown_url
+from proconsul.net.http.message import Request
 from proconsul.testing.durations import assert_brief
 
 

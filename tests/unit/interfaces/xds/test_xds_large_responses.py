@@ -7,7 +7,7 @@ from envoy.config.listener.v3 import listener_pb2
 from proconsul.envoy.encoding import BYTES_PER_STEP, encoded, spliced
 from proconsul.envoy.resources import CLUSTER, LISTENER, Resource, ResourceSet
 from proconsul.interfaces.xds.subscriptions import Request, Response, Subscriptions
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 _BODY = bytes(1_500_000)
 """Two of these fit into a response."""
@@ -21,7 +21,7 @@ def _subscribed(resources: list[Resource], *requests: Request) -> Subscriptions:
     subscriptions = Subscriptions()
     subscriptions.update(ResourceSet.of(resources))
     for request in requests:
-        finished(subscriptions.handle(request))
+        run_to_completion(subscriptions.handle(request))
     return subscriptions
 
 
@@ -30,7 +30,7 @@ def _accepted(subscriptions: Subscriptions) -> list[Response]:
     responses = subscriptions.poll(0)
     assert not subscriptions.poll(0), "nothing more is sent before the acknowledgement"
     for response in responses:
-        finished(subscriptions.handle(Request(response.type_url, nonce=response.nonce)))
+        run_to_completion(subscriptions.handle(Request(response.type_url, nonce=response.nonce)))
     return responses
 
 
@@ -96,4 +96,4 @@ def test_the_pieces_of_a_large_resource_are_joined_in_steps() -> None:
     )
     rest, chains = listener_pb2.Listener(name="a"), list(map(encoded, whole.filter_chains))
     assert sum(1 for _ in spliced(rest, filter_chains=chains)) >= 2_000_000 // BYTES_PER_STEP
-    assert finished(spliced(rest, filter_chains=chains)) == encoded(whole)
+    assert run_to_completion(spliced(rest, filter_chains=chains)) == encoded(whole)

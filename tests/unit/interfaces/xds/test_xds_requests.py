@@ -12,7 +12,7 @@ from proconsul.interfaces.xds.requests import request_steps
 from proconsul.interfaces.xds.subscriptions import NAMES_MAX, Request
 from proconsul.testing.durations import assert_brief
 from proconsul.util.errors import WireError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 
 def message() -> discovery_pb2.DeltaDiscoveryRequest:
@@ -35,7 +35,7 @@ def test_a_message_means_the_same_however_it_is_cut(
     piece_bytes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(requests, "PIECE_BYTES", piece_bytes)
-    assert finished(request_steps(message().SerializeToString())) == (
+    assert run_to_completion(request_steps(message().SerializeToString())) == (
         "gw",
         Request("t", ("a", "b" * 300, "d"), ("c", "e"), {"v": "1", "w": "2"}, "n", "no"),
     )
@@ -70,4 +70,4 @@ def test_no_step_takes_long_whatever_anybody_sends() -> None:
 )
 def test_what_is_refused(data: bytes, text: str) -> None:
     with pytest.raises(WireError, match=text):
-        finished(request_steps(data))
+        run_to_completion(request_steps(data))

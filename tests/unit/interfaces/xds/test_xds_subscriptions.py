@@ -28,7 +28,7 @@ from proconsul.interfaces.xds.subscriptions import (
 )
 from proconsul.interfaces.xds.type_state import REMOVALS_MAX
 from proconsul.util.errors import WireError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 
 def names(responses: list[Response]) -> list[tuple[str, list[str], list[str]]]:
@@ -39,7 +39,7 @@ def names(responses: list[Response]) -> list[tuple[str, list[str], list[str]]]:
 
 
 def handle(subscriptions: Subscriptions, request: Request) -> Refusal | None:
-    return finished(subscriptions.handle(request))
+    return run_to_completion(subscriptions.handle(request))
 
 
 def ack(subscriptions: Subscriptions, *responses: Response) -> None:

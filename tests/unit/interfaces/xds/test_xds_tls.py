@@ -14,10 +14,10 @@ import uvloop
 from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryResponse
 from test_xds_server import Source, request, status_of
 
-from proconsul.runtime.scope import TaskScope
 from proconsul.envoy.resources import LISTENER
 from proconsul.interfaces.xds import ports
 from proconsul.interfaces.xds.server import SERVICE, XdsConfig, XdsServer
+from proconsul.runtime.scope import TaskScope
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.util.errors import ProconsulError
 

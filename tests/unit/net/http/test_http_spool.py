@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import uvloop
 
-from proconsul.runtime import disk_space
 from proconsul.net.http import HttpLimits, HttpServer, Request, Response, spool
+from proconsul.runtime import disk_space
 from proconsul.testing.waiting import until
 
 Client = tuple[asyncio.StreamReader, asyncio.StreamWriter]

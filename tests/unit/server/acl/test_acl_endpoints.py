@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from acl_in_memory import NOW_NS, AclInMemory
 
+from proconsul.acl.remote_rows import INDEX_WITHOUT_TOKENS
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import Authorizer
@@ -20,7 +21,6 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc.table import Call, EndpointTable
 from proconsul.server.acl import endpoints as acl
 from proconsul.server.acl.bootstrap import RESET_FILE
-from proconsul.acl.remote_rows import INDEX_WITHOUT_TOKENS
 from proconsul.util.errors import ProconsulError
 
 WRITER = authorizer([parse_rules('acl = "write"')], default_allow=False)

@@ -16,7 +16,7 @@ from proconsul.domain.base import raw_bytes
 from proconsul.domain.messages import MessageType
 from proconsul.server.acl import leader as acl_leader
 from proconsul.state.table import POLICIES, TOKENS
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 from proconsul.wire.gotime import encode_time
 
 MASTER = "11111111-2222-3333-4444-555555555555"
@@ -32,7 +32,7 @@ class Leader(AclInMemory):
         asyncio.run(acl_leader.initialize(self.system))
 
     def secrets(self) -> list[str]:
-        return [row.secret_id for row in finished(self.system.rows.all(TOKENS)).value]
+        return [row.secret_id for row in run_to_completion(self.system.rows.all(TOKENS)).value]
 
 
 def test_a_new_system_gets_its_rows_once() -> None:
@@ -108,12 +108,12 @@ def test_loops_upgrade_and_delete(primary: bool, monkeypatch: pytest.MonkeyPatch
     expected = ["anonymous", "old"] if primary else ["global", "old"]
 
     async def work() -> None:
-        duties = acl_leader.duties(leader.system)
-        started = [asyncio.ensure_future(loop()) for loop in duties.values()]
+        leader_routines = acl_leader.leader_routines(leader.system)
+        started = [asyncio.ensure_future(loop()) for loop in leader_routines.values()]
         try:
             async with asyncio.timeout(30):
                 while leader.secrets() != expected or (  # noqa: ASYNC110
-                    primary and finished(leader.system.rows.tokens_to_upgrade(1)).value
+                    primary and run_to_completion(leader.system.rows.tokens_to_upgrade(1)).value
                 ):
                     await asyncio.sleep(0.001)
         finally:

@@ -19,7 +19,7 @@ from proconsul.federation.replicator import Pace, Progress, ReplicationStatus, S
 from proconsul.server.acl import replication as acl
 from proconsul.server.acl.replicated import Policies, Roles
 from proconsul.state.table import POLICIES, ROLES
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 _hashes = st.binary(min_size=1, max_size=2)
 _rows = st.dictionaries(st.sampled_from("abcdef"), _hashes)
@@ -31,7 +31,7 @@ def _id(number: int) -> str:
 
 @given(_rows, _rows)
 def test_the_difference_makes_them_equal(ours: dict[str, bytes], theirs: dict[str, bytes]) -> None:
-    found = finished(acl.difference(ours.items(), theirs.items()))
+    found = run_to_completion(acl.difference(ours.items(), theirs.items()))
     result = {key: digest for key, digest in ours.items() if key not in found.deletes}
     result.update({key: theirs[key] for key in found.upserts})
     assert result == theirs
@@ -39,7 +39,10 @@ def test_the_difference_makes_them_equal(ours: dict[str, bytes], theirs: dict[st
 
 
 def test_rows_without_an_id_are_not_compared() -> None:
-    assert finished(acl.difference([("a", 1), ("", 2)], [("a", 9), ("", 3)])) == ([], ["a"])
+    assert run_to_completion(acl.difference([("a", 1), ("", 2)], [("a", 9), ("", 3)])) == (
+        [],
+        ["a"],
+    )
 
 
 @given(st.lists(st.integers(1, acl.BATCH_BYTES), max_size=20))
@@ -122,7 +125,10 @@ def test_rounds_copy_and_the_status_says_up_to_where() -> None:
             lambda all_: all(loop.status.committed_index for loop in all_.loops.values()),
         )
     )
-    assert [row.name for row in finished(secondary.rows.all(POLICIES)).value] == ["p1", "p2"]
+    assert [row.name for row in run_to_completion(secondary.rows.all(POLICIES)).value] == [
+        "p1",
+        "p2",
+    ]
     token = secondary.rows.token_by_secret("s").value
     assert token is not None
     assert token.policies == [t.ACLLink(_id(1), "p1")]
@@ -141,7 +147,7 @@ def test_hidden_secrets_are_never_committed() -> None:
         _rounds(secondary, lambda all_: all_.loops["token"].status.failures > 0)
     )
     assert "does not grant acl:write" in replication.loops["token"].status.last_error
-    assert finished(secondary.rows.tokens(local=True, global_=True)).value == []
+    assert run_to_completion(secondary.rows.tokens(local=True, global_=True)).value == []
     assert replication.status().raw_last_error != acl.ZERO_TIME
 
 
@@ -169,7 +175,7 @@ def test_policies_that_change_names_with_each_other_are_followed() -> None:
         for rows in ([one, two], [replace(one, name="P2"), replace(two, name="p1")]):
             secondary.policies = [row.hashed() for row in rows]
             await policies.commit((await policies.fetch(0, "token"))[1], 0, _progress())
-            found = finished(secondary.rows.all(POLICIES)).value
+            found = run_to_completion(secondary.rows.all(POLICIES)).value
             assert [(row.id, row.name, row.rules) for row in found] == [
                 (row.id, row.name, row.rules) for row in secondary.policies
             ]
@@ -186,7 +192,7 @@ def test_a_role_takes_the_name_of_another() -> None:
         after = [replace(before[0], name="r2").hashed(), replace(before[1], name="r3").hashed()]
         for rows in (before, after):
             await roles.commit(acl.Changes([], rows), 0, _progress())
-            assert [row.name for row in finished(secondary.rows.all(ROLES)).value] == [
+            assert [row.name for row in run_to_completion(secondary.rows.all(ROLES)).value] == [
                 r.name for r in rows
             ]
 

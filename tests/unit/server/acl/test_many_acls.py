@@ -10,21 +10,21 @@ from acl_in_memory import NOW_NS, AclInMemory
 from endpoint_support import may
 from msgspec.structs import replace
 
+from proconsul.acl import resolver
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import NIL
 from proconsul.domain.federation import raw_time
 from proconsul.domain.messages import MessageType
-from proconsul.runtime import slices
 from proconsul.rpc.table import Call
-from proconsul.acl import resolver
+from proconsul.runtime import slices
 from proconsul.server.acl.checks import rows_of_token
 from proconsul.server.acl.legacy import Legacy
 from proconsul.server.acl.replicated import Tokens as ReplicatedTokens
 from proconsul.server.acl.replication import difference
 from proconsul.server.acl.tokens import Tokens
 from proconsul.state.table import TOKENS
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 
 IDS = [f"5a000000-0000-0000-0000-{number:012}" for number in range(2000)]
 NOBODY = Call(may(""), None)
@@ -62,8 +62,11 @@ def test_tokens_are_not_searched_for_old_ones_if_all_have_an_accessor(acl: AclIn
 
 
 def test_a_repeated_id_is_answered_once(acl: AclInMemory) -> None:
-    assert len(finished(acl.system.rows.by_ids(TOKENS, [IDS[0], IDS[0].upper()] * 99)).value) == 1
-    assert finished(rows_of_token(["a"] * 28_000, {"a": "policy"})) == ["policy"]
+    assert (
+        len(run_to_completion(acl.system.rows.by_ids(TOKENS, [IDS[0], IDS[0].upper()] * 99)).value)
+        == 1
+    )
+    assert run_to_completion(rows_of_token(["a"] * 28_000, {"a": "policy"})) == ["policy"]
 
 
 def test_a_caller_without_rights_does_not_learn_whether_an_accessor_exists(

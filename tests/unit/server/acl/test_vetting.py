@@ -8,11 +8,11 @@ import pytest
 from endpoint_support import ServerInMemory, may, registration
 from msgspec.structs import replace
 
+from proconsul.acl.settings import AclSettings
 from proconsul.domain import catalog as c
 from proconsul.domain import kv
 from proconsul.domain import options as o
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.acl.settings import AclSettings
 from proconsul.server.reads import RequestError
 
 NODE = 'node "ok-node" { policy = "write" }'

@@ -17,12 +17,12 @@ from authority_support import (
 )
 from msgspec.structs import replace
 
-from proconsul.raft.core.types import LeadershipLost
 from proconsul.domain import connect as ca
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.pki.mesh_keys import generate
 from proconsul.pki.certificates import key_pem_of
+from proconsul.pki.mesh_keys import generate
+from proconsul.raft.core.types import LeadershipLost
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.signing import LeafSigner
 from proconsul.util.errors import ProconsulError

@@ -27,7 +27,7 @@ from proconsul.state import catalog
 from proconsul.state import kv as state_kv
 from proconsul.state.frozen import Views
 from proconsul.state.transaction import Transaction
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 KEYS, NODES = 20_000, 4_000
 _SHORT_S = 0.01
@@ -56,7 +56,7 @@ def _fill(tx: Transaction) -> None:
         check = HealthCheck(node=node, check_id="up", name="up", service_id="web")
         service = NodeService(id="web", service="web", tags=[str(number % 7)])
         request = RegisterRequest(node=node, address="10.0.0.1", service=service, check=check)
-        finished(catalog.ensure_registration(tx, request))
+        run_to_completion(catalog.ensure_registration(tx, request))
 
 
 @pytest.fixture(scope="module")
@@ -86,7 +86,7 @@ def test_a_large_read_leaves_most_of_the_time_to_others(
     async def read() -> None:
         call = Call(EVERYBODY, None)
         answer = await server.table[method].handler(READS[method], call)
-        parts = await Encodings(server.turns).encoded(answer)
+        parts = await Encodings(server.scheduler).encoded(answer)
         assert b"".join(parts) == encode(answer)
 
     async def evaluate() -> None:
@@ -138,7 +138,7 @@ def test_what_is_written_meanwhile_does_not_show(server: ServerInMemory) -> None
         reading = asyncio.ensure_future(server.table["KVS.List"].handler(READS["KVS.List"], call))
         await asyncio.sleep(0)
         assert not reading.done()
-        server.store.write(8, lambda tx: finished(state_kv.delete_tree(tx, "k")))
+        server.store.write(8, lambda tx: run_to_completion(state_kv.delete_tree(tx, "k")))
         assert len((await reading).entries) == KEYS
         server.store.write(9, _fill)
 

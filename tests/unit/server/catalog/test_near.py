@@ -77,7 +77,7 @@ def test_updates_beyond_the_limit_are_refused_and_invented_nodes_get_half_of_it(
         server.call("Coordinate.Update", update)
 
     async def flush() -> None:
-        flushing = asyncio.ensure_future(server.subjects["catalog"].loops["coordinates"]())
+        flushing = asyncio.ensure_future(server.subsystems["catalog"].loops["coordinates"]())
         async with asyncio.timeout(10):
             while "number_discarded" not in caplog.text:  # noqa: ASYNC110 - a line of the log
                 await asyncio.sleep(0)

@@ -16,10 +16,10 @@ from proconsul.domain.acl.identities import service_policy
 from proconsul.domain.acl.types import ACLServiceIdentity
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
-from proconsul.runtime.scheduler import Turns
 from proconsul.rpc.table import Call
+from proconsul.runtime.scheduler import Scheduler
 from proconsul.server.reads import RequestError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 WEB = 'service "web" { policy = "write" }'
 SEES_NODES = 'node_prefix "" { policy = "read" }'
@@ -99,9 +99,9 @@ TAKEN_OVER = [
 def test_a_transaction_changes_nothing_that_belongs_to_another_service(
     server: ServerInMemory, op: txn.TxnOp
 ) -> None:
-    before = finished(server.store.catalog.node_dump()).value
+    before = run_to_completion(server.store.catalog.node_dump()).value
     assert errors_of(applied(server, may(WEB), op)) == [(0, DENIED)]
-    assert finished(server.store.catalog.node_dump()).value == before
+    assert run_to_completion(server.store.catalog.node_dump()).value == before
 
 
 def test_a_transaction_changes_what_belongs_to_its_service(server: ServerInMemory) -> None:
@@ -310,7 +310,7 @@ def test_the_checks_of_a_registration_do_not_repeat_the_same_question(
 def test_a_check_that_db_gets_while_many_checks_of_web_are_prepared_stays_with_db(
     server: ServerInMemory,
 ) -> None:
-    server.turns = Turns(slice_s=1e-9)
+    server.scheduler = Scheduler(slice_s=1e-9)
     checks = [c.HealthCheck(check_id=f"c{number}", service_id="web-1") for number in range(1024)]
     of_web = registration(node="far", skip_node_update=True, checks=checks)
     of_db = registration(

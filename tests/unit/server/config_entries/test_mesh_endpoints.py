@@ -11,6 +11,7 @@ import pytest
 from endpoint_support import ServerInMemory, may, only_ok, registration
 from msgspec.structs import replace
 
+from proconsul.acl.settings import AclSettings
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
 from proconsul.domain import catalog as c
@@ -25,11 +26,10 @@ from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.rpc.table import EndpointTable
-from proconsul.acl.settings import AclSettings
 from proconsul.server.config_entries.endpoints import config_entries
 from proconsul.server.intentions.endpoints import intentions
 from proconsul.server.reads import RequestError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 SERVICE = {"Kind": "service-defaults", "Name": "ok-web", "Protocol": "http"}
 EXIT = {"Kind": "terminating-gateway", "Name": "ok-exit",
@@ -49,9 +49,12 @@ class MeshServerInMemory(ServerInMemory):
         )
         self.primary_appeared = Signal()
         context: Any = self
-        subjects = (config_entries(context), intentions(context))
+        subsystems = (config_entries(context), intentions(context))
         self.table = EndpointTable(
-            [*self.table, *(endpoint for subject in subjects for endpoint in subject.endpoints)]
+            [
+                *self.table,
+                *(endpoint for subsystem in subsystems for endpoint in subsystem.endpoints),
+            ]
         )
 
     def write(self, raw: dict[str, Any], op: str = "upsert") -> Any:
@@ -89,7 +92,9 @@ def test_a_name_in_other_letters_is_the_same_entry_and_needs_the_rights_to_it() 
         with pytest.raises(PermissionDeniedError):
             server.call(method, request, only_ok())
     server.write(SERVICE)
-    assert [one.name for one in finished(server.store.config_entries.all()).value] == ["ok-web"]
+    assert [one.name for one in run_to_completion(server.store.config_entries.all()).value] == [
+        "ok-web"
+    ]
 
 
 def test_entries_need_rights() -> None:
@@ -389,7 +394,7 @@ def test_the_many_services_of_a_gateway_are_read_in_steps_and_watched_together()
     server, woken = MeshServerInMemory(), list[bool]()
     server.write(EXIT | {"Services": [{"Name": f"s{number}"} for number in range(500)]})
     assert sum(1 for _ in server.store.gateways.services_of("ok-exit")) > 7
-    first = finished(server.store.gateways.services_of("ok-exit")).watch
+    first = run_to_completion(server.store.gateways.services_of("ok-exit")).watch
     watch = server.store.catalog.merged(first, [first] * 500)
     assert len(watch._keys) < 10
     watch.add(lambda: woken.append(True))

@@ -24,7 +24,7 @@ from proconsul.server.config_entries.replication import (
     replicator,
 )
 from proconsul.state.errors import StateError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 
 def entry(kind: str, name: str, **fields: Any) -> ConfigEntry:
@@ -69,9 +69,9 @@ def test_only_what_differs_is_written() -> None:
         entry("service-defaults", "b", Protocol="http"),
         entry("service-defaults", "c"),
     ]
-    gone, changed = finished(difference(ours, theirs))
+    gone, changed = run_to_completion(difference(ours, theirs))
     assert (gone, [one.name for one in changed]) == ([], ["b", "c"])
-    gone, changed = finished(difference(theirs, ours[:1]))
+    gone, changed = run_to_completion(difference(theirs, ours[:1]))
     assert ([one.name for one in gone], changed) == (["b", "c"], [])
 
 
@@ -87,7 +87,7 @@ def test_entries_come_in_an_order_in_which_each_is_valid() -> None:
     server: Any = Secondary()
     status = copy(server, rows)
     kinds = [request.entry.kind for _, request in server.applied]
-    assert kinds == [one.kind for one in finished(in_order(rows))]
+    assert kinds == [one.kind for one in run_to_completion(in_order(rows))]
     assert kinds[:3] == ["service-defaults", "service-resolver", "service-splitter"]
     assert status.lag == 0
     server.applied.clear()
@@ -124,7 +124,9 @@ def test_what_never_fits_is_an_error() -> None:
     wrong = entry("service-splitter", "web", Splits=[{"Weight": 100}])
     with pytest.raises(StateError, match="does not permit advanced routing"):
         copy(server, [wrong, entry("service-defaults", "other")])
-    assert [one.name for one in finished(server.store.config_entries.all()).value] == ["other"]
+    assert [one.name for one in run_to_completion(server.store.config_entries.all()).value] == [
+        "other"
+    ]
 
 
 def test_the_primary_is_asked_with_the_replication_token() -> None:
@@ -153,7 +155,7 @@ def test_a_new_primary_begins_with_its_entries() -> None:
         server.apply(MessageType.CONFIG_ENTRY, ConfigEntryRequest("upsert", "dc1", changed))
     )
     asyncio.run(bootstrap_config_entries(server))
-    rows = finished(server.store.config_entries.all()).value
+    rows = run_to_completion(server.store.config_entries.all()).value
     assert [(one.name, one.protocol) for one in rows] == [("a", "grpc"), ("b", "")]
     other: Any = Secondary(entries=entries)
     asyncio.run(bootstrap_config_entries(other))

@@ -11,9 +11,9 @@ from proconsul.domain import federation as f
 from proconsul.domain.messages import MessageType
 from proconsul.rpc.blocking import next_change
 from proconsul.server.server import Server
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ConfigError
-from proconsul.telemetry.metrics import Metrics
 
 
 def _run(test: Callable[[], Awaitable[None]]) -> None:

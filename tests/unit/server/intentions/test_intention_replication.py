@@ -20,7 +20,7 @@ from proconsul.server.intentions.replication import (
 )
 from proconsul.state.intentions import Stored
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 
 def intention(number: int, **fields: Any) -> ixn.Intention:
@@ -53,7 +53,7 @@ def test_intentions_are_copied_by_their_hashes() -> None:
     assert [type_ for type_, _ in server.applied] == [MessageType.TXN]
     changed = ixn.with_hash(replace(first, description="new"))
     copy(server, [changed])
-    (one,) = finished(server.store.intentions.all()).value.all
+    (one,) = run_to_completion(server.store.intentions.all()).value.all
     assert (one.id, one.description, one.hash) == (first.id, "new", changed.hash)
     count = len(server.applied)
     copy(server, [changed])
@@ -73,7 +73,8 @@ def test_intentions_that_change_places_are_followed() -> None:
     for order in (after, after[::-1]):
         assert copy(server, order).lag == 0
         found = {
-            one.id: one.source_name for one in finished(server.store.intentions.all()).value.all
+            one.id: one.source_name
+            for one in run_to_completion(server.store.intentions.all()).value.all
         }
         assert found == {one.id: one.source_name for one in after}
         copy(server, before)
@@ -87,7 +88,7 @@ def test_a_refused_transaction_is_an_error() -> None:
     twice = [intention(1), replace(intention(1), id=intention(2).id)]
     with pytest.raises(ProconsulError, match="duplicate intention found"):
         copy(server, twice)
-    assert finished(server.store.intentions.all()).value.all == []
+    assert run_to_completion(server.store.intentions.all()).value.all == []
 
 
 def test_transactions_are_bounded() -> None:
@@ -115,11 +116,11 @@ def test_entries_are_rows_until_the_last_server_of_consul_has_gone() -> None:
     sources = [{"Name": "s1", "Permissions": [{"Action": "allow", "HTTP": {"PathExact": "/"}}]}]
     entry = from_map({"Kind": "service-intentions", "Name": "d", "Sources": sources})
     copy(server, [intention(1)], entry)
-    (row,), entries = finished(server.store.intentions.stored()).value
+    (row,), entries = run_to_completion(server.store.intentions.stored()).value
     assert (row.action, bool(row.permissions), entries) == ("deny", False, [])
     server.beside_consul = False
     copy(server, [intention(1)], entry)
-    (row,), (_,) = finished(server.store.intentions.stored()).value
+    (row,), (_,) = run_to_completion(server.store.intentions.stored()).value
     assert row.id == intention(1).id
     types = [type_ for type_, _ in server.applied]
     assert types == [MessageType.TXN, MessageType.SERVICE_INTENTIONS, MessageType.TXN]

@@ -13,23 +13,23 @@ from busiest_turn import Lines
 from msgspec.structs import replace
 from server_support import running, server_config
 
+from proconsul.domain.base import encode
+from proconsul.domain.operator import DEFAULT_AUTOPILOT
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.raft.core.types import NotLeader
-from proconsul.domain.base import encode
-from proconsul.domain.operator import DEFAULT_AUTOPILOT
-from proconsul.runtime import slices
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.methods import RaftStats
+from proconsul.runtime import slices
 from proconsul.server import gossip
 from proconsul.server.config import ServerConfig
 from proconsul.server.operator import autopilot
 from proconsul.server.operator.autopilot import Autopilot
 from proconsul.server.server import Server as ProconsulServer
 from proconsul.server.tags import server_tags
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
-from proconsul.telemetry.metrics import Metrics
 from proconsul.wire.raft import Configuration, Server, Suffrage
 
 SECOND = 1_000_000_000

@@ -12,16 +12,16 @@ from typing import Any
 import pytest
 from server_support import running, server_config
 
-from proconsul.raft.core.types import HardState, Output
 from proconsul.domain.kv import KV_SET, DirEntry, KVSRequest
 from proconsul.domain.messages import MessageType, encode_command
+from proconsul.raft.core.types import HardState, Output
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.server.operator import peers_file
 from proconsul.server.server import Server
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ConfigError
-from proconsul.telemetry.metrics import Metrics
 from proconsul.wire.raft import Configuration, Entry, LogType, Suffrage, encode_configuration
 from proconsul.wire.raft import Server as RaftServer
 

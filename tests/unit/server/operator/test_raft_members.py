@@ -11,12 +11,12 @@ from msgspec import structs
 from server_support import server_config
 
 from proconsul.cluster.server_meta import SERVERS_MAX
-from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.domain.operator import DEFAULT_AUTOPILOT
+from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.catalog import reconcile
 from proconsul.server.operator.raft_members import RaftMembers
 from proconsul.server.tags import server_tags
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 from proconsul.wire.raft import Configuration, Server, Suffrage
 
 
@@ -174,7 +174,10 @@ def test_a_server_under_a_new_name_is_not_removed_for_its_old_one(status: Member
     server = _Server([one, new, old], [_peer(one), _peer(new)])
     asyncio.run(_rules(server).left(_meta(old)))
     assert server.done == []
-    assert [m.name for m, _ in finished(reconcile.servers_of([new, old, one]))] == ["renamed", "s1"]
+    assert [m.name for m, _ in run_to_completion(reconcile.servers_of([new, old, one]))] == [
+        "renamed",
+        "s1",
+    ]
 
 
 def test_raft_gets_no_more_servers_than_the_limit_but_known_ones_may_move() -> None:

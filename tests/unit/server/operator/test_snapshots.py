@@ -26,16 +26,16 @@ from proconsul.domain.errors import (
 from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest
 from proconsul.raft.node import RestoreUndecided
-from proconsul.raft.snapshots import SnapshotError
 from proconsul.raft.snapshot_archive import ArchiveError
+from proconsul.raft.snapshots import SnapshotError
 from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
 from proconsul.rpc.snapshot_stream import nothing
 from proconsul.server.operator import snapshots
 from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.server import Server
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from proconsul.telemetry.metrics import Metrics
 
 S1 = Destination("dc1", "s1", ("10.0.0.1", 8300))
 S2 = Destination("dc2", "s2", ("10.0.0.2", 8300))
@@ -195,11 +195,15 @@ def test_who_goes_away_during_a_restore_leaves_a_whole_leader() -> None:
             await until(lambda: server.ready_for_consistent_reads)
             data = await _archive(server)
             await server.context.apply(MessageType.KVS, _write("goes"))
-            duties, reached, go = server.leadership.duties, asyncio.Event(), asyncio.Event()
+            leader_routines, reached, go = (
+                server.leadership.leader_routines,
+                asyncio.Event(),
+                asyncio.Event(),
+            )
             barrier, ready = server.raft.barrier, []
 
             async def slow(deadline: float) -> None:
-                if server.leadership.duties is duties:
+                if server.leadership.leader_routines is leader_routines:
                     ready.append(server.ready_for_consistent_reads)
                     reached.set()
                     await go.wait()
@@ -213,7 +217,10 @@ def test_who_goes_away_during_a_restore_leaves_a_whole_leader() -> None:
                 await restoring
             go.set()
             await until(
-                lambda: server.leadership.duties is not duties and server.ready_for_consistent_reads
+                lambda: (
+                    server.leadership.leader_routines is not leader_routines
+                    and server.ready_for_consistent_reads
+                )
             )
             assert ready == [False]  # nobody reads what a quorum may not have
             assert server.store.kv.get("goes").value is None
@@ -228,7 +235,7 @@ def test_the_duties_begin_anew_unless_nothing_has_changed(undecided: bool) -> No
         async with running(server):
             await until(lambda: server.ready_for_consistent_reads)
             data = await _archive(server)
-            duties = server.leadership.duties
+            leader_routines = server.leadership.leader_routines
 
             async def fails(*_: object) -> None:
                 assert not server.ready_for_consistent_reads
@@ -238,7 +245,7 @@ def test_the_duties_begin_anew_unless_nothing_has_changed(undecided: bool) -> No
             with pytest.raises(DomainError, match="restoring snapshot: the reason"):
                 await server.snapshots.snapshot(RESTORE, _bytes(data))
             assert server.ready_for_consistent_reads
-            assert (server.leadership.duties is not duties) is undecided
+            assert (server.leadership.leader_routines is not leader_routines) is undecided
 
     asyncio.run(run())
 
@@ -248,7 +255,7 @@ def test_duties_that_end_late_are_taken_up_all_the_same() -> None:
         server = Server(server_config("s1"), Metrics())
         async with running(server):
             await until(lambda: server.ready_for_consistent_reads)
-            duties, go = server.leadership.duties, asyncio.Event()
+            leader_routines, go = server.leadership.leader_routines, asyncio.Event()
 
             async def stubborn() -> None:
                 try:
@@ -263,7 +270,7 @@ def test_duties_that_end_late_are_taken_up_all_the_same() -> None:
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.05):
                     await server.leadership.reassert()
-            assert server.leadership.duties is not duties
+            assert server.leadership.leader_routines is not leader_routines
             await until(lambda: server.ready_for_consistent_reads)
             go.set()
 

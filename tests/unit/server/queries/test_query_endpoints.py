@@ -231,14 +231,14 @@ def test_a_query_that_changes_hands_while_a_template_is_checked_is_not_overwritt
     query_id = server.create(name="ok-x", template=template)
     stored = server.store.queries.get(query_id).value
     assert stored is not None
-    run = server.turns.run
+    run = server.scheduler.run
 
     async def slowly(steps: Any) -> Any:
         renamed = q.PreparedQueryRequest(op=q.UPDATE, query=replace(stored, name="db"))
         await server.apply(MessageType.PREPARED_QUERY, renamed)
         return await run(steps)
 
-    monkeypatch.setattr(server.turns, "run", slowly)
+    monkeypatch.setattr(server.scheduler, "run", slowly)
     with pytest.raises(PermissionDeniedError):
         server.call(
             "PreparedQuery.Apply", q.PreparedQueryRequest(op=q.UPDATE, query=stored), only_ok()

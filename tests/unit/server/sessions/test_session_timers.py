@@ -17,10 +17,10 @@ from proconsul.server.sessions.timers import SessionTimers
 from proconsul.state import sessions as sessions_state
 from proconsul.state.store import Store
 from proconsul.state.transaction import Transaction
+from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from proconsul.telemetry.metrics import Metrics
 
 
 class _Log:

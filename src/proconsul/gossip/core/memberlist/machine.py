@@ -21,7 +21,7 @@ from proconsul.gossip.core.memberlist.types import Delegate, JoinDone, LeaveDone
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 from proconsul.util.throttle import Throttle
 from proconsul.wire.memberlist import (
     Kind,
@@ -195,7 +195,7 @@ class Memberlist:
 
     def handle_packet(self, data: bytes, source: Address, now: float) -> None:
         """Handles a datagram. Never raises: malformed packets are counted and dropped."""
-        finished(self.packet_steps(data, source, now))
+        run_to_completion(self.packet_steps(data, source, now))
 
     def packet_steps(self, data: bytes, source: Address, now: float) -> Steps[None]:
         """Does the same as `handle_packet`, one message in each step. Other inputs may come in between."""

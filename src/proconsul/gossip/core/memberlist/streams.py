@@ -21,7 +21,7 @@ from proconsul.gossip.core.memberlist.types import (
 )
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps, finished
+from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire.memberlist import Ack, Ping, encode_ack, encode_ping
 from proconsul.wire.memberlist_stream import (
     ErrorReply,
@@ -325,7 +325,7 @@ class Streams:
         return StreamReader(self._config.keyring, self._config.verify_incoming)
 
     def _write(self, sid: int, message: bytes) -> None:
-        finished(self._written(sid, message))
+        run_to_completion(self._written(sid, message))
 
     def _written(self, sid: int, message: bytes) -> Steps[None]:
         config = self._config

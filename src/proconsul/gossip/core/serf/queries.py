@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct, field
 
+from proconsul.domain.regexps.regexps import RegexpError, matching
 from proconsul.gossip.core.serf.config import SerfError
 from proconsul.gossip.core.serf.events import QueryDone, QueryEvent, QueryReply
 from proconsul.gossip.core.serf.lamport import LamportClock, RecentRing
 from proconsul.gossip.core.serf.member import MemberStatus
-from proconsul.domain.regexps.regexps import RegexpError, matching
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Effort
 from proconsul.wire import serf as wire

@@ -13,19 +13,19 @@ from proconsul.domain.acl.rules import RulesError
 from proconsul.domain.errors import ACL_DISABLED, PermissionDeniedError
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.net.http import Response
 from proconsul.interfaces.http.acl import views
-from proconsul.interfaces.http.responses import NO_ANSWER_HEAD, text_answer
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import ACL_NOT_FOUND, HttpError, translate, undecodable
 from proconsul.interfaces.http.long_json import Rows, each
 from proconsul.interfaces.http.options import query_options
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.responses import NO_ANSWER_HEAD, text_answer
+from proconsul.net.http import Response
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
 R = TypeVar("R")
-Handler = Callable[[HttpApi, Ask], Coroutine[Any, Any, Response]]
+Handler = Callable[[HttpApi, ApiRequest], Coroutine[Any, Any, Response]]
 
 BOOTSTRAP_NOT_ALLOWED = "ACL bootstrap no longer allowed"
 
@@ -33,10 +33,10 @@ BOOTSTRAP_NOT_ALLOWED = "ACL bootstrap no longer allowed"
 def with_acls(handler: Handler) -> Handler:
     """Returns a handler that answers 401 while ACLs are disabled."""
 
-    async def guarded(api: HttpApi, ask: Ask) -> Response:
+    async def guarded(api: HttpApi, req: ApiRequest) -> Response:
         if not api.config.acls_enabled:
             return text_answer(401, ACL_DISABLED)
-        return await handler(api, ask)
+        return await handler(api, req)
 
     return guarded
 
@@ -46,10 +46,10 @@ def refused(text: str) -> HttpError:
     return HttpError(400, f"Bad request: {text}")
 
 
-async def decoded(api: HttpApi, read: Callable[[bytes], Steps[R]], ask: Ask, noun: str) -> R:
+async def decoded(api: HttpApi, read: Callable[[bytes], Steps[R]], req: ApiRequest, noun: str) -> R:
     """Decodes the body into a row, which errors call `noun`. Raises `HttpError`."""
     try:
-        return await api.decoded(read(ask.request.body))
+        return await api.decoded(read(req.request.body))
     except GoDecodeError as error:
         raise refused(f"{noun} decoding failed: {undecodable(error)}") from None
 
@@ -64,25 +64,25 @@ async def asked(api: HttpApi, method: str, request: Any) -> Any:
 
 
 def found_or_403(
-    api: HttpApi, ask: Ask, row: Any, view: Callable[[Any], Any], out: Any
+    api: HttpApi, req: ApiRequest, row: Any, view: Callable[[Any], Any], out: Any
 ) -> Response:
     """Returns the row as JSON. A missing row is refused like one that the token may not see."""
     if row is None:
         raise HttpError(403, ACL_NOT_FOUND, api.meta(out))
-    return api.json(ask, view(row), api.meta(out))
+    return api.json(req, view(row), api.meta(out))
 
 
-def write_options(api: HttpApi, ask: Ask) -> dict[str, str]:
+def write_options(api: HttpApi, req: ApiRequest) -> dict[str, str]:
     """Returns the options of a write. Our own datacenter forwards it to the primary one if needed."""
-    return {"datacenter": api.config.datacenter, "token": api.token(ask)}
+    return {"datacenter": api.config.datacenter, "token": api.token(req)}
 
 
 # --- bootstrap and replication
 
 
-async def bootstrap(api: HttpApi, ask: Ask) -> Response:
+async def bootstrap(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/acl/bootstrap creates the first management token. The body may choose its secret."""
-    given = await decoded(api, views.read_bootstrap, ask, "Request")
+    given = await decoded(api, views.read_bootstrap, req, "Request")
     request = r.ACLBootstrapRequest(
         datacenter=api.config.datacenter, bootstrap_secret=given.bootstrap_secret
     )
@@ -92,189 +92,189 @@ async def bootstrap(api: HttpApi, ask: Ask) -> Response:
         if BOOTSTRAP_NOT_ALLOWED in str(error):
             raise HttpError(403, f"Permission denied: {error}") from error
         raise
-    return api.json(ask, {"ID": token.secret_id} | views.token(token))
+    return api.json(req, {"ID": token.secret_id} | views.token(token))
 
 
-async def replication(api: HttpApi, ask: Ask) -> Response:
+async def replication(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/replication"""
-    request = DCSpecificRequest(**query_options(ask, api.config))
+    request = DCSpecificRequest(**query_options(req, api.config))
     status: r.ACLReplicationStatus = await api.agent.rpc("ACL.ReplicationStatus", request)
-    return api.json(ask, views.replication(status))
+    return api.json(req, views.replication(status))
 
 
 # --- policies
 
 
-async def policies(api: HttpApi, ask: Ask) -> Response:
+async def policies(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/policies"""
-    request = r.ACLPolicyListRequest(**query_options(ask, api.config))
+    request = r.ACLPolicyListRequest(**query_options(req, api.config))
     out: r.ACLPolicyListResponse = await asked(api, "ACL.PolicyList", request)
     rows = Rows(out.policies or (), each(views.policy_stub))
-    return await api.long_json(ask, rows, api.meta(out))
+    return await api.long_json(req, rows, api.meta(out))
 
 
-async def create_policy(api: HttpApi, ask: Ask) -> Response:
+async def create_policy(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/acl/policy"""
-    row = await decoded(api, views.read_policy, ask, "Policy")
+    row = await decoded(api, views.read_policy, req, "Policy")
     if row.id:
         raise refused("Cannot specify the ID when creating a new policy")
-    return await _set_policy(api, ask, row)
+    return await _set_policy(api, req, row)
 
 
-async def policy(api: HttpApi, ask: Ask) -> Response:
+async def policy(api: HttpApi, req: ApiRequest) -> Response:
     """/v1/acl/policy/:id"""
-    method, policy_id = ask.request.method, ask.rest
+    method, policy_id = req.request.method, req.rest
     if method == "PUT":
-        row = await decoded(api, views.read_policy, ask, "Policy")
+        row = await decoded(api, views.read_policy, req, "Policy")
         if row.id not in ("", policy_id):
             raise refused("Policy ID in URL and payload do not match")
-        return await _set_policy(api, ask, replace(row, id=policy_id))
+        return await _set_policy(api, req, replace(row, id=policy_id))
     if not policy_id:
         raise refused("Missing policy ID")
     if method == "DELETE":
-        gone = r.ACLPolicyDeleteRequest(policy_id=policy_id, **write_options(api, ask))
+        gone = r.ACLPolicyDeleteRequest(policy_id=policy_id, **write_options(api, req))
         await api.agent.rpc("ACL.PolicyDelete", gone)
-        return api.json(ask, True)
-    return await _read_policy(api, ask, policy_id=policy_id)
+        return api.json(req, True)
+    return await _read_policy(api, req, policy_id=policy_id)
 
 
-async def policy_by_name(api: HttpApi, ask: Ask) -> Response:
+async def policy_by_name(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/policy/name/:name"""
-    if not ask.rest:
+    if not req.rest:
         raise refused("Missing policy Name")
-    return await _read_policy(api, ask, policy_name=ask.rest)
+    return await _read_policy(api, req, policy_name=req.rest)
 
 
-async def _read_policy(api: HttpApi, ask: Ask, **selector: Any) -> Response:
-    request = r.ACLPolicyGetRequest(**selector, **query_options(ask, api.config))
+async def _read_policy(api: HttpApi, req: ApiRequest, **selector: Any) -> Response:
+    request = r.ACLPolicyGetRequest(**selector, **query_options(req, api.config))
     out: r.ACLPolicyResponse = await asked(api, "ACL.PolicyRead", request)
-    return found_or_403(api, ask, out.policy, views.policy, out)
+    return found_or_403(api, req, out.policy, views.policy, out)
 
 
-async def _set_policy(api: HttpApi, ask: Ask, row: t.ACLPolicy) -> Response:
-    request = r.ACLPolicySetRequest(policy=row, **write_options(api, ask))
-    return api.json(ask, views.policy(await api.agent.rpc("ACL.PolicySet", request)))
+async def _set_policy(api: HttpApi, req: ApiRequest, row: t.ACLPolicy) -> Response:
+    request = r.ACLPolicySetRequest(policy=row, **write_options(api, req))
+    return api.json(req, views.policy(await api.agent.rpc("ACL.PolicySet", request)))
 
 
 # --- roles
 
 
-async def roles(api: HttpApi, ask: Ask) -> Response:
+async def roles(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/roles"""
-    request = r.ACLRoleListRequest(policy=ask.first("policy"), **query_options(ask, api.config))
+    request = r.ACLRoleListRequest(policy=req.first("policy"), **query_options(req, api.config))
     out: r.ACLRoleListResponse = await asked(api, "ACL.RoleList", request)
-    return await api.long_json(ask, Rows(out.roles or (), each(views.role)), api.meta(out))
+    return await api.long_json(req, Rows(out.roles or (), each(views.role)), api.meta(out))
 
 
-async def create_role(api: HttpApi, ask: Ask) -> Response:
+async def create_role(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/acl/role"""
-    return await _set_role(api, ask, "")
+    return await _set_role(api, req, "")
 
 
-async def role(api: HttpApi, ask: Ask) -> Response:
+async def role(api: HttpApi, req: ApiRequest) -> Response:
     """/v1/acl/role/:id"""
-    method, role_id = ask.request.method, ask.rest
+    method, role_id = req.request.method, req.rest
     if method == "PUT":
-        return await _set_role(api, ask, role_id)
+        return await _set_role(api, req, role_id)
     if not role_id:
         raise refused("Missing role ID")
     if method == "DELETE":
-        gone = r.ACLRoleDeleteRequest(role_id=role_id, **write_options(api, ask))
+        gone = r.ACLRoleDeleteRequest(role_id=role_id, **write_options(api, req))
         await api.agent.rpc("ACL.RoleDelete", gone)
-        return api.json(ask, True)
-    return await _read_role(api, ask, role_id=role_id)
+        return api.json(req, True)
+    return await _read_role(api, req, role_id=role_id)
 
 
-async def role_by_name(api: HttpApi, ask: Ask) -> Response:
+async def role_by_name(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/role/name/:name"""
-    if not ask.rest:
+    if not req.rest:
         raise refused("Missing role Name")
-    return await _read_role(api, ask, role_name=ask.rest)
+    return await _read_role(api, req, role_name=req.rest)
 
 
-async def _read_role(api: HttpApi, ask: Ask, **selector: Any) -> Response:
-    request = r.ACLRoleGetRequest(**selector, **query_options(ask, api.config))
+async def _read_role(api: HttpApi, req: ApiRequest, **selector: Any) -> Response:
+    request = r.ACLRoleGetRequest(**selector, **query_options(req, api.config))
     out: r.ACLRoleResponse = await asked(api, "ACL.RoleRead", request)
     if out.role is None:
         return Response(404)
-    return api.json(ask, views.role(out.role), api.meta(out))
+    return api.json(req, views.role(out.role), api.meta(out))
 
 
-async def _set_role(api: HttpApi, ask: Ask, role_id: str) -> Response:
-    row = await decoded(api, views.read_role, ask, "Role")
+async def _set_role(api: HttpApi, req: ApiRequest, role_id: str) -> Response:
+    row = await decoded(api, views.read_role, req, "Role")
     if row.id not in ("", role_id):
         raise refused("Role ID in URL and payload do not match")
-    request = r.ACLRoleSetRequest(role=replace(row, id=role_id), **write_options(api, ask))
-    return api.json(ask, views.role(await api.agent.rpc("ACL.RoleSet", request)))
+    request = r.ACLRoleSetRequest(role=replace(row, id=role_id), **write_options(api, req))
+    return api.json(req, views.role(await api.agent.rpc("ACL.RoleSet", request)))
 
 
 # --- auth methods and binding rules: read only
 
 
-async def rules(api: HttpApi, ask: Ask) -> Response:
+async def rules(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/binding-rules"""
     request = r.ACLBindingRuleListRequest(
-        auth_method=ask.first("authmethod"), **query_options(ask, api.config)
+        auth_method=req.first("authmethod"), **query_options(req, api.config)
     )
     out: r.ACLBindingRuleListResponse = await asked(api, "ACL.BindingRuleList", request)
-    return await api.long_json(ask, Rows(out.binding_rules or (), each(views.rule)), api.meta(out))
+    return await api.long_json(req, Rows(out.binding_rules or (), each(views.rule)), api.meta(out))
 
 
-async def rule(api: HttpApi, ask: Ask) -> Response:
+async def rule(api: HttpApi, req: ApiRequest) -> Response:
     """/v1/acl/binding-rule/:id"""
-    if ask.request.method != "GET":
-        return await no_logins(api, ask)
-    if not ask.rest:
+    if req.request.method != "GET":
+        return await no_logins(api, req)
+    if not req.rest:
         raise refused("Missing binding rule ID")
-    options = query_options(ask, api.config)
-    request = r.ACLBindingRuleGetRequest(binding_rule_id=ask.rest, **options)
+    options = query_options(req, api.config)
+    request = r.ACLBindingRuleGetRequest(binding_rule_id=req.rest, **options)
     out: r.ACLBindingRuleResponse = await asked(api, "ACL.BindingRuleRead", request)
     if out.binding_rule is None:
         return Response(404)
-    return api.json(ask, views.rule(out.binding_rule), api.meta(out))
+    return api.json(req, views.rule(out.binding_rule), api.meta(out))
 
 
-async def methods(api: HttpApi, ask: Ask) -> Response:
+async def methods(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/auth-methods"""
-    request = r.ACLAuthMethodListRequest(**query_options(ask, api.config))
+    request = r.ACLAuthMethodListRequest(**query_options(req, api.config))
     out: r.ACLAuthMethodListResponse = await asked(api, "ACL.AuthMethodList", request)
     rows = [views.method_stub(row) for row in out.auth_methods or ()]
-    return api.json(ask, rows, api.meta(out))
+    return api.json(req, rows, api.meta(out))
 
 
-async def method(api: HttpApi, ask: Ask) -> Response:
+async def method(api: HttpApi, req: ApiRequest) -> Response:
     """/v1/acl/auth-method/:name"""
-    if ask.request.method != "GET":
-        return await no_logins(api, ask)
-    if not ask.rest:
+    if req.request.method != "GET":
+        return await no_logins(api, req)
+    if not req.rest:
         raise refused("Missing auth method name")
-    options = query_options(ask, api.config)
-    request = r.ACLAuthMethodGetRequest(auth_method_name=ask.rest, **options)
+    options = query_options(req, api.config)
+    request = r.ACLAuthMethodGetRequest(auth_method_name=req.rest, **options)
     out: r.ACLAuthMethodResponse = await asked(api, "ACL.AuthMethodRead", request)
     if out.auth_method is None:
         return Response(404)
-    return api.json(ask, views.method(out.auth_method), api.meta(out))
+    return api.json(req, views.method(out.auth_method), api.meta(out))
 
 
-async def translate_rules(api: HttpApi, ask: Ask) -> Response:
+async def translate_rules(api: HttpApi, req: ApiRequest) -> Response:
     """POST /v1/acl/rules/translate converts rules from before Consul 1.4 to the present syntax."""
-    if not (await api.agent.access.authorizer(api.token(ask))).acl_read():
+    if not (await api.agent.access.authorizer(api.token(req))).acl_read():
         raise PermissionDeniedError
     from proconsul.domain.acl.translate import translation_steps
 
     try:
-        rules = ask.request.body.decode("utf-8", "replace")
+        rules = req.request.body.decode("utf-8", "replace")
         return text_answer(200, await api.decoded(translation_steps(rules)))
     except RulesError as error:
         raise refused(str(error)) from None
 
 
-async def translate_token(api: HttpApi, ask: Ask) -> Response:
+async def translate_token(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/rules/translate/:accessor does the same with the rules of a legacy token."""
-    if not ask.rest:
+    if not req.rest:
         raise refused("Missing token ID")
-    options = query_options(ask, api.config) | {"min_query_index": 0}
-    request = r.ACLTokenGetRequest(token_id=ask.rest, token_id_type=t.ID_ACCESSOR, **options)
+    options = query_options(req, api.config) | {"min_query_index": 0}
+    request = r.ACLTokenGetRequest(token_id=req.rest, token_id_type=t.ID_ACCESSOR, **options)
     out: r.ACLTokenResponse = await asked(api, "ACL.TokenRead", request)
     if out.token is None:
         raise HttpError(403, ACL_NOT_FOUND, api.meta(out))
@@ -290,6 +290,6 @@ async def translate_token(api: HttpApi, ask: Ask) -> Response:
         raise HttpError(500, f"Failed to parse legacy rules: {error}", api.meta(out)) from None
 
 
-async def no_logins(_api: HttpApi, _ask: Ask) -> Response:  # noqa: ASYNC124 - as all handlers
+async def no_logins(_api: HttpApi, _ask: ApiRequest) -> Response:  # noqa: ASYNC124 - as all handlers
     """Refuses writes of auth methods and binding rules, login and logout."""
     raise HttpError(501, "auth methods are not supported yet: give out tokens instead")

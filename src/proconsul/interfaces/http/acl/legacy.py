@@ -16,106 +16,106 @@ from proconsul.domain.errors import ACL_DISABLED, PERMISSION_DENIED, PermissionD
 from proconsul.domain.golang.decode import body_steps, object_steps
 from proconsul.domain.golang.parse import GoDecodeError, kind_of
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.net.http import Response
 from proconsul.interfaces.http.acl import views
 from proconsul.interfaces.http.acl.endpoints import asked
-from proconsul.interfaces.http.responses import text_answer
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.long_json import Rows, each
 from proconsul.interfaces.http.options import query_options
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.responses import text_answer
+from proconsul.net.http import Response
 from proconsul.util.goquote import go_quote
 
 
-async def create(api: HttpApi, ask: Ask) -> Response:
+async def create(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/acl/create"""
-    return await _set(api, ask, await _body(api, ask))
+    return await _set(api, req, await _body(api, req))
 
 
-async def update(api: HttpApi, ask: Ask) -> Response:
+async def update(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/acl/update"""
-    acl = await _body(api, ask)
+    acl = await _body(api, req)
     if not acl.id:
         raise bad_request("ACL ID must be set")
-    return await _set(api, ask, acl)
+    return await _set(api, req, acl)
 
 
-async def _body(api: HttpApi, ask: Ask) -> ACL:
+async def _body(api: HttpApi, req: ApiRequest) -> ACL:
     default = ACL(type=t.TYPE_CLIENT)
-    if not ask.request.body:
+    if not req.request.body:
         return default
     try:
-        acl = await api.decoded(body_steps(ask.request.body, ACL))
+        acl = await api.decoded(body_steps(req.request.body, ACL))
     except GoDecodeError as error:
         raise bad_request(f"Request decode failed: {error}") from None
     return acl if acl.type else replace(acl, type=t.TYPE_CLIENT)
 
 
-async def _set(api: HttpApi, ask: Ask, acl: ACL) -> Response:
-    request = r.ACLRequest(op="set", acl=acl, **_primary(api), token=api.token(ask))
-    return api.json(ask, {"ID": await api.agent.rpc("ACL.Apply", request)})
+async def _set(api: HttpApi, req: ApiRequest, acl: ACL) -> Response:
+    request = r.ACLRequest(op="set", acl=acl, **_primary(api), token=api.token(req))
+    return api.json(req, {"ID": await api.agent.rpc("ACL.Apply", request)})
 
 
-async def destroy(api: HttpApi, ask: Ask) -> Response:
+async def destroy(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/acl/destroy/:secret"""
-    acl = ACL(id=_named(ask))
-    request = r.ACLRequest(op="delete", acl=acl, **_primary(api), token=api.token(ask))
+    acl = ACL(id=_named(req))
+    request = r.ACLRequest(op="delete", acl=acl, **_primary(api), token=api.token(req))
     await api.agent.rpc("ACL.Apply", request)
-    return api.json(ask, True)
+    return api.json(req, True)
 
 
-async def info(api: HttpApi, ask: Ask) -> Response:
+async def info(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/info/:secret"""
-    out = await _get(api, ask)
-    return api.json(ask, [views.legacy(acl) for acl in out.acls or ()], api.meta(out))
+    out = await _get(api, req)
+    return api.json(req, [views.legacy(acl) for acl in out.acls or ()], api.meta(out))
 
 
-async def clone(api: HttpApi, ask: Ask) -> Response:
+async def clone(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/acl/clone/:secret"""
-    out = await _get(api, ask)
+    out = await _get(api, req)
     if not out.acls:
         raise HttpError(403, PERMISSION_DENIED, api.meta(out))
     copy = replace(out.acls[0], id="")
-    request = r.ACLRequest(op="set", acl=copy, **_primary(api), token=api.token(ask))
-    return api.json(ask, {"ID": await asked(api, "ACL.Apply", request)}, api.meta(out))
+    request = r.ACLRequest(op="set", acl=copy, **_primary(api), token=api.token(req))
+    return api.json(req, {"ID": await asked(api, "ACL.Apply", request)}, api.meta(out))
 
 
-async def every(api: HttpApi, ask: Ask) -> Response:
+async def every(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/list"""
-    request = DCSpecificRequest(**_options(api, ask))
+    request = DCSpecificRequest(**_options(api, req))
     out: r.IndexedACLs = await asked(api, "ACL.List", request)
-    return await api.long_json(ask, Rows(out.acls or (), each(views.legacy)), api.meta(out))
+    return await api.long_json(req, Rows(out.acls or (), each(views.legacy)), api.meta(out))
 
 
-async def _get(api: HttpApi, ask: Ask) -> r.IndexedACLs:
-    request = r.ACLSpecificRequest(acl=_named(ask), **_options(api, ask))
+async def _get(api: HttpApi, req: ApiRequest) -> r.IndexedACLs:
+    request = r.ACLSpecificRequest(acl=_named(req), **_options(api, req))
     out: r.IndexedACLs = await asked(api, "ACL.Get", request)
     return out
 
 
-def _options(api: HttpApi, ask: Ask) -> dict[str, Any]:
-    return query_options(ask, api.config) | _primary(api)
+def _options(api: HttpApi, req: ApiRequest) -> dict[str, Any]:
+    return query_options(req, api.config) | _primary(api)
 
 
 def _primary(api: HttpApi) -> dict[str, str]:
     return {"datacenter": api.config.primary_datacenter}
 
 
-def _named(ask: Ask) -> str:
-    if not ask.rest:
+def _named(req: ApiRequest) -> str:
+    if not req.rest:
         raise bad_request("Missing ACL")
-    return ask.rest
+    return req.rest
 
 
-async def agent_token(api: HttpApi, ask: Ask) -> Response:
+async def agent_token(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/token/:kind"""
     if not api.config.acls_enabled:
         return text_answer(401, ACL_DISABLED)
-    if not (await api.agent.access.authorizer(api.token(ask))).agent_write(api.config.node_name):
+    if not (await api.agent.access.authorizer(api.token(req))).agent_write(api.config.node_name):
         raise PermissionDeniedError
     try:
-        value = await api.decoded(object_steps(ask.request.body))
+        value = await api.decoded(object_steps(req.request.body))
     except GoDecodeError as error:
         raise bad_request(f"Request decode failed: {error}") from None
     if not isinstance(value, dict | None):
@@ -133,6 +133,6 @@ async def agent_token(api: HttpApi, ask: Ask) -> Response:
             f"Request decode failed: json: cannot unmarshal {kind_of(token)} into Go struct "
             "field AgentToken.Token of type string"
         )
-    if not await api.agent.set_token(ask.rest, token):
-        raise HttpError(404, f"Token {go_quote(ask.rest)} is unknown")
+    if not await api.agent.set_token(req.rest, token):
+        raise HttpError(404, f"Token {go_quote(req.rest)} is unknown")
     return Response()

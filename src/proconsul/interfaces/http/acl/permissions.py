@@ -16,31 +16,31 @@ from proconsul.domain.errors import (
     is_permission_denied,
 )
 from proconsul.domain.validate import is_uuid
-from proconsul.net.http import Response
 from proconsul.interfaces.http.acl.endpoints import refused
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError
 from proconsul.interfaces.http.long_json import Rows
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import emptied
 
 
-async def rights(api: HttpApi, ask: Ask) -> Response:
+async def rights(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/acl/rights[?accessor=][&dc=][&resource=&name=&access=]"""
-    datacenter, accessor = ask.first("dc") or api.config.datacenter, ask.first("accessor")
+    datacenter, accessor = req.first("dc") or api.config.datacenter, req.first("accessor")
     options = {
         "datacenter": datacenter,
-        "token": api.token(ask) or ANONYMOUS_SECRET,
+        "token": api.token(req) or ANONYMOUS_SECRET,
         "allow_stale": True,
     }
     token = await (_other_token(api, accessor, options) if accessor else _own_token(api, options))
     policies = await _policies(api, token, options, is_own=not accessor)
-    tried = ACLAuthorizationRequest(ask.first("resource"), ask.first("name"), ask.first("access"))
+    tried = ACLAuthorizationRequest(req.first("resource"), req.first("name"), req.first("access"))
     allows = api.config.default_policy_allows
     try:
-        rules, trial = await api.agent.turns.run(
+        rules, trial = await api.agent.scheduler.run(
             effective_rights(policies, tried, default_allow=allows)
         )
     except DomainError as error:
@@ -53,8 +53,8 @@ async def rights(api: HttpApi, ask: Ask) -> Response:
         "Rules": Rows(rules, list),
         "Trial": trial,
     }
-    response = await api.long_json(ask, view)
-    await api.agent.turns.run(emptied(rules))
+    response = await api.long_json(req, view)
+    await api.agent.scheduler.run(emptied(rules))
     return response
 
 
@@ -91,7 +91,7 @@ async def _policies(
     ids = [link.id for link in token.roles or ()]
     out = await rpc(f"ACL.Role{verb}", r.ACLRoleBatchGetRequest(role_ids=ids, **options))
     roles = out.roles or ()
-    ids = await api.agent.turns.run(identities.linked_policies(token, roles))
+    ids = await api.agent.scheduler.run(identities.linked_policies(token, roles))
     out = await rpc(f"ACL.Policy{verb}", r.ACLPolicyBatchGetRequest(policy_ids=ids, **options))
     valid = identities.valid_policies(token, roles, out.policies or (), options["datacenter"])
-    return await api.agent.turns.run(valid)
+    return await api.agent.scheduler.run(valid)

@@ -18,86 +18,92 @@ from proconsul.domain.acl.enforce import (
 from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.decode import struct_steps
 from proconsul.domain.golang.parse import GoDecodeError, json_steps
-from proconsul.net.http import Response
 from proconsul.interfaces.http.acl import views
-from proconsul.interfaces.http.acl.endpoints import asked, decoded, found_or_403, refused, write_options
+from proconsul.interfaces.http.acl.endpoints import (
+    asked,
+    decoded,
+    found_or_403,
+    refused,
+    write_options,
+)
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.long_json import Rows, each
 from proconsul.interfaces.http.options import query_options
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
 from proconsul.util.steps import Steps, chosen
 
 
-async def tokens(api: HttpApi, ask: Ask) -> Response:
+async def tokens(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/tokens"""
     request = r.ACLTokenListRequest(
         include_local=True,
         include_global=True,
-        policy=ask.first("policy"),
-        role=ask.first("role"),
-        auth_method=ask.first("authmethod"),
-        **query_options(ask, api.config),
+        policy=req.first("policy"),
+        role=req.first("role"),
+        auth_method=req.first("authmethod"),
+        **query_options(req, api.config),
     )
     out: r.ACLTokenListResponse = await asked(api, "ACL.TokenList", request)
     found = out.tokens or []
-    if service := ask.first("servicename"):  # servers of Consul 1.8 do not know this filter
-        found = await api.agent.turns.run(
+    if service := req.first("servicename"):  # servers of Consul 1.8 do not know this filter
+        found = await api.agent.scheduler.run(
             chosen(found, lambda token: _is_of_service(token, service))
         )
-    return await api.long_json(ask, Rows(found, each(views.token_stub)), api.meta(out))
+    return await api.long_json(req, Rows(found, each(views.token_stub)), api.meta(out))
 
 
 def _is_of_service(token: t.ACLTokenListStub, service: str) -> bool:
     return any(identity.service_name == service for identity in token.service_identities or ())
 
 
-async def create_token(api: HttpApi, ask: Ask) -> Response:
+async def create_token(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/acl/token"""
     return await _set_token(
-        api, ask, await decoded(api, views.read_token, ask, "Token"), create=True
+        api, req, await decoded(api, views.read_token, req, "Token"), create=True
     )
 
 
-async def token(api: HttpApi, ask: Ask) -> Response:
+async def token(api: HttpApi, req: ApiRequest) -> Response:
     """/v1/acl/token/:accessor, and `PUT .../clone`"""
-    method, accessor = ask.request.method, ask.rest
+    method, accessor = req.request.method, req.rest
     if method == "PUT" and accessor.endswith("/clone"):
-        return await _clone_token(api, ask, accessor.removesuffix("/clone"))
+        return await _clone_token(api, req, accessor.removesuffix("/clone"))
     if method == "PUT":
-        row = await decoded(api, views.read_token, ask, "Token")
+        row = await decoded(api, views.read_token, req, "Token")
         if row.accessor_id not in ("", accessor):
             raise refused("Token Accessor ID in URL and payload do not match")
         row = replace(row, accessor_id=accessor)
-        return await _set_token(api, ask, row, create=False)
+        return await _set_token(api, req, row, create=False)
     if not accessor:
         raise refused("Missing token ID")
     if method == "DELETE":
-        gone = r.ACLTokenDeleteRequest(token_id=accessor, **write_options(api, ask))
+        gone = r.ACLTokenDeleteRequest(token_id=accessor, **write_options(api, req))
         await api.agent.rpc("ACL.TokenDelete", gone)
-        return api.json(ask, True)
-    if ask.has("expanded"):
-        return await _read_expanded(api, ask, accessor)
-    return await _read_token(api, ask, token_id=accessor, token_id_type=t.ID_ACCESSOR)
+        return api.json(req, True)
+    if req.has("expanded"):
+        return await _read_expanded(api, req, accessor)
+    return await _read_token(api, req, token_id=accessor, token_id_type=t.ID_ACCESSOR)
 
 
-async def own_token(api: HttpApi, ask: Ask) -> Response:
+async def own_token(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/token/self"""
-    return await _read_token(api, ask, token_id=api.token(ask), token_id_type=t.ID_SECRET)
+    return await _read_token(api, req, token_id=api.token(req), token_id_type=t.ID_SECRET)
 
 
-async def _read_token(api: HttpApi, ask: Ask, **selector: Any) -> Response:
-    request = r.ACLTokenGetRequest(**selector, **query_options(ask, api.config))
+async def _read_token(api: HttpApi, req: ApiRequest, **selector: Any) -> Response:
+    request = r.ACLTokenGetRequest(**selector, **query_options(req, api.config))
     out: r.ACLTokenResponse = await asked(api, "ACL.TokenRead", request)
-    return found_or_403(api, ask, out.token, views.token, out)
+    return found_or_403(api, req, out.token, views.token, out)
 
 
-async def _read_expanded(api: HttpApi, ask: Ask, accessor: str) -> Response:
+async def _read_expanded(api: HttpApi, req: ApiRequest, accessor: str) -> Response:
     """Returns a token with the policies and roles that it links, for clients since Consul 1.11."""
-    options = query_options(ask, api.config)
+    options = query_options(req, api.config)
     request = r.ACLTokenGetRequest(token_id=accessor, token_id_type=t.ID_ACCESSOR, **options)
     out: r.ACLTokenResponse = await asked(api, "ACL.TokenRead", request)
     if out.token is None:
-        return found_or_403(api, ask, None, views.token, out)
+        return found_or_403(api, req, None, views.token, out)
     options |= {"min_query_index": 0}
     roles = await _linked_roles(api, out.token, options)
     policies = await _linked_policies(api, [out.token, *roles], options)
@@ -108,7 +114,7 @@ async def _read_expanded(api: HttpApi, ask: Ask, accessor: str) -> Response:
         "AgentACLDownPolicy": api.config.down_policy,
         "ResolvedByAgent": api.config.node_name,
     }
-    return await api.long_json(ask, view, api.meta(out))
+    return await api.long_json(req, view, api.meta(out))
 
 
 async def _linked_roles(api: HttpApi, row: t.ACLToken, options: dict[str, Any]) -> list[t.ACLRole]:
@@ -138,40 +144,40 @@ async def _linked_policies(
     return policies
 
 
-async def _set_token(api: HttpApi, ask: Ask, row: t.ACLToken, *, create: bool) -> Response:
-    request = r.ACLTokenSetRequest(acl_token=row, create=create, **write_options(api, ask))
-    return api.json(ask, views.token(await api.agent.rpc("ACL.TokenSet", request)))
+async def _set_token(api: HttpApi, req: ApiRequest, row: t.ACLToken, *, create: bool) -> Response:
+    request = r.ACLTokenSetRequest(acl_token=row, create=create, **write_options(api, req))
+    return api.json(req, views.token(await api.agent.rpc("ACL.TokenSet", request)))
 
 
-async def _clone_token(api: HttpApi, ask: Ask, accessor: str) -> Response:
-    row = replace(await decoded(api, views.read_token, ask, "Token"), accessor_id=accessor)
-    request = r.ACLTokenSetRequest(acl_token=row, create=True, **write_options(api, ask))
-    return api.json(ask, views.token(await api.agent.rpc("ACL.TokenClone", request)))
+async def _clone_token(api: HttpApi, req: ApiRequest, accessor: str) -> Response:
+    row = replace(await decoded(api, views.read_token, req, "Token"), accessor_id=accessor)
+    request = r.ACLTokenSetRequest(acl_token=row, create=True, **write_options(api, req))
+    return api.json(req, views.token(await api.agent.rpc("ACL.TokenClone", request)))
 
 
 REQUESTS_MAX = 64
 
 
-async def authorize(api: HttpApi, ask: Ask) -> Response:
+async def authorize(api: HttpApi, req: ApiRequest) -> Response:
     """Answers for this datacenter itself and asks the servers of other datacenters for theirs."""
     try:
-        requests = await api.decoded(_requests(ask.request.body))
+        requests = await api.decoded(_requests(req.request.body))
     except GoDecodeError as error:
         raise refused(f"Failed to decode request body: {error}") from None
-    datacenter = ask.first("dc") or api.config.datacenter
+    datacenter = req.first("dc") or api.config.datacenter
     found: list[ACLAuthorizationResponse] = []
     if requests and datacenter != api.config.datacenter:
         request = RemoteACLAuthorizationRequest(
-            datacenter=datacenter, requests=requests, token=api.token(ask), allow_stale=True
+            datacenter=datacenter, requests=requests, token=api.token(req), allow_stale=True
         )
         found = await api.agent.rpc("ACL.Authorize", request)
     elif requests:
-        authorizer = await api.agent.access.authorizer(api.token(ask))
+        authorizer = await api.agent.access.authorizer(api.token(req))
         try:
             found = answers(authorizer, requests)
         except DomainError as error:
             raise refused(str(error)) from None
-    return api.json(ask, [_view(answer) for answer in found or ()])
+    return api.json(req, [_view(answer) for answer in found or ()])
 
 
 def _requests(body: bytes) -> Steps[list[ACLAuthorizationRequest]]:

@@ -21,62 +21,64 @@ from proconsul.diagnostics.inventory.what_if import UnknownPartError
 from proconsul.diagnostics.inventory.what_if import what_if as predicted
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.net.http import Response
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.long_json import Rows
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
 
 
-async def calls(api: HttpApi, ask: Ask) -> Response:
+async def calls(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/calls[?service=]"""
-    authorizer = await api.agent.access.authorizer(api.token(ask))
+    authorizer = await api.agent.access.authorizer(api.token(req))
     if not (authorizer.service_read_any() and authorizer.node_read_any()):
         raise PermissionDeniedError(
             'the token needs service_prefix "" { policy = "read" } and'
             ' node_prefix "" { policy = "read" }, or the same for some names'
         )
     async with api.estates.slot():
-        estate = await _estate(api, ask, authorizer, with_servers=False)
-        report = await api.agent.turns.run(all_calls(estate, ask.first("service")))
-    return await _answer(api, ask, report)
+        estate = await _estate(api, req, authorizer, with_servers=False)
+        report = await api.agent.scheduler.run(all_calls(estate, req.first("service")))
+    return await _answer(api, req, report)
 
 
-async def what_if(api: HttpApi, ask: Ask) -> Response:
+async def what_if(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/what-if?datacenter=&server=&gateway="""
-    authorizer = await api.agent.access.require_operator_read(api.token(ask))
+    authorizer = await api.agent.access.require_operator_read(api.token(req))
     loss = Loss(
-        *(frozenset(ask.params.get(key, ())) for key in ("datacenter", "server", "gateway"))
+        *(frozenset(req.params.get(key, ())) for key in ("datacenter", "server", "gateway"))
     )
     if not any(loss):
         raise bad_request(
             "Bad request: name the loss with ?datacenter=DC, ?server=DC/NODE or ?gateway=DC/NODE"
         )
     async with api.estates.slot():
-        estate = await _estate(api, ask, authorizer, with_servers=True)
+        estate = await _estate(api, req, authorizer, with_servers=True)
         try:
-            report = await api.agent.turns.run(predicted(estate, loss))
+            report = await api.agent.scheduler.run(predicted(estate, loss))
         except UnknownPartError as error:
             raise bad_request(f"Bad request: {error}") from None
-    return await _answer(api, ask, report)
+    return await _answer(api, req, report)
 
 
-async def certificates(api: HttpApi, ask: Ask) -> Response:
+async def certificates(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/certificates"""
-    authorizer = await api.agent.access.require_operator_read(api.token(ask))
-    inquiry = Inquiry(api.agent.rpc, api.token(ask))
+    authorizer = await api.agent.access.require_operator_read(api.token(req))
+    inquiry = Inquiry(api.agent.rpc, api.token(req))
     with_tokens = api.config.acls_enabled and authorizer.acl_read()
     found = await inquiry.everywhere(partial(expiring.inventory, inquiry, with_tokens=with_tokens))
     if api.config.acls_enabled and not with_tokens:
         inquiry.note_missing_rule(api.config.datacenter, 'acl = "read" to list tokens')
     primary = api.agent.settings.identity.primary_datacenter
     steps = expiring.report(found, primary, inquiry.gaps, datetime.now(UTC))
-    return await _answer(api, ask, await api.agent.turns.run(steps))
+    return await _answer(api, req, await api.agent.scheduler.run(steps))
 
 
-async def _estate(api: HttpApi, ask: Ask, authorizer: Authorizer, *, with_servers: bool) -> Estate:
-    inquiry = Inquiry(api.agent.rpc, api.token(ask))
-    datacenters = await collect(inquiry, api.agent.turns, with_servers=with_servers)
+async def _estate(
+    api: HttpApi, req: ApiRequest, authorizer: Authorizer, *, with_servers: bool
+) -> Estate:
+    inquiry = Inquiry(api.agent.rpc, api.token(req))
+    datacenters = await collect(inquiry, api.agent.scheduler, with_servers=with_servers)
     # The servers were asked only about the empty prefix, which does not show rules that deny a name.
     if not authorizer.reads_whole_catalog() and all(gap.cause != "denied" for gap in inquiry.gaps):
         inquiry.note_missing_rule(
@@ -87,8 +89,8 @@ async def _estate(api: HttpApi, ask: Ask, authorizer: Authorizer, *, with_server
     return Estate(datacenters, primary, authorizer, default_allows, inquiry.gaps)
 
 
-async def _answer(api: HttpApi, ask: Ask, report: Struct) -> Response:
+async def _answer(api: HttpApi, req: ApiRequest, report: Struct) -> Response:
     """Encodes the lists of a report in steps."""
     fields = zip(report.__struct_encode_fields__, astuple(report), strict=True)
     tree = {name: Rows(value, list) if isinstance(value, list) else value for name, value in fields}
-    return await api.long_json(ask, tree)
+    return await api.long_json(req, tree)

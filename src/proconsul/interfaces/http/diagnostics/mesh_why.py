@@ -6,11 +6,11 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from proconsul.net.http import Response
-from proconsul.runtime.loading import load
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
+from proconsul.runtime.loading import load
 
 if TYPE_CHECKING:
     from proconsul.diagnostics.explanation.facts import Call, Facts
@@ -19,21 +19,21 @@ NAME_CHARS_MAX = 256
 """The report repeats the names in every path."""
 
 
-async def why(api: HttpApi, ask: Ask) -> Response:
+async def why(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/mesh/why?source=&destination=[&dc=][&upstream-dc=]"""
     await load("proconsul.diagnostics.explanation.collector")
     from proconsul.diagnostics.explanation.collector import explain
     from proconsul.diagnostics.explanation.facts import Call
 
-    datacenter = ask.first("dc") or api.config.datacenter
-    call = Call(ask.first("source"), ask.first("destination"), datacenter, ask.first("upstream-dc"))
+    datacenter = req.first("dc") or api.config.datacenter
+    call = Call(req.first("source"), req.first("destination"), datacenter, req.first("upstream-dc"))
     if not call.source or not call.destination:
         raise bad_request("Bad request: name two services with ?source= and ?destination=")
     if max(map(len, call)) > NAME_CHARS_MAX:
         raise bad_request(f"Bad request: a name has more than {NAME_CHARS_MAX} characters")
-    token = api.token(ask)
+    token = api.token(req)
     facts = await facts_of(api, token)
-    return api.json(ask, await explain(facts(call), token, api.agent.rpc, api.agent.turns))
+    return api.json(req, await explain(facts(call), token, api.agent.rpc, api.agent.scheduler))
 
 
 async def facts_of(api: HttpApi, token: str) -> Callable[[Call], Facts]:

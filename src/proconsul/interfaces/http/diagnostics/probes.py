@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
-from proconsul.net.http import Response
-from proconsul.runtime.loading import load
 from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.diagnostics.mesh_why import NAME_CHARS_MAX, facts_of
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.long_json import Rows
-from proconsul.interfaces.http.diagnostics.mesh_why import NAME_CHARS_MAX, facts_of
 from proconsul.interfaces.http.options import wait_options
-from proconsul.interfaces.http.query import Ask
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
+from proconsul.runtime.loading import load
 
 
-async def matrix(api: HttpApi, ask: Ask) -> Response:
+async def matrix(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/matrix[?index=][&wait=]"""
-    wait_ns, seen_index = wait_options(ask)
-    token = await _operator_token(api, ask)
+    wait_ns, seen_index = wait_options(req)
+    token = await _operator_token(api, req)
     await load("proconsul.diagnostics.probes.viewers")
     with api.agent.viewers.of(token) as viewer:
         index, found = await viewer.matrix.get(seen_index, wait_ns / 1e9)
-    await _operator_token(api, ask)  # it may have lost its rights during the wait
+    await _operator_token(api, req)  # it may have lost its rights during the wait
     tree = {
         "Datacenter": api.config.datacenter,
         "PrimaryDatacenter": found.primary,
@@ -28,18 +28,18 @@ async def matrix(api: HttpApi, ask: Ask) -> Response:
         "Datacenters": Rows(found.datacenters, list),
         "Links": Rows(found.links, list),
     }
-    return await api.long_json(ask, tree, b"X-Consul-Index: %d\r\n" % index)
+    return await api.long_json(req, tree, b"X-Consul-Index: %d\r\n" % index)
 
 
-async def servers(api: HttpApi, ask: Ask) -> Response:
+async def servers(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/servers[?dc=]"""
-    token = await _operator_token(api, ask)
+    token = await _operator_token(api, req)
     await load("proconsul.diagnostics.probes.viewers")
     with api.agent.viewers.of(token) as viewer:
-        return api.json(ask, await viewer.servers.get(_name(ask, "dc") or api.config.datacenter))
+        return api.json(req, await viewer.servers.get(_name(req, "dc") or api.config.datacenter))
 
 
-async def path(api: HttpApi, ask: Ask) -> Response:
+async def path(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/test?from=&to="""
     await load("proconsul.diagnostics.probes.paths")
     from proconsul.diagnostics.probes.path_ends import End
@@ -47,22 +47,22 @@ async def path(api: HttpApi, ask: Ask) -> Response:
     from proconsul.diagnostics.probes.questions import Questions
 
     try:
-        source, to = End.parse(_name(ask, "from")), End.parse(_name(ask, "to"))
+        source, to = End.parse(_name(req, "from")), End.parse(_name(req, "to"))
     except ValueError as error:
         raise bad_request(f"Bad request: name two ends with ?from= and ?to=; {error}") from None
-    token = api.token(ask) if source.service and to.service else await _operator_token(api, ask)
+    token = api.token(req) if source.service and to.service else await _operator_token(api, req)
     questions = Questions(api.agent.rpc, token, api.config.datacenter)
-    test = PathTest(source, to, questions, await facts_of(api, token), api.agent.turns)
-    return api.json(ask, await test.run())
+    test = PathTest(source, to, questions, await facts_of(api, token), api.agent.scheduler)
+    return api.json(req, await test.run())
 
 
-async def _operator_token(api: HttpApi, ask: Ask) -> str:
-    token = api.token(ask)
+async def _operator_token(api: HttpApi, req: ApiRequest) -> str:
+    token = api.token(req)
     await api.agent.access.require_operator_read(token)
     return token
 
 
-def _name(ask: Ask, parameter: str) -> str:
-    if len(name := ask.first(parameter)) > NAME_CHARS_MAX:
+def _name(req: ApiRequest, parameter: str) -> str:
+    if len(name := req.first(parameter)) > NAME_CHARS_MAX:
         raise bad_request(f"Bad request: ?{parameter}= has more than {NAME_CHARS_MAX} characters")
     return name

@@ -30,7 +30,7 @@ from proconsul.gossip.core.serf.lamport import LamportClock, RecentRing
 from proconsul.gossip.core.serf.roster import ERASED_PER_STEP, INTENTS_MAX, Roster, Verdict
 from proconsul.gossip.core.serf.snapshot import parse_address, replay
 from proconsul.util.errors import ConfigError, WireError
-from proconsul.util.steps import finished
+from proconsul.util.steps import run_to_completion
 
 ALIVE, LEAVING, LEFT, FAILED = (
     MemberStatus.ALIVE,
@@ -106,7 +106,7 @@ def test_intents_wait_for_the_member_and_expire():
     assert book.roster.status_ltimes() == {"a": 6}, "peers get the time before the leave"
     assert book.roster.join_intent("a", 7, 0.0) is Verdict.OLD
     book.roster.join_intent("b", 3, 0.0)
-    finished(book.roster.reap(301.0))
+    run_to_completion(book.roster.reap(301.0))
     book.join("b")
     assert book.roster.status_ltimes()["b"] == 0
 
@@ -146,9 +146,9 @@ def test_reaping_by_reconnect_and_tombstone_timeouts():
     book.roster.leave_intent("left", 2, 0.0)
     for name in ("failed", "left"):
         book.roster.left(name, 0.0)
-    finished(book.roster.reap(50.5))
+    run_to_completion(book.roster.reap(50.5))
     assert (book.status("failed"), book.status("left")) == (FAILED, None)
-    finished(book.roster.reap(100.5))
+    run_to_completion(book.roster.reap(100.5))
     assert len(book.roster) == 0
     assert book.events[-1].kind is MemberEventKind.REAP
 
