@@ -68,8 +68,8 @@ def main() -> None:
 
         loads = {f"GET, {count} connections": load(count, "") for count in (1, 32)}
         loads |= {f"PUT, {count} connections": load(count, put.name) for count in (1, 16, 64)}
-        scheduler = {what: (run, found) for what, run in loads.items()}
-        beside.compare(scheduler, options.rounds, options.seconds)
+        turns = {what: (run, found) for what, run in loads.items()}
+        beside.compare(turns, options.rounds, options.seconds)
 
 
 if __name__ == "__main__":

@@ -18,7 +18,6 @@ from proconsul.domain.query_template import (
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.net import dns_exchange, dns_resolver
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import WireError
 from proconsul.util.steps import run_to_completion
@@ -60,10 +59,6 @@ def _dns_server() -> Callable[[bytes], object]:
             return 0
 
         async def rpc(self, _method: str, _request: Any) -> Any: ...
-
-        @property
-        def scheduler(self) -> Scheduler:
-            raise AssertionError("there is nothing that takes long")
 
     settings = DnsSettings("dc1", "here", (b"consul",), (b"alt",))
 

@@ -8,7 +8,8 @@ from collections.abc import Awaitable
 from types import FrameType
 from typing import Any
 
-from proconsul.runtime.scheduler import Scheduler
+from scheduling import use_clock
+
 from proconsul.util.steps import Steps
 
 LINE_S = 2e-6
@@ -16,12 +17,11 @@ LINE_S = 2e-6
 
 
 class Lines:
-    """Counts the lines that this thread runs. `scheduler` uses that number as its clock."""
+    """Counts the lines that this thread runs. The scheduler uses that number as its clock."""
 
     def __init__(self, *ignored: str) -> None:
         """Lines do not count in files whose paths end with one of `ignored`."""
         self.count, self._ignored = 0, ignored
-        self.scheduler = Scheduler(clock=self.clock)
 
     def clock(self) -> float:
         return self.count * LINE_S
@@ -35,6 +35,7 @@ class Lines:
     async def busiest_turn(self, work: Awaitable[Any]) -> int:
         """Returns the most lines that ran in one turn of the loop until `work` was done."""
         most, tracer = 0, sys.gettrace()
+        use_clock(self.clock)
         sys.settrace(self._trace)
         try:
             task = asyncio.ensure_future(work)

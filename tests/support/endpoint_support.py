@@ -17,7 +17,6 @@ from proconsul.domain.acl.rules import parse_rules
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.table import Call, EndpointTable
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.server.catalog.endpoints import catalog
 from proconsul.server.config import ServerConfig
 from proconsul.server.federation_states.endpoints import federation_states
@@ -80,7 +79,7 @@ class ServerInMemory:
 
     def __init__(self) -> None:
         self.fsm, self.index = Fsm(), 10
-        self.metrics, self.rng, self.scheduler = Metrics(), random.Random(0), Scheduler()
+        self.metrics, self.rng = Metrics(), random.Random(0)
         self.large_values = LargeValues()
         self.writers = Writers(WritesUnderWay(self.consistent_read))
         address, identity = ("127.0.0.1", 8300), Identity("s1", "i", "dc1", "dc1")

@@ -16,7 +16,6 @@ from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.acl.authorizers import NOBODY
 from proconsul.domain.definitions import UnknownIdError
 from proconsul.domain.errors import DomainError, NoPathToDatacenterError
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.telemetry.metrics import Metrics
 
 META = {"index": 7, "known_leader": True}
@@ -27,7 +26,6 @@ class FakeAgent:
 
     def __init__(self, *, immediate: bool = True) -> None:
         self.metrics = Metrics()
-        self.scheduler = Scheduler()
         self.immediate = immediate
         self.entries: dict[str, kv.DirEntry] = {}
         self.index = 7

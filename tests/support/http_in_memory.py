@@ -46,7 +46,7 @@ class HttpInMemory:
         if has_all_reads:
             self._add_other_subjects()
         self.resolve_token, self.resolve_token_later = tokens.known, tokens.resolve
-        self.scheduler, self.metrics = self.context.scheduler, self.context.metrics
+        self.metrics = self.context.metrics
         self.is_leader = self.whole = True
         self.is_leaving = False
         self.age_ns, self.default_token = 0, ""
@@ -68,7 +68,7 @@ class HttpInMemory:
             context=self.context,
         )  # fmt: skip
         agent: Any = SimpleNamespace(
-            metrics=self.metrics, scheduler=self.scheduler, rpc=core.rpc, try_rpc=core.try_rpc,
+            metrics=self.metrics, rpc=core.rpc, try_rpc=core.try_rpc,
             contact_if_unchanged=core.contact_if_unchanged, counts_calls=core.counts_calls,
             access=SimpleNamespace(has_been_valid=bool),
         )  # fmt: skip

@@ -24,7 +24,6 @@ from proconsul.domain.discovery_chain.compile import compile_chain
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.intention import IndexedIntentionMatches
 from proconsul.envoy.resources import ResourceSet
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.steps import run_to_completion
 
@@ -107,7 +106,7 @@ class Agent:
         self.servers: Any = Servers()
         self.state, self._scope = LocalState("n", 0.0), scope
         self.authorizer: Callable[[], Any] = lambda: EVERYTHING
-        self.queries = Queries("dc1", self.servers, self.servers, Scheduler(), scope)
+        self.queries = Queries("dc1", self.servers, self.servers, scope)
         self.source = ProxySource(
             SURROUNDINGS, self.queries, self.state, lambda: "default", self._resolve
         )

@@ -13,7 +13,6 @@ from proconsul.domain.config_entries.kinds import ConfigEntry
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import Progress, ReplicationStatus
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.server.replication.primary import Primary
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
@@ -31,7 +30,7 @@ class Secondary:
 
     def __post_init__(self) -> None:
         self.fsm, self.index = Fsm(), 10
-        self.datacenter, self.scheduler = "dc2", Scheduler()
+        self.datacenter = "dc2"
         self.asked: list[tuple[str, DCSpecificRequest]] = []
         self.applied: list[tuple[MessageType, Any]] = []
         self.config = SimpleNamespace(

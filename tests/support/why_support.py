@@ -26,7 +26,6 @@ from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.spiffe import SigningId
 from proconsul.pki.ca import create_root
 from proconsul.rpc.table import Call, EndpointTable
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.server.config_entries.endpoints import config_entries
 from proconsul.server.intentions.endpoints import intentions
 
@@ -111,7 +110,7 @@ class TwoDatacenters:
         """Asks an agent of dc1 about calls to `api`."""
         call = facts.Call(source, "api", datacenter, upstream)
         known = facts.Facts(call, self.dc1.authorizer, self.default_allows, NOW)
-        report = asyncio.run(collector.explain(known, "secret", self.rpc, Scheduler()))
+        report = asyncio.run(collector.explain(known, "secret", self.rpc))
         assert not known.missing
         assert (report.problem is None) == (report.verdict == "works")
         return report

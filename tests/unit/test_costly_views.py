@@ -52,7 +52,6 @@ def sharing_checks(name: str = "web", **fields: Any) -> list[c.CheckServiceNode]
 def read(agent: Any, path: str) -> tuple[int, Any]:
     """Returns the most lines that ran in one turn of the loop, and the decoded answer."""
     lines, answers = Lines(), list[Response]()
-    agent.scheduler = lines.scheduler
     api = build_api(agent, HttpApiConfig("dc1", "n1", lambda: "", acls_enabled=True))
 
     async def ask() -> None:
@@ -149,7 +148,7 @@ def test_the_rights_to_local_services_and_checks_are_judged_in_steps(listing: An
         local.add_service(c.NodeService(id=name, service=name))
         local.add_check(c.HealthCheck(check_id=name, service_id=name), now=0)
     without_acls: Any = SimpleNamespace(settings=SimpleNamespace(enabled=False))
-    access = Access("n1", without_acls, without_acls, local, lines.scheduler)
+    access = Access("n1", without_acls, without_acls, local)
     assert asyncio.run(lines.busiest_turn(listing(access, ""))) < LINES_MAX
 
 
@@ -214,5 +213,5 @@ def test_a_service_with_many_tags_is_encoded_in_steps() -> None:
 def test_dns_indexes_the_tags_of_instances_by_the_number_of_their_checks() -> None:
     lines = Lines()
     settings: Any = SimpleNamespace(only_passing=False)
-    names = parents.Parents(settings, lambda: lines.scheduler, lines.clock)
+    names = parents.Parents(settings, lines.clock)
     assert lines.busiest_step(parents._parents(names._tags, sharing_checks())) < LINES_MAX

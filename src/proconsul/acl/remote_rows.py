@@ -22,7 +22,6 @@ from proconsul.domain.acl.requests import (
     ACLTokenGetRequest,
 )
 from proconsul.domain.acl.types import ID_SECRET, ACLPolicy, ACLRole, ACLToken
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.defaults import ANONYMOUS_SECRET, QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
@@ -52,8 +51,6 @@ class Environment(NamedTuple):
     monotonic: Callable[[], float]
     unix_ns: Callable[[], int]
     metrics: Metrics
-    scheduler: Scheduler
-    """Time of the event loop, for long rules."""
 
 
 class AclRemoteError(ProconsulError):

@@ -189,16 +189,16 @@ class TokenResolver:
 
     async def _compiled(self, policies: list[ACLPolicy]) -> Authorizer:
         # The order matters: of rules that contradict each other in levels like "Read", the first one counts.
-        scheduler, are_few = self._env.scheduler, len(policies) <= ROWS_PER_STEP
+        are_few = len(policies) <= ROWS_PER_STEP
         key: Hashable = (
             tuple((policy.rules, policy.syntax) for policy in policies)
             if are_few
-            else await computed(scheduler, _digest(policies), is_short=False)
+            else await computed(_digest(policies), is_short=False)
         )
         found = self._in_use.get(key)
         if found is None:
             is_short = are_few and sum(len(row.rules) for row in policies) <= SHORT_RULES_CHARS
-            made = await computed(scheduler, self._made(policies), is_short=is_short)
+            made = await computed(self._made(policies), is_short=is_short)
             if len(self._authorizers) >= POLICIES_MAX:
                 self._authorizers.clear()
             found = self._in_use.setdefault(key, made)  # others may have been faster

@@ -21,7 +21,7 @@ from proconsul.domain.acl.identities import (
     valid_policies,
 )
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
-from proconsul.runtime.scheduler import Scheduler, unlimited
+from proconsul.runtime.scheduler import run_steps, unlimited
 from proconsul.util.steps import ROWS_PER_STEP, Steps, run_to_completion
 
 log = logging.getLogger("proconsul.acl")
@@ -32,12 +32,12 @@ ATTEMPTS_MAX = 5
 """How often a token is looked up that changes while its policies are asked for."""
 
 
-async def computed(scheduler: Scheduler, steps: Steps[T], *, is_short: bool) -> T:
+async def computed(steps: Steps[T], *, is_short: bool) -> T:
     """Runs a part of the work of resolving a token. A short part never waits, and is never refused."""
     if is_short:
         return run_to_completion(steps)
     with unlimited():
-        return await scheduler.run(steps)
+        return await run_steps(steps)
 
 
 class TokenSource(Protocol):
@@ -110,12 +110,11 @@ class TokenRows:
             embedded = embedded_policy(token)
             return [] if embedded is None else [embedded]
         roles = await self.roles_of(token, until)
-        scheduler = self._env.scheduler
         is_short = link_count(token) + sum(map(link_count, roles[:ROWS_PER_STEP])) <= ROWS_PER_STEP
-        ids = await computed(scheduler, linked_policies(token, roles), is_short=is_short)
+        ids = await computed(linked_policies(token, roles), is_short=is_short)
         linked = await self._linked(self._source.policy, self._remote.policies, token, ids, until)
         valid = valid_policies(token, roles, linked, self._env.datacenter)
-        return await computed(scheduler, valid, is_short=is_short)
+        return await computed(valid, is_short=is_short)
 
     async def roles_of(self, token: ACLToken, until: Until) -> list[ACLRole]:
         ids = [link.id for link in token.roles or ()]
@@ -147,7 +146,7 @@ class TokenRows:
                 if count % ROWS_PER_STEP == 0:
                     yield
 
-        await computed(self._env.scheduler, look_up(), is_short=len(ids) <= ROWS_PER_STEP)
+        await computed(look_up(), is_short=len(ids) <= ROWS_PER_STEP)
         if elsewhere:
             found += await self._remote.linked(memory, token, elsewhere, until)
         return found

@@ -22,7 +22,7 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.definitions import CheckType
 from proconsul.domain.errors import DomainError, PermissionDeniedError
-from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scheduler import run_steps
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
@@ -42,10 +42,8 @@ class Access:
         resolver: TokenResolver,
         tokens: AgentTokens,
         local: LocalState,
-        scheduler: Scheduler,
     ) -> None:
         self._node, self._resolver, self._tokens, self._local = node, resolver, tokens, local
-        self._scheduler = scheduler
         self._master = agent_master(node)
         self._valid: set[str] = set()
 
@@ -131,7 +129,7 @@ class Access:
     async def services(self, token: str) -> dict[str, NodeService]:
         """The services of this agent that the caller may read, by ID."""
         authorizer = await self.authorizer(token)
-        return await self._scheduler.run(
+        return await run_steps(
             _kept(self._local.services(), lambda service: authorizer.service_read(service.service))
         )
 
@@ -139,7 +137,7 @@ class Access:
         """All instances of a service on this agent, sorted by ID."""
         _require((await self.authorizer(token)).service_read(name))
         found = [service for service in self._local.services().values() if service.service == name]
-        return await self._scheduler.run(ordered(found, lambda service: service.id))
+        return await run_steps(ordered(found, lambda service: service.id))
 
     async def reads_node(self, token: str) -> bool:
         """Returns True if the caller may read this node and its own checks."""
@@ -153,7 +151,7 @@ class Access:
         def is_visible(check: HealthCheck) -> bool:
             return authorizer.service_read(check.service_name) if check.service_name else reads_node
 
-        return await self._scheduler.run(_kept(self._local.checks(), is_visible))
+        return await run_steps(_kept(self._local.checks(), is_visible))
 
     # -- registrations ---------------------------------------------------------------------
 

@@ -40,8 +40,8 @@ from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind, QueryEvent, UserEvent
 from proconsul.gossip.pool import PoolEvent
 from proconsul.runtime.clock import SystemClock
+from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.slices import in_slices
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
@@ -86,7 +86,7 @@ class Agent:
         self.stopped = asyncio.Event()
         """Set once the agent was told to leave: the process ends."""
         # Calls of HTTP and DNS clients go to the core without a step in between: they are many.
-        self.scheduler, self.rpc, self.try_rpc = core.scheduler, core.rpc, core.try_rpc
+        self.rpc, self.try_rpc = core.rpc, core.try_rpc
         self.state_version, self.snapshot = core.state_version, core.snapshot
         self.contact_if_unchanged, self.counts_calls = core.contact_if_unchanged, core.counts_calls
         core.on_lan_event = self._lan_event
@@ -107,7 +107,7 @@ class Agent:
         self.local = LocalState(
             node, settings.check_update_interval_s, discard_output=settings.discard_check_output
         )
-        self.access = Access(node, core.acl, tokens, self.local, self.scheduler)
+        self.access = Access(node, core.acl, tokens, self.local)
         self.anti_entropy = AntiEntropy(
             NodeIdentity.of(settings),
             self.local,
@@ -158,9 +158,7 @@ class Agent:
         """The services of all datacenters. Most agents are never asked for them."""
         from proconsul.diagnostics.inventory.service_list import ServiceLists
 
-        return ServiceLists(
-            self.settings.identity.datacenter, self.rpc, self.scheduler, self._scope
-        )
+        return ServiceLists(self.settings.identity.datacenter, self.rpc, self._scope)
 
     def reconfigure(self, settings: AgentSettings) -> None:
         """Applies those of the settings that a reload may change."""
@@ -179,7 +177,7 @@ class Agent:
     ) -> None:
         """Applies the services and checks of a reloaded configuration. Raises `ProconsulError`."""
         await self.registrations.in_order(
-            lambda: in_slices(self.configured.apply(services, checks))
+            lambda: run_steps(self.configured.apply(services, checks), internal=True)
         )
 
     # -- life ------------------------------------------------------------------------------
@@ -248,7 +246,7 @@ class Agent:
         while True:
             await asyncio.sleep(self.settings.check_reap_s)
             await self.registrations.in_order(
-                lambda: in_slices(self.registrations.remove_critical())
+                lambda: run_steps(self.registrations.remove_critical(), internal=True)
             )
 
     def _lan_event(self, event: PoolEvent) -> None:
@@ -296,9 +294,7 @@ class Agent:
         """What each token has seen of all datacenters. Most agents never load this code."""
         from proconsul.diagnostics.probes.viewers import Viewers
 
-        return Viewers(
-            self.settings.identity.datacenter, self.rpc, self._scope.spawn, self.scheduler
-        )
+        return Viewers(self.settings.identity.datacenter, self.rpc, self._scope.spawn)
 
     async def reload(self, token: str) -> None:
         """Read the configuration again. Raises `ProconsulError`."""

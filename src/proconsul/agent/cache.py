@@ -31,10 +31,9 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import ACL_NOT_FOUND, DomainError, is_permission_denied
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.rpc.blocking import AHEAD_S
-from proconsul.runtime.pace import TaskPace
-from proconsul.runtime.scheduler import client
+from proconsul.runtime.clients import client
+from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.slices import SLICE_S
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.clock import Rng
 from proconsul.util.defaults import QUERY_RETRY_S
@@ -88,8 +87,6 @@ class Cache:
         self._rights = rights
         self._options = options
         self._entries = Entries()
-        self._pace = TaskPace(ready_s=SLICE_S)
-        """Hundreds of entries may be fetched at the same moment, in addition to the requests for them."""
         self._sweep: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
@@ -221,7 +218,7 @@ class Cache:
             entry.fetching = True
             if entry.task is not None:
                 entry.task.cancel()  # it only waits for the time of its next refresh
-            following = self._pace.run(self._follow(entry, request))
+            following = throttle(self._follow(entry, request))
             entry.task = self._scope.spawn(f"cache {kind.name}", following)
         return entry
 

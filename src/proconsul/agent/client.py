@@ -44,8 +44,8 @@ from proconsul.rpc.methods import METHODS
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.snapshot_stream import Answer, SnapshotRelay
+from proconsul.runtime.clients import BusyError
 from proconsul.runtime.loops import LoopThread
-from proconsul.runtime.scheduler import BusyError, Scheduler
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.telemetry.metrics import Metrics
@@ -82,7 +82,6 @@ class Client:
         secured = tls.has_ca or tls.has_certificate or config.auto_encrypt
         self.tls = TlsContexts(tls) if secured else None
         self._rng = random.SystemRandom()
-        self.scheduler = Scheduler()
         self.router = Router(identity.datacenter, self._rng)
         self.router.add_area(AREA_LAN)
         dialer = DirectDialer(self.tls, identity.domain, config.rpc_source)
@@ -124,7 +123,6 @@ class Client:
             time.monotonic,
             time.time_ns,
             self.metrics,
-            self.scheduler,
         )
         return TokenResolver(self.config.acl, NothingKnown(), environment, may_be_disabled=True)
 
@@ -223,7 +221,7 @@ class Client:
             if server is not None:
                 try:
                     answer = await self.pool.rpc(server.destination, method, body, deadline)
-                    return await decoded_answer(self.scheduler, signature, answer)
+                    return await decoded_answer(signature, answer)
                 except BusyError:  # this agent is busy, and the server is not to blame
                     raise
                 except ProconsulError as error:

@@ -21,7 +21,6 @@ from proconsul.rpc.grounds import Grounds
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.snapshot_stream import Answer
-from proconsul.runtime.scheduler import Scheduler
 
 if TYPE_CHECKING:
     from proconsul.server.federation_states.federation import Federation
@@ -32,8 +31,6 @@ class AgentCore(Protocol):
 
     tls: TlsContexts | None
     """For connections between agents; None if they are not encrypted."""
-    scheduler: Scheduler
-    """The shared time of the event loop, for answers that take long to compute."""
     router: Router
     pool: ConnectionPool
     """For questions to one particular server."""

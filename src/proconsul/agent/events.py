@@ -27,7 +27,7 @@ from proconsul.domain.regexps.regexps import (
     regexp_in_steps,
 )
 from proconsul.gossip.core.serf import UserEvent as GossipEvent
-from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scheduler import start_steps
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps
 
@@ -118,7 +118,6 @@ class UserEvents:
         self._changed = asyncio.Event()
         self._waiting: deque[HeardEvent] = deque()
         """Events in the order of their arrival. The filters of the first one are being applied."""
-        self._scheduler = Scheduler()
 
     def recent(self) -> list[HeardEvent]:
         """Oldest first."""
@@ -151,7 +150,7 @@ class UserEvents:
         else:
             self._waiting.append(heard)
             if len(self._waiting) == 1:
-                self._scheduler.slice_by_slice(self._filtered())
+                _ = start_steps(self._filtered(), internal=True)
 
     def _filtered(self) -> Steps[None]:
         """Applies the filters of the waiting events in order, and in steps, since they may be slow."""

@@ -34,8 +34,8 @@ class ServerCore:
         """`on_failure` is called when the disk or the state machine fails: the server has to stop."""
         server = self.server = Server(config, metrics, self._member_event, on_failure)
         self.limit, self.pool = limit, server.network.connections
-        self.tls, self.scheduler, self.router, self.acl = (
-            server.tls, server.scheduler, server.router, server.acl
+        self.tls, self.router, self.acl = (
+            server.tls, server.router, server.acl
         )  # fmt: skip
         self.lan, self.wan, self.federation = server.lan, server.wan, server.federation
         self.on_lan_event: Callable[[PoolEvent], None] = lambda _event: None

@@ -25,7 +25,7 @@ from proconsul.domain.operator import AutopilotConfig
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.rpc.limits import Rates
-from proconsul.runtime.loading import load
+from proconsul.runtime.workers import load
 from proconsul.server.config import ServerConfig
 from proconsul.util import defaults
 

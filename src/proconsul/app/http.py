@@ -47,7 +47,6 @@ class HttpInterface:
             repeatable=remembered,
             metrics=agent.metrics,
             limits=_limits(config),
-            cheap_writes=(b"/v1/kv/",),
         )
 
     async def start(self) -> None:

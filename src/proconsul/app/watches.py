@@ -20,8 +20,8 @@ from proconsul.domain.golang.json import to_json
 from proconsul.domain.watches import Progress, Watch, WatchError, parse_watch
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.net.http import Request, Response
+from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.slices import in_slices
 from proconsul.runtime.subprocesses import CommandFailed, shell_command, start_command
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.goduration import parse_duration
@@ -196,8 +196,16 @@ async def _news(progress: Progress, response: Response) -> list[bytes] | None:
     if is_final or (portions and watch.type in LIST_TYPES):
         from proconsul.app.watch_bodies import digest, formed_list
 
-        pieces = [*portions, b"\n"] if is_final else await in_slices(formed_list(watch, portions))
-        return pieces if progress.is_news(await in_slices(digest(pieces)), index) else None
+        pieces = (
+            [*portions, b"\n"]
+            if is_final
+            else await run_steps(formed_list(watch, portions), internal=True)
+        )
+        return (
+            pieces
+            if progress.is_news(await run_steps(digest(pieces), internal=True), index)
+            else None
+        )
     body = b"".join(portions) or response.body
     answer = msgspec.json.decode(body or b"null") if response.status == 200 else None
     is_news, told = progress.news(answer, index)

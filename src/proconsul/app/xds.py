@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts, grpc_addresses
 from proconsul.config.model import AgentConfig, ListenAddress
-from proconsul.runtime.loading import load
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.workers import load
 from proconsul.util.address import host_port
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ async def serve_xds(
 
     settings = _settings(config, secure)
     async with TaskScope("proxies") as scope:
-        server = XdsServer(settings, _source(agent, config, scope).watch, agent.scheduler)
+        server = XdsServer(settings, _source(agent, config, scope).watch)
         await server.start()
         addresses = ", ".join([*settings.binds, *settings.tls_binds])
         log.info("Started gRPC server: addresses=%s tls=%s", addresses, bool(settings.tls_binds))
@@ -69,7 +69,7 @@ def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
         default_allows=not identity.acls_enabled or config.acl.default_policy != "deny",
         exposed_checks=agent.registrations.exposed.paths,
     )
-    queries = Queries(identity.datacenter, agent.core, agent.connect.leaves, agent.scheduler, scope)
+    queries = Queries(identity.datacenter, agent.core, agent.connect.leaves, scope)
     return ProxySource(
         surroundings, queries, agent.local, lambda: agent.tokens.default, agent.access.authorizer
     )

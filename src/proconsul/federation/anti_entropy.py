@@ -25,7 +25,7 @@ from proconsul.domain.federation import (
 from proconsul.federation.ports import FederationServer
 from proconsul.federation.replicator import token_hint
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
-from proconsul.runtime.slices import in_slices
+from proconsul.runtime.scheduler import run_steps
 from proconsul.util import steps
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, Tally
@@ -114,14 +114,16 @@ class FederationStateAntiEntropy:
         clock = asyncio.get_running_loop().time
         while True:
             seen, published = self._view(), self._published()
-            gateways = await in_slices(ordered(self._server.local_gateways()))
-            settled = published is not None and await in_slices(
-                are_same(gateways, published.mesh_gateways or ())
+            gateways = await run_steps(ordered(self._server.local_gateways()), internal=True)
+            settled = published is not None and await run_steps(
+                are_same(gateways, published.mesh_gateways or ()), internal=True
             )
             if settled:
                 sent = None  # If a restore in the primary takes it back, it is sent without delay.
             is_recent = sent is not None and clock() - sent_at < RESEND_S
-            if settled or (is_recent and await in_slices(are_same(gateways, sent or ()))):
+            if settled or (
+                is_recent and await run_steps(are_same(gateways, sent or ()), internal=True)
+            ):
                 backoff.reset()
                 if self._view() == seen:  # it may have changed during the comparison
                     await self._server.wait_for_change(self._view, WAIT_S if settled else RESEND_S)
@@ -151,7 +153,7 @@ class FederationStateAntiEntropy:
         return list(self._server.local_gateways()), published and published.modify_index
 
     async def _publish(self, gateways: list[CheckServiceNode]) -> None:
-        await in_slices(_require_room(gateways))
+        await run_steps(_require_room(gateways), internal=True)
         server = self._server
         state = FederationState(
             datacenter=server.datacenter,

@@ -20,7 +20,7 @@ from proconsul.domain.federation import (
     FederationStateRequest,
 )
 from proconsul.federation.replicator import ForeignPrimaryError, Pace, Progress, Replicator, Source
-from proconsul.runtime.slices import in_slices
+from proconsul.runtime.scheduler import run_steps
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
@@ -88,7 +88,7 @@ class FederationStates:
         Only deletions need the known primary. Each datacenter reports its own gateways, and without
         these routes we could not reach a primary that is being restored.
         """
-        todo = await in_slices(diff(self._server.states(), rows, last_index))
+        todo = await run_steps(diff(self._server.states(), rows, last_index), internal=True)
         progress.begin(len(todo.deletions) + len(todo.updates))
         for state in todo.updates:
             replica = msgspec.structs.replace(state, primary_modify_index=state.modify_index)

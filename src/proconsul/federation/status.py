@@ -58,8 +58,8 @@ from proconsul.federation.status_judge import Judge
 from proconsul.federation.status_probe import Outcome, Prober, TlsConnect
 from proconsul.federation.status_rows import replication_json, state_json, unusable_json
 from proconsul.rpc.dialer import Destination, Dialer
+from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.slices import in_slices
 from proconsul.util.defaults import STATUS_S
 from proconsul.util.steps import Steps, chosen, ordered
 
@@ -158,7 +158,7 @@ async def gather(
     )
     names = {state.datacenter for state in server.states()}
     names |= {server.datacenter, server.primary_datacenter}
-    members = await in_slices(_by_datacenter(server.wan_servers(), names))
+    members = await run_steps(_by_datacenter(server.wan_servers(), names), internal=True)
     rows = await concurrently(
         [_Datacenter(server, prober, name, members[name]).report for name in sorted(members)]
     )

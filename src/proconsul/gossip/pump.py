@@ -24,7 +24,8 @@ from proconsul.gossip.core.serf.machine import Output
 from proconsul.gossip.streams import GossipStream
 from proconsul.gossip.transport import GossipTransport
 from proconsul.net.stream import Stream, StreamError
-from proconsul.runtime.scheduler import BusyError, Scheduler, client
+from proconsul.runtime.clients import BusyError, client
+from proconsul.runtime.scheduler import checkpoint, queue_steps, running_scheduler, start_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.unsent import Unsent
 from proconsul.telemetry.metrics import Labels, Metrics
@@ -70,7 +71,6 @@ class Pump:
         self._accepted: dict[int, Stream] = {}
         self._unread: Unsent[Stream] = Unsent()
         self._accepted_sid = 1
-        self._scheduler = Scheduler()
 
     def start(self) -> None:
         """Runs the machine's first step."""
@@ -154,11 +154,16 @@ class Pump:
         if self.closed:
             return
         self._metrics.incr("consul.memberlist.udp.received", len(data), self._labels)
-        if len(self._scheduler) and len(data) > WAITING_PACKET_BYTES_MAX:
+        has_time = running_scheduler().has_time()
+        if (
+            not has_time
+            and running_scheduler().computations
+            and len(data) > WAITING_PACKET_BYTES_MAX
+        ):
             return
         previous_client = client.set(source[0])
         try:
-            _ = self._scheduler.begin(self._handled(data, source))
+            _ = (start_steps if has_time else queue_steps)(self._handled(data, source))
         except BusyError:
             return  # It is lost, as it would be in a full socket buffer.
         finally:
@@ -232,7 +237,7 @@ class Pump:
                 self.serf.stream_eof(sid, self._loop.time())
                 self.run()
 
-        stream = self._streams[sid] = GossipStream(data, eof, self._scheduler.one_by_one)
+        stream = self._streams[sid] = GossipStream(data, eof, checkpoint)
         return stream
 
     def _stream_failed(self, sid: int, reason: str) -> None:

@@ -16,7 +16,7 @@ from itertools import count
 
 from proconsul.gossip.core.serf import MemberEvent, QueryEvent, UserEvent
 from proconsul.runtime.loops import EventLoop
-from proconsul.runtime.slices import SLICE_S
+from proconsul.runtime.scheduler import SLICE_S
 
 PoolEvent = MemberEvent | UserEvent | QueryEvent
 """The events for `on_event`, which is called synchronously and in order, and must not block."""

@@ -19,8 +19,8 @@ from typing import Any, cast
 
 from typing_extensions import override
 
-from proconsul.runtime.pace import TaskPace
-from proconsul.runtime.scheduler import SLICE_S, Crowd, TurnTime, client
+from proconsul.runtime.clients import client
+from proconsul.runtime.scheduler import SLICE_S, running_scheduler, throttle
 from proconsul.runtime.scope import TaskScope
 
 log = logging.getLogger("proconsul.dns")
@@ -41,8 +41,6 @@ RECEIVE_BUFFER_BYTES = 1 << 20
 FIRST_S, IDLE_S = 2.0, 8.0
 """How long a TCP connection may wait before its first question, and between questions."""
 STREAM_QUERIES_MAX = 128
-STREAMS_S = 2 * SLICE_S
-"""How much of one turn of the loop may be spent on questions of all TCP connections."""
 STREAM_READ_BYTES, SHORT_READ_BYTES = 32 * 1024, 2048
 """The size of a stream's read while the turn has time left, and after it has run out."""
 STREAMS_MAX = 1024
@@ -57,16 +55,13 @@ class DnsListener:
     def __init__(self, handler: Handler) -> None:
         self.handler = handler
         self.scope = TaskScope("dns")
-        self.pace = TaskPace()
-        """Limits the time of the questions' tasks in one turn of the loop."""
         self.streams: Counter[str] = Counter()
         """Open TCP connections by client."""
-        self.waiting_streams = Crowd()
         self.read_buffer = memoryview(bytearray(STREAM_READ_BYTES))
         """All streams read into it, one after the other."""
         self.waiting: Counter[str] = Counter()
         """Datagrams that wait for their answers, by client."""
-        self.has_time = TurnTime(STREAMS_S).is_left
+        self.has_time = running_scheduler().has_time
         """Returns True if another question from TCP may be answered in this turn of the loop."""
         self.dropped = 0
         """Datagrams that were dropped because too many were waiting."""
@@ -197,9 +192,7 @@ class _Datagrams:
             self._send(outcome, peer, ancillary)
         elif len(owner.scope) < TASKS_MAX and owner.waiting[asker] < TASKS_PER_CLIENT_MAX:
             owner.waiting[asker] += 1
-            task = owner.scope.spawn(
-                "datagram", owner.pace.run(self._later(outcome, peer, ancillary))
-            )
+            task = owner.scope.spawn("datagram", throttle(self._later(outcome, peer, ancillary)))
             task.add_done_callback(lambda _: owner.answered(asker))
         else:
             owner.dropped += 1
@@ -318,7 +311,7 @@ class _Stream(asyncio.BufferedProtocol):
             if self._buffer and not self._owner.has_time():
                 self._read(more=False)
                 self._busy = True
-                self._owner.waiting_streams.later(self._continue)
+                running_scheduler().defer(self._continue, "dns")
                 return
             size = int.from_bytes(self._buffer[:2], "big")
             if len(self._buffer) < 2 + size:
@@ -334,7 +327,7 @@ class _Stream(asyncio.BufferedProtocol):
                 self._busy = True
                 self._stop_waiting()
                 self._read(more=False)
-                _ = self._owner.scope.spawn("stream", self._owner.pace.run(self._later(outcome)))
+                _ = self._owner.scope.spawn("stream", throttle(self._later(outcome)))
 
     def _read(self, *, more: bool) -> None:
         """Continues or stops reading. Reading stops until all received questions are answered."""

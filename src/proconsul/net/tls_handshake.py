@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from concurrent.futures import ThreadPoolExecutor
 from weakref import WeakKeyDictionary
 
 from proconsul.net.buffer import StreamError, WaiterSet
 from proconsul.net.stream import PushStream
-from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.scheduler import FairSemaphore
+from proconsul.runtime.workers import WorkerPool
 
 STEPS_MAX, STEPS_OF_HOST_MAX = 8, 2
 """How many steps may be queued at the thread: in total, and for the connections of one host."""
@@ -64,9 +64,7 @@ class HandshakeInput:
         return data
 
 
-_THREADS_BY_LOOP = WeakKeyDictionary[
-    asyncio.AbstractEventLoop, tuple[ThreadPoolExecutor, FairSlots]
-]()
+_THREADS_BY_LOOP = WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[WorkerPool, FairSemaphore]]()
 """Each event loop's handshake thread and the slots of its queue. They are created on first use."""
 
 
@@ -77,11 +75,11 @@ async def handshake_step(connection: ssl.SSLObject, host: str) -> ssl.SSLError |
     """
     loop = asyncio.get_running_loop()
     if loop not in _THREADS_BY_LOOP:
-        slots = FairSlots(STEPS_MAX, of_client=STEPS_OF_HOST_MAX)
-        _THREADS_BY_LOOP[loop] = ThreadPoolExecutor(1, "handshakes"), slots
+        slots = FairSemaphore(STEPS_MAX, of_client=STEPS_OF_HOST_MAX)
+        _THREADS_BY_LOOP[loop] = WorkerPool("handshakes"), slots
     thread, slots = _THREADS_BY_LOOP[loop]
     async with slots.slot(host):
-        return await loop.run_in_executor(thread, _step, connection)
+        return await thread.run(_step, connection)
 
 
 def _step(connection: ssl.SSLObject) -> ssl.SSLError | None:

@@ -14,7 +14,7 @@ from functools import partial
 
 from proconsul.net.stream import EndOfStream, PushStream, StreamError
 from proconsul.net.unfinished import Unfinished
-from proconsul.runtime.scheduler import SLICE_S, Crowd, TurnTime
+from proconsul.runtime.scheduler import checkpoint
 from proconsul.util.errors import RemoteError, WireError
 from proconsul.wire.msgpack import as_text, unpack_small
 from proconsul.wire.msgpack_long import LongList
@@ -52,23 +52,10 @@ _REPEATED_BYTES_MAX = 512
 """Messages up to this size, such as heartbeats, are remembered in case they are repeated."""
 
 
-class Inbound:
-    """The memory and the time that all accepted connections share."""
-
-    def __init__(self) -> None:
-        self.unfinished = Unfinished()
-        self._time, self._crowd = TurnTime(SLICE_S), Crowd()
-
-    async def turn(self) -> None:
-        """Waits until the event loop has time to decode more. It does not suspend if there is time now."""
-        if not self._time.is_left():
-            await self._crowd.turn()
-
-
 class Connection:
     """A stream and its decoder, which keeps bytes that belong to the next message."""
 
-    def __init__(self, stream: PushStream, inbound: Inbound | None = None) -> None:
+    def __init__(self, stream: PushStream, inbound: Unfinished | None = None) -> None:
         """`inbound` is None for connections that this server has opened."""
         self.stream, self._inbound = stream, inbound
         self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, _ITEMS_MAX, _TEXT_BYTES_MAX, _ENTRIES)
@@ -95,7 +82,7 @@ class Connection:
             if not (data := await self.stream.read_unhandled(offer, _READ_BYTES)):
                 return None
         if self._inbound is not None and not 0 < len(data) <= _CHEAP_BYTES_MAX:
-            await self._inbound.turn()
+            await checkpoint()
         if data:
             decoder.feed(data)
         (kind,) = decoder.next_raw(1) or b""
@@ -127,7 +114,7 @@ class Connection:
                 self._hold(self._decoder.held)
                 data = await self._read()
                 if self._inbound is not None:
-                    await self._inbound.turn()
+                    await checkpoint()
                 self._decoder.feed(data)
                 found, value = decode()
         finally:
@@ -136,7 +123,7 @@ class Connection:
 
     def _hold(self, size: int) -> None:
         if self._inbound is not None:
-            self._inbound.unfinished.hold(self.stream, size)
+            self._inbound.hold(self.stream, size)
 
     async def raw(self, size: int, timeout_s: float) -> AsyncIterator[bytes]:
         """Yields exactly `size` raw bytes in pieces, each of which may take `timeout_s`.

@@ -34,7 +34,7 @@ from proconsul.raft.store import DiskFull, Store
 from proconsul.raft.transport import Transport
 from proconsul.runtime.loops import EventLoop, settle
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.worker import Worker
+from proconsul.runtime.workers import WorkerPool
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import (
@@ -84,7 +84,7 @@ class Engine:
         self._home = home
         self.scope, self.transport, self.applier = scope, transport, applier
         self._store, self._hooks, self._metrics = store, hooks, metrics
-        self.disk = Worker("raft-disk")
+        self.disk = WorkerPool("raft-disk")
         self.now: Callable[[], float] = lambda: asyncio.get_running_loop().time()
         """Returns the time on the machine's clock."""
         self.core: Raft | None = None

@@ -18,8 +18,9 @@ from proconsul.raft.core.membership import of_entry
 from proconsul.raft.core.types import Diverged, SnapshotMeta
 from proconsul.raft.errors import EntryNotApplied
 from proconsul.runtime.loops import settle
-from proconsul.runtime.worker_steps import finished_on_worker
-from proconsul.util.steps import Steps
+from proconsul.runtime.scheduler import SLICE_S
+from proconsul.runtime.workers import compute
+from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire.raft import Configuration, LogType
 
 if TYPE_CHECKING:
@@ -29,8 +30,6 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.raft")
 
 _END = object()
-SLICE_S = 0.001
-"""How long the event loop may spend on applying entries without interruption."""
 _PIECE_BYTES = 256 << 10
 """How much of a snapshot is encoded at once, at most. With small rows, `SLICE_S` ends a piece earlier."""
 
@@ -215,7 +214,7 @@ class StateMachine:
         """Reads a snapshot while the event loop continues. The state changes only with `Restored`."""
         clock = asyncio.get_running_loop().time
         started = clock()
-        replace = await finished_on_worker(self._fsm.restore(reader))
+        replace = await compute(run_to_completion, self._fsm.restore(reader))
         self._metrics.sample("consul.raft.fsm.restore", (clock() - started) * 1000)
         return replace
 

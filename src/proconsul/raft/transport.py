@@ -12,7 +12,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Protocol
 
 from proconsul.net.stream import PushStream, StreamError
-from proconsul.raft.connection import Answers, Connection, Inbound
+from proconsul.net.unfinished import Unfinished
+from proconsul.raft.connection import Answers, Connection
 from proconsul.raft.core.pre_vote import sign_of_life
 from proconsul.raft.pipeline import Encoder, Pipeline
 from proconsul.runtime.scope import TaskScope
@@ -69,7 +70,7 @@ class Transport:
         self._pipelines: dict[tuple[str, str], Pipeline] = {}
         self._encoder = Encoder()
         self._serving: set[PushStream] = set()
-        self._inbound = Inbound()
+        self._inbound = Unfinished()
         self._closed = False
 
     def _deadline(self, factor: float = 1.0) -> float:

@@ -16,7 +16,7 @@ from typing import Protocol, TypeVar
 
 from msgspec import Struct
 
-from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scheduler import checkpoint
 from proconsul.util import defaults
 from proconsul.util.clock import Rng
 
@@ -62,7 +62,6 @@ async def block(
     query: Query[T],
     min_index: int,
     timeout_s: float,
-    scheduler: Scheduler,
     has_leader: Callable[[], bool] = lambda: True,
 ) -> tuple[int, T]:
     """Evaluates `query` until its index exceeds `min_index` or the time is over. Returns (index, value).
@@ -96,7 +95,7 @@ async def block(
             watch.cancel(wake)
         over = loop.time() >= deadline
         evaluation = query()
-        await scheduler.one_by_one()
+        await checkpoint()
         index, value, watch = await evaluation
         if over or index > min_index or watch.generation != generation:
             return max(index, 1), value

@@ -16,7 +16,7 @@ from proconsul.rpc.dialer import Destination
 from proconsul.rpc.outages import SLOW_S, Outages
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.table import Method
-from proconsul.runtime.scheduler import BusyError, client
+from proconsul.runtime.clients import BusyError, client
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.redact import HIDDEN, SECRET_CHARS_MIN
 from proconsul.util.throttle import News

@@ -28,10 +28,9 @@ from proconsul.domain.decode_steps import (
 from proconsul.domain.loose_fields import check_loose_fields
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
-from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.clients import caller, client, set_if_changed
 from proconsul.runtime.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
-from proconsul.runtime.scheduler import Scheduler, caller, client, set_if_changed
-from proconsul.runtime.slices import in_slices
+from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.util.steps import Steps, Tally, run_to_completion
 
 T = TypeVar("T")
@@ -63,7 +62,6 @@ class Admission:
 
     def __init__(
         self,
-        scheduler: Scheduler,
         cached_authorizer: Callable[[str], Authorizer | None],
         resolve_authorizer: Callable[[str], Awaitable[Authorizer]],
         *,
@@ -73,11 +71,11 @@ class Admission:
 
         `resolve_authorizer` may ask other servers, and may raise `DomainError`.
         """
-        self._scheduler, self._acls = scheduler, acls
+        self._acls = acls
         self._cached_authorizer, self._resolve_authorizer = cached_authorizer, resolve_authorizer
         self._memory, self._waiting = Quota(REQUESTS_BYTES_MAX), Quota(WAITING_BYTES_MAX)
         self._unidentified = Quota(UNIDENTIFIED_BYTES_MAX)
-        self._decoding = FairSlots(DECODED_MAX, of_client=DECODED_OF_CLIENT_MAX)
+        self._decoding = FairSemaphore(DECODED_MAX, of_client=DECODED_OF_CLIENT_MAX)
 
     async def answered(
         self, method: Method, body: bytes, host: str, answer: Callable[[Any, bytes], Awaitable[T]]
@@ -97,7 +95,7 @@ class Admission:
                 return await answer(request, body)
             with _limited_wait(self._waiting, host, request, account.size) as limited:
                 if limited is not request:
-                    body = await self._scheduler.run(encode_joined(limited))
+                    body = await run_steps(encode_joined(limited))
                 return await answer(limited, body)
 
     async def _token_in(self, body: bytes) -> str:
@@ -105,7 +103,7 @@ class Admission:
             return token_in(body)
         with Account(self._unidentified) as account:
             account.grow_to(len(body), client.get())
-            token = await self._scheduler.run(token_in_steps(body))
+            token = await run_steps(token_in_steps(body))
             require_for_large_request(await self._resolve_authorizer(token))
         return token
 
@@ -129,10 +127,7 @@ class Admission:
         if is_plain(body):
             return run_to_completion(steps)
         async with self._decoding.slot() if len(body) > QUEUED_BYTES_MIN else nullcontext():
-            request = await self._scheduler.run(steps)
-        if len(body) > REQUEST_BYTES_MAX:  # only such requests can have long lists of IDs
-            self._scheduler.freeing.add_among(msgspec.structs.astuple(request))
-        return request
+            return await run_steps(steps)
 
 
 def _is_counted(method: Method, body: bytes) -> bool:
@@ -168,7 +163,7 @@ def charge_answer(method: str, size: int) -> None:
         charge(size)
 
 
-async def decoded_answer(scheduler: Scheduler, method: Method, answer: bytes) -> Any:
+async def decoded_answer(method: Method, answer: bytes) -> Any:
     """Decodes the answer of another server. Raises `WireError`, and `BusyError` if it is that of a read.
 
     The answer to a write is never refused, because the write has happened.
@@ -176,8 +171,8 @@ async def decoded_answer(scheduler: Scheduler, method: Method, answer: bytes) ->
     if len(answer) <= PIECE_BYTES:
         return decode(answer, method.response)
     if not method.is_read:
-        return await in_slices(decode_answer(answer, method.response))
-    decoded = await scheduler.run(decode_answer(answer, method.response))
+        return await run_steps(decode_answer(answer, method.response), internal=True)
+    decoded = await run_steps(decode_answer(answer, method.response))
     if len(answer) > AT_ONCE_BYTES_MAX:
         charge(ANSWER_EXPANSION * len(answer))
     return decoded

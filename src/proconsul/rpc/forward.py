@@ -36,8 +36,9 @@ from proconsul.rpc.shared_calls import SharedCalls
 from proconsul.rpc.shared_reads import Encodings
 from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, Route
 from proconsul.rpc.token_watches import TokenWatches
+from proconsul.runtime.clients import BUSY, BusyError, client
 from proconsul.runtime.quota import Quota
-from proconsul.runtime.scheduler import BUSY, BusyError, Scheduler, budget_s, client
+from proconsul.runtime.scheduler import budget_s, run_steps
 from proconsul.runtime.time_limit import TimeLimit
 from proconsul.util import defaults
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
@@ -91,9 +92,6 @@ _TIMERS = {
 
 class Forwarding(Peers, Protocol):
     """What the forwarder needs from its server."""
-
-    @property
-    def scheduler(self) -> Scheduler: ...
 
     request_limits: RequestLimits
 
@@ -169,11 +167,9 @@ class Forwarder:
         self._config, self._server, self._table = config, server, table
         self._metrics, self._rng = metrics, rng
         self._cross_dc = CrossDatacenter(server, metrics)
-        self._encodings = Encodings(server.scheduler)
+        self._encodings = Encodings()
         self._shared, self._forwarded_queries = SharedCalls(), Quota(config.queries_max)
-        self._admission = Admission(
-            server.scheduler, self._rights, server.resolve_token_later, acls=config.acls
-        )
+        self._admission = Admission(self._rights, server.resolve_token_later, acls=config.acls)
         self._changed = asyncio.Event()
         self._under_way: dict[Destination, set[TimeLimit]] = {}
         self._deposed_until = 0.0
@@ -221,7 +217,7 @@ class Forwarder:
         self, endpoint: Endpoint, peer: PeerInfo, request: Any, body: bytes
     ) -> list[bytes]:
         if (prepared := self._prepared(endpoint, request)) is not request:
-            request, body = prepared, await self._server.scheduler.run(encode_joined(prepared))
+            request, body = prepared, await run_steps(encode_joined(prepared))
         answer = await self._answer(endpoint, request, body, peer.address)
         if isinstance(answer, _Encoded):
             return [answer.body]
@@ -294,7 +290,7 @@ class Forwarder:
         """Sends the request to a server of `datacenter`, regardless of the method's route."""
         method, request = METHODS[name], self._without_local_token(request)
         answer = await self._cross_dc.send(method, datacenter, request, encode(request))
-        return await decoded_answer(self._server.scheduler, method, answer)
+        return await decoded_answer(method, answer)
 
     def _without_local_token(self, request: Any) -> Any:
         """Another datacenter would not know a local token. Without it, the anonymous policy applies."""
@@ -397,7 +393,7 @@ class Forwarder:
             if (stripped := self._without_local_token(request)) is not request:
                 request, body = stripped, b""
             if not body and method.route is Route.PRIMARY:  # it may list all gateways
-                body = await self._server.scheduler.run(encode_joined(request))
+                body = await run_steps(encode_joined(request))
             there = partial(self._cross_dc.send, method, datacenter, request)
             answer = await self._forwarded(method, request, body or encode(request), there, source)
             return await self._for_caller(method, answer, source)
@@ -432,7 +428,7 @@ class Forwarder:
     ) -> Any:
         if source is not None:
             return _Encoded(answer)
-        return await decoded_answer(self._server.scheduler, method, answer)
+        return await decoded_answer(method, answer)
 
     async def _pause(self, changed: asyncio.Event) -> None:
         """Waits until the leader has changed, or for a moment: the change may only be visible elsewhere."""

@@ -16,7 +16,6 @@ from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
 from proconsul.net.unfinished import Holder, Unfinished
 from proconsul.rpc import methods
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
-from proconsul.runtime.pace import TaskPace
 from proconsul.runtime.unsent import Unsent
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util import defaults
@@ -73,7 +72,6 @@ class SharedLimits:
         """`value_bytes_max` is the larger of `limits.kv_max_value_size` and `limits.txn_max_req_len`."""
         self.values_bytes_max = max(REQUEST_BYTES_MAX, value_bytes_max + ENVELOPE_BYTES_MAX)
         """The limit for a request with values, and for each text in any request."""
-        self.pace = TaskPace()
         self.unfinished = Unfinished()
         self.unsent: Unsent[Holder] = Unsent()
 

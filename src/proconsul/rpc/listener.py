@@ -33,7 +33,7 @@ from proconsul.rpc.limits import ConnectionLimiter, SharedLimits
 from proconsul.rpc.yamux.session import Budget, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.loops import EventLoop
-from proconsul.runtime.scheduler import Crowd
+from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util import defaults
@@ -109,7 +109,6 @@ class RpcListener:
         self.shared = SharedLimits(config.value_bytes_max)
         self._streams = ConnectionLimiter(0)
         """Counts multiplexed streams by the keys of `limiter`, on the main loop."""
-        self._crowd = Crowd()
         self._moves = asyncio.Semaphore(MOVES_MAX)
         self._server = Server(self._handle, name="rpc", admit=self._admit)
 
@@ -286,7 +285,7 @@ class RpcListener:
 
     async def _multiplex(self, client: str, stream: PushStream) -> None:
         # The session handles bytes that are already there as soon as it begins.
-        await self._crowd.turn()
+        await checkpoint()
         async with TaskScope("rpc-multi") as scope:
 
             def accepted(substream: YamuxStream) -> None:
@@ -300,7 +299,6 @@ class RpcListener:
                 on_stream=accepted,
                 budget=BUDGET,
                 everywhere=self.shared.unfinished,
-                crowd=self._crowd,
             )
             try:
                 await session.wait_closed()

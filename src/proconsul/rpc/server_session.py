@@ -18,6 +18,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
 from proconsul.rpc.yamux.stream import YamuxStream, write_message
+from proconsul.runtime.scheduler import throttle
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, WireError
@@ -69,7 +70,7 @@ class RpcServerSession:
     async def serve(self) -> None:
         """Answers until the peer closes. Raises only if it is cancelled from outside."""
         # Between two requests, `client` is still that of the last one, which may have had no token.
-        await self._shared.pace.run(self._serve(), self._stream.peer.address[0])
+        await throttle(self._serve(), self._stream.peer.address[0])
 
     async def _serve(self) -> None:
         stream = self._stream

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
-from proconsul.runtime.scheduler import BusyError
+from proconsul.runtime.clients import BusyError
 from proconsul.util.errors import ProconsulError
 
 PATIENCE_S = 0.01

@@ -22,7 +22,6 @@ from proconsul.domain.base import SelfMarshalled, encode
 from proconsul.domain.options import QueryOptions
 from proconsul.runtime.joint import Joint
 from proconsul.runtime.long_answers import Encoding, LongAnswers
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, Tally
@@ -43,17 +42,15 @@ _NOT_PART_OF_QUESTION = frozenset({"token", "min_query_index", "max_query_time_n
 class Reading(Generic[T]):
     """One evaluation of a query, shared by all callers. Awaiting it returns the answer."""
 
-    __slots__ = ("_freeing", "_joint", "_query", "_store", "_version", "rows")
+    __slots__ = ("_joint", "_query", "_store", "_version", "rows")
 
-    def __init__(
-        self, store: Store, scheduler: Scheduler, query: Callable[[], Steps[QueryResult[T]]]
-    ) -> None:
-        self._store, self._freeing, self._query = store, scheduler.freeing, query
+    def __init__(self, store: Store, query: Callable[[], Steps[QueryResult[T]]]) -> None:
+        self._store, self._query = store, query
         self.rows = 0
         """The number of rows in the answer; 0 until it is there."""
         self._version: int | None = None
         """The version of the state at the beginning of the evaluation."""
-        self._joint = Joint(scheduler, self._evaluated)
+        self._joint = Joint(self._evaluated)
 
     @property
     def is_current(self) -> bool:
@@ -67,16 +64,14 @@ class Reading(Generic[T]):
         self._version = self._store.version
         answer = yield from self._query()
         self.rows = _rows_of(answer.value)
-        if isinstance(answer.value, dict):
-            self._freeing.add_among(answer.value.values())
         return answer
 
 
 class SharedReads:
     """The reads that a server has evaluated since the last commit."""
 
-    def __init__(self, store: Store, scheduler: Scheduler) -> None:
-        self._store, self._scheduler = store, scheduler
+    def __init__(self, store: Store) -> None:
+        self._store = store
         self._version = -1
         self._readings: dict[Hashable, Reading[Any]] = {}
 
@@ -102,15 +97,15 @@ class SharedReads:
             reading = self._readings.get(key)
         except TypeError:  # few questions have lists or maps, and converting them is slow
             if sum(map(_rows_in, question)) > QUESTION_ITEMS_MAX:
-                return Reading(self._store, self._scheduler, evaluate)
+                return Reading(self._store, evaluate)
             key = (method, identity, tuple(map(_hashable, question)))
             reading = self._readings.get(key)
         if reading is None or not reading.is_current:
             if len(encode(request)) > QUESTION_BYTES_MAX:
-                return Reading(self._store, self._scheduler, evaluate)
+                return Reading(self._store, evaluate)
             if sum(kept.rows for kept in self._readings.values()) > ROWS_MAX:
                 self._readings.clear()
-            reading = self._readings[key] = Reading(self._store, self._scheduler, evaluate)
+            reading = self._readings[key] = Reading(self._store, evaluate)
         return reading
 
 
@@ -149,8 +144,8 @@ KEPT_S = 1.0
 class Encodings:
     """The encoded forms of recent long answers."""
 
-    def __init__(self, scheduler: Scheduler) -> None:
-        self._long = LongAnswers(scheduler)
+    def __init__(self) -> None:
+        self._long = LongAnswers()
         self._rows: dict[int, tuple[object, Encoding[list[bytes]]]] = {}
         """The encodings by the identity of the rows. It is unique because the rows are kept alive."""
 

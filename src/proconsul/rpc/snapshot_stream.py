@@ -17,8 +17,8 @@ from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import Stream, StreamError
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import TransportError
-from proconsul.runtime.fair_slots import FairSlots
-from proconsul.runtime.scheduler import BusyError, client
+from proconsul.runtime.clients import BusyError, client
+from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.wire.msgpack_stream import StreamSplitter
@@ -107,7 +107,7 @@ class SnapshotRelay:
 
     def __init__(self, dialer: Dialer) -> None:
         self._dialer = dialer
-        self._unanswered = FairSlots(UNANSWERED_MAX, of_client=UNANSWERED_OF_CLIENT_MAX)
+        self._unanswered = FairSemaphore(UNANSWERED_MAX, of_client=UNANSWERED_OF_CLIENT_MAX)
 
     async def call(
         self, to: Destination, request: SnapshotRequest, body: AsyncIterator[bytes]

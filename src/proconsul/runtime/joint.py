@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Generator
 from typing import Any, Generic, TypeVar
 
-from proconsul.runtime.scheduler import UNTIMED, Scheduler
+from proconsul.runtime.scheduler import checkpoint, start_steps
 from proconsul.util.steps import Steps
 
 T = TypeVar("T")
@@ -19,10 +19,9 @@ second attempt within a task then finds the computation."""
 class Joint(Generic[T]):
     """A computation that begins when it is first awaited. Awaiting it returns the result."""
 
-    __slots__ = ("_askers", "_compute", "_scheduler", "_work")
+    __slots__ = ("_askers", "_compute", "_work")
 
-    def __init__(self, scheduler: Scheduler, compute: Callable[[], Steps[T]]) -> None:
-        self._scheduler = scheduler
+    def __init__(self, compute: Callable[[], Steps[T]]) -> None:
         self._compute: Callable[[], Steps[T]] | None = compute
         """None once it has returned. It often refers to our owner, and that cycle would keep the result."""
         self._work: asyncio.Future[T] | None = None
@@ -31,15 +30,15 @@ class Joint(Generic[T]):
     def __await__(self) -> Generator[Any, None, T]:
         work = self._work
         if work is None:
-            work = self._work = self._scheduler.begin(self._computed())
+            work = self._work = start_steps(self._computed())
         if work.done():
             return work.result()
         self._askers += 1
         mine = asyncio.shield(work)
         try:
             result = yield from mine.__await__()
-            if self._askers > UNTIMED:  # each of them will encode or send the result
-                yield from self._scheduler.one_by_one().__await__()
+            if self._askers > 1:  # each of them will encode or send the result
+                yield from checkpoint().__await__()
             return result
         finally:
             mine.cancel()  # if the caller is closed, Python would warn about an error that nobody read

@@ -17,8 +17,9 @@ from contextlib import closing
 from contextvars import Context
 from typing import Any, Generic, TypeVar
 
+from proconsul.runtime.clients import BUSY, BusyError, client
 from proconsul.runtime.quota import Quota
-from proconsul.runtime.scheduler import BUSY, UNTIMED, BusyError, Scheduler, budget_s, client
+from proconsul.runtime.scheduler import budget_s, checkpoint, start_steps
 from proconsul.util.steps import Steps, Tally
 
 T = TypeVar("T")
@@ -87,8 +88,7 @@ class _Lane:
 class LongAnswers:
     """The places for the long answers of one interface."""
 
-    def __init__(self, scheduler: Scheduler) -> None:
-        self.scheduler = scheduler
+    def __init__(self) -> None:
         self.lanes = [_Lane(*lane) for lane in LANES]
         self.rows = Quota(ROWS_MAX)
 
@@ -135,8 +135,8 @@ class Encoding(Generic[T]):
         self._askers += 1
         try:
             made = await asyncio.shield(result)
-            if self._askers > UNTIMED:  # each of them will send the result
-                await self._answers.scheduler.one_by_one()
+            if self._askers > 1:  # each of them will send the result
+                await checkpoint()
             return made
         finally:
             self._askers -= 1
@@ -179,7 +179,7 @@ class Encoding(Generic[T]):
         client.set(("encoding", id(self)))
         budget_s.set(self._budget_s)
         try:
-            return self._answers.scheduler.begin(self._steps())
+            return start_steps(self._steps())
         except Exception as error:  # noqa: BLE001 - raised again in the callers
             failed: asyncio.Future[list[T]] = asyncio.get_running_loop().create_future()
             failed.set_exception(error)

@@ -13,7 +13,7 @@ from contextlib import closing
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
-from proconsul.runtime.scheduler import BUSY, BusyError, client
+from proconsul.runtime.clients import BUSY, BusyError, client
 from proconsul.util.steps import Steps, Tally
 
 T = TypeVar("T")

@@ -1,395 +1,357 @@
-"""Shares the event loop's time fairly. Long work runs in slices, and clients take turns.
+"""Shares the time of an event loop fairly among clients.
 
-Work is written as `util.steps.Steps`. What fits into the present turn of the loop runs at once, within the
-caller's own call, so that short work costs nothing more. The rest waits. A turn of the loop runs at most one
-slice of waiting work. It chooses the client that has used the least time so far, and that client's work that
-has used the least. A client with many requests therefore delays only itself, and a short request overtakes
-long ones, even those of the same client. The long ones of one client run one after the other, since a
-half-finished answer needs memory, too.
+Each loop iteration has one allowance, `SLICE_S`, for starting requests, resuming tasks and running batches.
+Work runs immediately while time is left. Otherwise it joins the queue of its client, which is called a flow.
+Queued work gets a second slice, in round-robin order. As in FQ-CoDel (RFC 8290), new flows go first, so a
+client that asks for little does not wait behind clients that ask all the time.
 
-If many tasks wait for the same event, they continue a few at a time (`one_by_one`).
+The listeners apply the scheduler (`has_time`, `defer`, `throttle`). Endpoints need only `run_steps`, for
+scans. Nothing here interrupts a plain function; a slow one belongs in `runtime.workers`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import deque
-from collections.abc import Callable, Hashable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
-from typing import Any, TypeVar
+from collections.abc import AsyncIterator, Callable, Coroutine, Hashable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from contextvars import Context, ContextVar, copy_context
+from functools import partial
+from heapq import heappop, heappush
+from itertools import count
+from typing import Any, Generic, TypeVar
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
-from msgspec import Struct, field
+from typing_extensions import override
 
-from proconsul.runtime.freeing import Freeing
-from proconsul.util.defaults import ANONYMOUS_SECRET
+from proconsul.runtime.clients import BUSY, BusyError, client
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
 T = TypeVar("T")
 
 SLICE_S = 0.002
-"""How much of one turn of the loop may be spent on waiting work, and as much again on new work."""
-_COMMON, _BEHIND, _SPARE = range(3)
-"""The shares of time for new work. Clients with waiting work have half a slice of their own. If one client
-uses up the common slice, the other clients share another half slice."""
-CARRIED_FRACTION = 0.25
-"""A new slice is scheduled only once this part of the last one is used, since scheduling has a cost."""
-WAITING_MAX = 4096
-"""How much work may wait for its turn."""
-WAITING_OF_CLIENT_MAX = 1024
-
-UNTIMED = 4
-"""How many callbacks run without checking the time, since checking costs a little, too."""
-
-RESTING_TURNS = 4
-"""After a slice, the next one waits for this many turns of the loop, but no longer than the slice took. A
-short request needs several turns, and would otherwise wait for a slice in each of them."""
-
-FIRST_FRACTION = 0.125
-"""Waiting work first runs for this part of a slice, and then for as long as it has run so far. Short work
-therefore waits only briefly, even if hundreds of clients began just before it."""
-
+"""The time for new work in one loop iteration. Queued work gets as much again."""
+QUANTUM_S = SLICE_S / 4
+"""How long a flow runs before the next one does."""
 LONG_S = 0.02
-"""Work that has used this much time runs in the order in which the client requested it."""
-URGENT_S = 0.001
-"""Urgent work waits only for work of its client that has used less time than this."""
-
-budget_s: ContextVar[float] = ContextVar("budget_s", default=float("inf"))
-"""The time limit for each computation that begins for the current request."""
-client: ContextVar[Hashable] = ContextVar("client", default="")
-"""The client of the current request. It is set where requests arrive, and inherited by their tasks."""
-is_urgent: ContextVar[bool] = ContextVar("is_urgent", default=False)
-"""True while the request holds something that other clients wait for. Its work then runs before the long
-work of its client. This is priority inheritance."""
-
-
+"""A client's computation that has used the least time runs first. Beyond this time they run one after the
+other, because each unfinished one holds memory."""
+WAITING_MAX, WAITING_OF_CLIENT_MAX = 4096, 1024
+"""How many computations may be queued: in total, and for one client."""
 OVER_BUDGET = "the request needs more computation than it may use, ask for less"
-BUSY = "the agent is busy with other requests, try again later"
-ANONYMOUS = ("", "")
-"""All callers without a token, if ACLs are enabled. Together, they count as one client."""
+
+budget_s: ContextVar[float] = ContextVar("budget_s", default=math.inf)
+"""The time limit for each computation that begins for the current request."""
+_holds_semaphore: ContextVar[bool] = ContextVar("holds_semaphore", default=False)
 
 
-def caller(address: str, token: str, *, acls: bool) -> Hashable:
-    """Returns the `client` of a request.
+class OverBudgetError(ProconsulError):
+    """A computation took longer than `budget_s`."""
 
-    Without ACLs, any text is accepted as a token, so that it does not identify the caller.
+
+class Scheduler:
+    """The allowance and the queues of one event loop. `running_scheduler` returns it."""
+
+    def __init__(self) -> None:
+        self.clock: Callable[[], float] = time.perf_counter
+        self.computations = 0
+        """The number of queued computations."""
+        self._deadline = -math.inf
+        """When the current slice or quantum ends, on `clock`."""
+        self._is_scheduled = False
+        """True from the start of a slice until the loop has iterated with all queues empty."""
+        self._flows: dict[Hashable, list[tuple[tuple[float, ...], int, Callable[[], object]]]] = {}
+        """A heap of (priority, serial, callback) for each key in `_new` or `_old`."""
+        self._new, self._old = deque[Hashable](), deque[Hashable]()
+        self._serials = count()
+
+    def has_time(self) -> bool:
+        """Returns True if more work may start in this loop iteration."""
+        now = self.clock()
+        if now >= self._deadline and not self._is_scheduled:
+            self._deadline = now + SLICE_S
+            self._schedule()
+        return now < self._deadline
+
+    def spend(self, seconds: float) -> None:
+        """Charges the allowance for work that was started now but runs later, such as a large read."""
+        self._deadline -= seconds
+
+    def defer(
+        self, callback: Callable[[], object], flow: Hashable, priority: tuple[float, ...] = ()
+    ) -> None:
+        """Queues `callback`. Within a flow, the lowest priority runs first, and equal ones run in order."""
+        if (queue := self._flows.get(flow)) is None:
+            queue = self._flows[flow] = []
+            self._new.append(flow)
+        heappush(queue, (priority, next(self._serials), callback))
+        if not self._is_scheduled:
+            self._schedule()
+
+    def queued(self, flow: Hashable) -> int:
+        """Returns how many callbacks of a flow are queued."""
+        return len(self._flows.get(flow, ()))
+
+    def _schedule(self) -> None:
+        self._is_scheduled = True
+        asyncio.get_running_loop().call_soon(self._run_queued, context=Context())
+
+    def _run_queued(self) -> None:
+        if not self._flows:
+            self._is_scheduled = False
+            return
+        try:
+            started = self.clock()
+            while self._new:
+                self._run_quantum(self._new.popleft())
+                if self.clock() >= started + SLICE_S / 2:
+                    break
+            while self._flows:  # at least once, so that new flows cannot starve the old ones
+                self._run_quantum((self._old or self._new).popleft())
+                if self.clock() >= started + SLICE_S:
+                    break
+        finally:
+            self._deadline = self.clock() + SLICE_S
+            self._schedule()
+
+    def _run_quantum(self, flow: Hashable) -> None:
+        queue, self._deadline = self._flows[flow], self.clock() + QUANTUM_S
+        try:
+            heappop(queue)[-1]()
+            while queue and self.clock() < self._deadline:
+                heappop(queue)[-1]()
+        finally:
+            if queue:
+                self._old.append(flow)
+            else:
+                del self._flows[flow]
+
+
+_OF_LOOPS = WeakKeyDictionary[asyncio.AbstractEventLoop, Scheduler]()
+
+
+def running_scheduler() -> Scheduler:
+    """Returns the scheduler of the running event loop."""
+    loop = asyncio.get_running_loop()
+    if (scheduler := _OF_LOOPS.get(loop)) is None:
+        scheduler = _OF_LOOPS[loop] = Scheduler()
+    return scheduler
+
+
+# -- tasks
+
+
+async def checkpoint() -> None:
+    """Waits if this loop iteration has no time left. For tasks that wake in thousands, and for long loops."""
+    scheduler = running_scheduler()
+    if not scheduler.has_time():
+        await _Ticket(scheduler, client.get())
+
+
+def throttle(coroutine: Coroutine[Any, Any, T], host: str = "") -> Coroutine[Any, Any, T]:
+    """Wraps the coroutine of a task, so that it passes a checkpoint whenever it starts or resumes.
+
+    Its flow is the current client at `host`. Errors and cancellations wait like results. The coroutine starts
+    even if the task is cancelled earlier, so that it can clean up.
     """
-    if not acls:
-        return (address,)
-    return (address, token) if token and token != ANONYMOUS_SECRET else ANONYMOUS
+    return _Throttled(coroutine, host)
 
 
-def set_if_changed(variable: ContextVar[T], value: T) -> None:
-    """Sets a variable. That copies the context, and most requests on a connection have the same values."""
-    if variable.get() != value:
-        variable.set(value)
+class _Ticket(asyncio.Future[None]):
+    """A task's place in a queue. The scheduler resumes the task itself, and so measures the task's time."""
+
+    def __init__(self, scheduler: Scheduler, flow: Hashable) -> None:
+        super().__init__()
+        self._scheduler, self._flow = scheduler, flow
+
+    @override
+    def add_done_callback(
+        self, resume: Callable[[Any], object], /, *, context: Context | None = None
+    ) -> None:
+        context = copy_context() if context is None else context
+        self._scheduler.defer(partial(context.run, self._finish, resume), self._flow)
+
+    def _finish(self, resume: Callable[[Any], object]) -> None:
+        if not self.cancelled():
+            self.set_result(None)
+        resume(self)
+
+
+class _Throttled(Coroutine[Any, Any, T]):
+    __slots__ = ("_error", "_has_begun", "_has_waited", "_host", "_scheduler", "cr_await")
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T], host: str) -> None:
+        self._scheduler, self._host = running_scheduler(), host
+        self.cr_await = coroutine
+        """Has the same name as in Python's coroutines, where lists of tasks look for it."""
+        self._error: BaseException | None = None
+        """The error to raise in the coroutine when it resumes."""
+        self._has_begun = self._has_waited = False
+
+    @override
+    def send(self, _value: None = None, /) -> Any:
+        if not self._has_waited and not self._scheduler.has_time():
+            self._has_waited = True
+            return next(_Ticket(self._scheduler, (self._host, client.get())).__await__())
+        try:
+            if self._error is None:
+                return self.cr_await.send(None)
+            if self._has_begun:
+                return self.cr_await.throw(self._error)
+            _cancel_again()  # only a cancellation can arrive this early
+            return self.cr_await.send(None)
+        finally:
+            self._has_begun, self._has_waited, self._error = True, False, None
+
+    __next__ = send
+
+    @override
+    def throw(self, error: Any, _value: Any = None, _trace: Any = None, /) -> Any:
+        self._error = error
+        del error  # its traceback will refer to this frame, which would form a cycle
+        return self.send()
+
+    @override
+    def close(self) -> None:
+        self.cr_await.close()
+
+    @override
+    def __await__(self) -> Any:
+        return self
+
+
+def _cancel_again() -> None:
+    if (task := asyncio.current_task()) is not None:
+        task.uncancel()
+        task.cancel()
+
+
+class FairSemaphore:
+    """A semaphore whose queue one client cannot fill: it competes with at most `of_client` requests."""
+
+    def __init__(self, slots: int, *, of_client: int | None = None) -> None:
+        self._of_client, self._shared = of_client or slots, asyncio.Semaphore(slots)
+        self._by_client = WeakValueDictionary[Hashable, asyncio.Semaphore]()
+
+    @asynccontextmanager
+    async def slot(self, key: Hashable | None = None) -> AsyncIterator[None]:
+        """Holds a slot during the block, for the client `key` or else the current one.
+
+        Computations within the block run before the client's other ones (priority inheritance).
+        """
+        key = client.get() if key is None else key
+        async with (
+            self._by_client.setdefault(key, asyncio.Semaphore(self._of_client)),
+            self._shared,
+        ):
+            held_before = _holds_semaphore.get()
+            _holds_semaphore.set(True)
+            try:
+                yield
+            finally:
+                _holds_semaphore.set(held_before)
+
+
+# -- computations in batches
+
+
+async def run_steps(steps: Steps[T], *, internal: bool = False) -> T:
+    """Runs `steps` for the current client and returns the result. Short work does not suspend the caller.
+
+    Raises the errors of the steps, `OverBudgetError` after `budget_s`, and `BusyError` if too many
+    computations are queued. Neither limit applies to `internal` work, which the agent has to complete.
+    """
+    scheduler = running_scheduler()
+    try:
+        _advance(steps, scheduler.clock)
+    except StopIteration as done:
+        value: T = done.value
+        return value
+    result = queue_steps(steps, internal=internal)
+    try:
+        return await result
+    finally:
+        result.cancel()  # stops the computation if the caller was closed
+        del result  # an error refers to this frame, which would form a cycle
+
+
+def start_steps(steps: Steps[T], *, internal: bool = False) -> asyncio.Future[T]:
+    """Does the same as `run_steps`, but returns a future. Cancelling it stops the computation."""
+    try:
+        _advance(steps, running_scheduler().clock)
+    except StopIteration as done:
+        result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        result.set_result(done.value)
+        return result
+    return queue_steps(steps, internal=internal)
+
+
+def queue_steps(steps: Steps[T], *, internal: bool = False) -> asyncio.Future[T]:
+    """Does the same as `start_steps`, but runs no step before it returns."""
+    scheduler, flow = running_scheduler(), (_Computation, None if internal else client.get())
+    is_full = (
+        scheduler.computations >= WAITING_MAX or scheduler.queued(flow) >= WAITING_OF_CLIENT_MAX
+    )
+    if is_full and not internal:
+        steps.close()
+        raise BusyError(BUSY)
+    return _Computation(scheduler, steps, flow, math.inf if internal else budget_s.get()).result
 
 
 @contextmanager
 def unlimited() -> Iterator[None]:
-    """Removes the time limit for work that is done once for many requests."""
-    previous = budget_s.set(float("inf"))
+    """Lifts `budget_s` for work that is done once for many requests."""
+    previous = budget_s.set(math.inf)
     try:
         yield
     finally:
         budget_s.reset(previous)
 
 
-class BusyError(ProconsulError):
-    """Too much work is already waiting."""
+def _advance(steps: Steps[Any], clock: Callable[[], float]) -> None:
+    """Runs steps for one quantum. Raises `StopIteration` at their end."""
+    until = clock() + QUANTUM_S
+    next(steps)
+    while clock() < until:
+        next(steps)
 
 
-class OverBudgetError(ProconsulError):
-    """A computation took longer than allowed."""
-
-
-class _Work(Struct, eq=False):
-    """A computation. `used_s` is the time that its steps have taken so far."""
-
-    steps: Steps[Any]
-    result: asyncio.Future[Any]
-    budget_s: float
-    used_s: float
-    rank_max: float
-    """A client's computations run in the order of `min(used_s, rank_max)`."""
-
-
-class _Client(Struct, eq=False):
-    """A client with waiting work. Its `used_s` is comparable with that of others that wait now."""
-
-    used_s: float
-    works: list[_Work] = field(default_factory=list)
-
-
-class TurnTime:
-    """Limits how long all callbacks of sockets together may take in one turn of the event loop.
-
-    Each may be short, but hundreds of sockets can be readable at once. The loop's clock does not show where a
-    turn begins, because uvloop's clock also advances within a turn.
-    """
-
-    __slots__ = ("_begun", "_clock", "_seconds", "_until")
-
-    def __init__(self, seconds: float, clock: Callable[[], float] = time.perf_counter) -> None:
-        self._seconds, self._clock = seconds, clock
-        self._begun = 0
-        """Callbacks since the beginning of the last known turn of the loop."""
-        self._until = 0.0
-
-    def is_left(self) -> bool:
-        """Returns True if there is time for another callback in this turn."""
-        self._begun += 1
-        if self._begun < UNTIMED:
-            return True
-        now = self._clock()
-        if self._begun > UNTIMED:
-            return now < self._until
-        self._until = now + self._seconds
-        asyncio.get_running_loop().call_soon(self._next_turn)
-        return True
-
-    def spend(self, seconds: float) -> None:
-        """Counts work that a callback has left for the next turn, such as the first step of a task."""
-        self._until -= seconds
-
-    def _next_turn(self) -> None:
-        self._begun = 0
-
-
-class Crowd:
-    """Runs calls that come in thousands at once, a few in each turn of the event loop.
-
-    The number adapts, so that the calls and their consequences take less than a slice of time. Most calls
-    wake tasks, which run in the next turn.
-    """
-
-    __slots__ = ("_calls", "_clock", "_continued_at", "_few", "_is_scheduled", "_slice_s", "_time")
+class _Computation(Generic[T]):
+    """Steps that queue themselves again after each quantum, until `result` is done."""
 
     def __init__(
-        self, *, slice_s: float = SLICE_S, clock: Callable[[], float] = time.perf_counter
+        self, scheduler: Scheduler, steps: Steps[T], flow: Hashable, limit_s: float
     ) -> None:
-        self._slice_s, self._clock = slice_s, clock
-        self._calls: deque[Callable[[], None]] = deque()
-        self._few = 1
-        """How many calls run in one turn of the loop."""
-        self._continued_at = 0.0
-        self._is_scheduled = False
-        self._time = TurnTime(slice_s, clock)
+        self.result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        self._scheduler, self._steps, self._flow, self._limit_s = scheduler, steps, flow, limit_s
+        self._context, self._created, self._used_s = copy_context(), scheduler.clock(), 0.0
+        self._enqueue()
 
-    def later(self, call: Callable[[], None]) -> None:
-        """Calls `call` after all others."""
-        self._calls.append(call)
-        if not self._is_scheduled:
-            self._is_scheduled, self._continued_at = True, self._clock()
-            asyncio.get_running_loop().call_soon(self._continue)
+    def _enqueue(self) -> None:
+        rank = 0.0 if _holds_semaphore.get() else min(self._used_s, LONG_S)
+        self._scheduler.computations += 1
+        self._scheduler.defer(
+            partial(self._context.run, self._run), self._flow, (rank, self._created)
+        )
 
-    async def turn(self) -> None:
-        """Waits until all earlier callers have continued."""
-        mine: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-
-        def proceed() -> None:
-            if not mine.done():
-                mine.set_result(None)
-
-        self.later(proceed)
-        await mine
-        # The number of tasks in a turn is estimated from earlier ones, which may have been much faster.
-        while not self._time.is_left():  # noqa: ASYNC110 - at most the few that were woken together
-            await asyncio.sleep(0)
-
-    def _continue(self) -> None:
-        now = self._clock()
-        late = now - self._continued_at > self._slice_s
-        self._few, self._continued_at = max(self._few // 2, 1) if late else self._few + 1, now
-        try:
-            for _ in range(min(self._few, len(self._calls))):
-                self._calls.popleft()()
-                if self._clock() - now > self._slice_s:
-                    break
-        finally:
-            self._is_scheduled = bool(self._calls)
-            if self._is_scheduled:
-                asyncio.get_running_loop().call_soon(self._continue)
-
-
-class Scheduler:
-    """The shared time of one event loop."""
-
-    def __init__(
-        self, *, slice_s: float = SLICE_S, clock: Callable[[], float] = time.perf_counter
-    ) -> None:
-        self._slice_s, self._clock = slice_s, clock
-        self._clients: dict[Hashable, _Client] = {}
-        self._waiting = 0
-        self._left_s = [slice_s, slice_s / 2, slice_s / 2]
-        """The time that remains for new work in this turn, indexed by `_COMMON`, `_BEHIND` and `_SPARE`."""
-        self._spender: Hashable = None
-        """The last client that used the common slice. It may not use the spare time."""
-        self._ticking = False
-        self._resting_turns, self._resting_until = 0, 0.0
-        self._crowd = Crowd(slice_s=slice_s, clock=clock)
-        self.freeing = Freeing(self.slice_by_slice)
-
-    def __len__(self) -> int:
-        """Returns how much work waits for its turn."""
-        return self._waiting
-
-    async def run(self, steps: Steps[T]) -> T:
-        """Runs `steps` for the current `client` and returns the result.
-
-        It does not suspend if the work ends within this turn of the loop. Raises `OverBudgetError` if the
-        steps take longer than `budget_s`, `BusyError`, and errors of the steps.
-        """
-        try:
-            used_s = self._at_once(steps)
-        except StopIteration as done:
-            value: T = done.value
-            return value
-        work = self._postpone(steps, used_s)
-        try:
-            return await work
-        finally:
-            work.cancel()  # if the caller is closed while it waits; does nothing if the work is done
-            # An error refers to this frame, and that cycle would keep the data of the steps.
-            del work
-
-    def begin(self, steps: Steps[T]) -> asyncio.Future[T]:
-        """Does the same as `run`, for several callers that wait. Cancelling the result ends the work."""
-        try:
-            return self._postpone(steps, self._at_once(steps))
-        except StopIteration as done:
-            result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-            result.set_result(done.value)
-            return result
-
-    def _at_once(self, steps: Steps[Any]) -> float:
-        """Runs steps while this turn has time, and returns how long. Raises `StopIteration` at their end."""
-        left_s, current = self._left_s, client.get()
-        if current in self._clients:
-            share = _BEHIND
-        elif left_s[_COMMON] > 0 or current == self._spender:
-            share, self._spender = _COMMON, current
-        else:
-            share = _SPARE
-        if left_s[share] <= 0:
-            return 0.0
-        clock = self._clock
-        started = clock()
-        until = started + left_s[share]
-        try:
-            while clock() < until:
-                next(steps)
-        finally:
-            used_s = clock() - started
-            left_s[share] -= used_s
-            if share != _COMMON or left_s[share] < self._slice_s * (1 - CARRIED_FRACTION):
-                self._tick()
-        return used_s
-
-    def _postpone(self, steps: Steps[T], used_s: float) -> asyncio.Future[T]:
-        """Leaves the remaining steps to later turns. Raises `BusyError`."""
-        result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        current = client.get()
-        waiting = self._clients.get(current)
-        if self._waiting >= WAITING_MAX or (
-            waiting is not None and len(waiting.works) >= WAITING_OF_CLIENT_MAX
-        ):
-            steps.close()
-            raise BusyError(BUSY)
-        rank_max = URGENT_S if is_urgent.get() else LONG_S
-        self._wait(current, _Work(steps, result, budget_s.get(), used_s, rank_max))
-        return result
-
-    def slice_by_slice(self, steps: Steps[None]) -> None:
-        """Runs our own short work now, and the rest in the next turns, before the work of clients.
-
-        Its slices are half as long as those of clients, because it does not rest between them.
-        """
-        until = self._clock() + self._slice_s / 2
-        for _ in steps:
-            if self._clock() >= until:
-                asyncio.get_running_loop().call_soon(self.slice_by_slice, steps)
-                return
-
-    async def one_by_one(self) -> None:
-        """Waits for this task's turn among all tasks that were woken together.
-
-        Their next steps take time, too, so only a few tasks continue in one turn of the loop.
-        """
-        await self._crowd.turn()
-
-    def _tick(self) -> None:
-        """Schedules `_turn` for the next turn of the loop."""
-        if not self._ticking:
-            self._ticking = True
-            asyncio.get_running_loop().call_soon(self._turn)
-
-    def _wait(self, waiting_client: Hashable, work: _Work) -> None:
-        waiting = self._clients.get(waiting_client)
-        if waiting is None:
-            # A client gets no credit for the time in which it requested nothing.
-            floor = min((c.used_s for c in self._clients.values()), default=0.0)
-            waiting = self._clients[waiting_client] = _Client(floor)
-        waiting.works.append(work)
-        self._waiting += 1
-        self._tick()
-
-    def _turn(self) -> None:
-        self._ticking = False
-        self._left_s = [self._slice_s, self._slice_s / 2, self._slice_s / 2]
-        if not self._clients:
+    def _run(self) -> None:
+        self._scheduler.computations -= 1
+        if self._used_s > self._limit_s and not self.result.done():
+            self.result.set_exception(OverBudgetError(f"{OVER_BUDGET} ({self._limit_s:g} s)"))
+        if self.result.done():
+            self._steps.close()
             return
-        self._tick()
-        started = self._clock()
-        if self._resting_turns and started < self._resting_until:
-            self._resting_turns -= 1
-            return
-        self._run_slices(started + self._slice_s)
-        ended = self._clock()
-        self._resting_turns = RESTING_TURNS if self._clients else 0
-        self._resting_until = ended + (ended - started)
-
-    def _run_slices(self, until: float) -> None:
-        left_s = self._slice_s  # choosing among thousands of clients takes time, too
-        while self._clients and left_s > 0:
-            waiting_client, waiting = min(self._clients.items(), key=lambda item: item[1].used_s)
-            work = min(waiting.works, key=lambda w: min(w.used_s, w.rank_max))
-            granted_s = max(work.used_s, FIRST_FRACTION * self._slice_s)
-            waiting.used_s += self._slice(work, min(granted_s, left_s))
-            left_s = until - self._clock()
-            if work.result.done():
-                self._waiting -= 1
-                waiting.works.remove(work)
-                if not waiting.works:
-                    del self._clients[waiting_client]
-
-    def _slice(self, work: _Work, left_s: float) -> float:
-        """Runs a work's next steps for about `left_s`. Returns how long it took."""
-        steps, result = work.steps, work.result
-        started = self._clock()
-        until = started + left_s
-        if result.done():  # cancelled, so nobody waits any more
-            steps.close()
-            return self._clock() - started
+        started = self._scheduler.clock()
         try:
-            while True:  # at least one step, so that every slice makes progress
-                next(steps)
-                if self._clock() >= until:
-                    break
+            _advance(self._steps, self._scheduler.clock)
         except StopIteration as done:
-            result.set_result(done.value)
+            self.result.set_result(done.value)
         except Exception as error:  # noqa: BLE001 - raised again in the caller
-            # The traceback begins behind this frame, which would form a cycle with the error.
-            trace = error.__traceback__
-            result.set_exception(error.with_traceback(trace and trace.tb_next))
-            del trace
-            result.exception()  # reads the error, so that Python does not warn if nobody waits
-        took_s = self._clock() - started
-        work.used_s += took_s
-        if work.used_s > work.budget_s and not result.done():
-            steps.close()
-            result.set_exception(OverBudgetError(f"{OVER_BUDGET} ({work.budget_s:g} s)"))
-            result.exception()
-        return took_s
+            self.result.set_exception(error)
+            del self.result  # the error refers to this frame, which would form a cycle
+        else:
+            self._used_s += self._scheduler.clock() - started
+            self._enqueue()

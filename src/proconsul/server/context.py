@@ -28,7 +28,6 @@ from proconsul.util.errors import WireError
 if TYPE_CHECKING:
     from proconsul.cluster.server_meta import ServerMeta
     from proconsul.raft.node import RaftNode
-    from proconsul.runtime.scheduler import Scheduler
     from proconsul.runtime.scope import TaskScope
     from proconsul.server.config import ServerConfig
     from proconsul.server.readiness import Readiness
@@ -52,7 +51,6 @@ class ServerContext:
         self,
         config: ServerConfig,
         metrics: Metrics,
-        scheduler: Scheduler,
         store: Store,
         raft: RaftNode,
         readiness: Readiness,
@@ -65,8 +63,6 @@ class ServerContext:
         self.datacenter = config.identity.datacenter
         self.store = store
         """The replicated state. It is the same object for as long as the server lives."""
-        self.scheduler = scheduler
-        """Shares the time of the event loop among answers that take long to compute."""
         self.large_values = LargeValues()
         self.rng = random.SystemRandom()
         self.blocking_limits = BlockingLimits(config.default_query_s, config.max_query_s)

@@ -17,7 +17,7 @@ from proconsul.gossip.core.serf import Member, MemberEvent, MemberEventKind, Mem
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import GossipTransport, SocketTransport
 from proconsul.runtime.loops import EventLoop
-from proconsul.runtime.slices import in_slices
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.catalog.reconcile import server_of, servers_of
 from proconsul.server.tags import server_tags
 from proconsul.util.steps import Steps, run_to_completion
@@ -175,7 +175,7 @@ class ServerGossip:
             return
         while True:
             self._lan_changed.clear()
-            await flood_join(await in_slices(self._missing_in(wan)), wan.join)
+            await flood_join(await run_steps(self._missing_in(wan), internal=True), wan.join)
             # If thousands of servers join, one search would otherwise follow the other.
             await asyncio.sleep(self.lan.member_count() * _REST_PER_MEMBER_S)
             try:

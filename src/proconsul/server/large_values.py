@@ -11,7 +11,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TypeVar
 
 from proconsul.rpc.table import Call
-from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.scheduler import FairSemaphore
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -26,7 +26,7 @@ class LargeValues:
     """Limits the concurrent writes of more than `LARGE_BYTES` on one server."""
 
     def __init__(self) -> None:
-        self._slots = FairSlots(AT_ONCE_MAX)
+        self._slots = FairSemaphore(AT_ONCE_MAX)
 
     def turn(self, size: int) -> AbstractAsyncContextManager[None]:
         """Returns a context in which a write of `size` bytes may be under way."""

@@ -99,7 +99,7 @@ async def scan(
 
     def reading() -> Reading[dict[str, Any]]:
         if sharing is None:
-            return Reading(context.store, context.scheduler, query)
+            return Reading(context.store, query)
         return sharing.reads.reading(sharing.method, options, sharing.authorizer, query)
 
     if options.min_query_index:
@@ -131,8 +131,6 @@ async def _blocked(context: ServerContext, options: QueryOptions, query: Query[T
     timeout = wait_s(options.max_query_time_ns, context.blocking_limits, context.rng)
     context.metrics.shift("consul.rpc.queries_blocking", 1)
     try:
-        return await block(
-            query, options.min_query_index, timeout, context.scheduler, lambda: context.contact()[0]
-        )
+        return await block(query, options.min_query_index, timeout, lambda: context.contact()[0])
     finally:
         context.metrics.shift("consul.rpc.queries_blocking", -1)

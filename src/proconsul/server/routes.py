@@ -31,7 +31,7 @@ class ServerRoutes:
     ) -> None:
         self._context, self._raft, self._readiness = context, raft, readiness
         self._router, self._gossip = network.router, network.gossip
-        self.scheduler, self.send = context.scheduler, network.connections.rpc
+        self.send = network.connections.rpc
         self.is_leaving = False
         self.outages = Outages(scope, self.servers, network.connections.ping, self._answers_again)
         self.request_limits = RequestLimits(

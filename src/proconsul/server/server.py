@@ -27,7 +27,7 @@ from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.table import EndpointTable
 from proconsul.runtime.loops import LoopThread
-from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scheduler import start_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.server import departure
 from proconsul.server.acl.source import resolver
@@ -84,16 +84,15 @@ class Server:
         self._direct = DirectDialer(self.tls, identity.domain, config.rpc_bind[0])
         self.router = Router(identity.datacenter, random.Random())
 
-        self.scheduler, fsm = Scheduler(), RaftFsm(metrics)
+        fsm = RaftFsm(metrics)
         self.store = fsm.store
-        self.store.wake_by(self.scheduler.slice_by_slice)
+        self.store.wake_by(partial(start_steps, internal=True))
         self._recovery: Callable[[], None] | None = None
         self.raft = self._raft_node(fsm, on_failure)
         self.readiness = Readiness(self.raft, self._became_whole)
         self.context = ServerContext(
             config,
             metrics,
-            self.scheduler,
             self.store,
             self.raft,
             self.readiness,

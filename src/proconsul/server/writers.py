@@ -14,7 +14,7 @@ from typing import TypeVar
 from weakref import WeakValueDictionary
 
 from proconsul.rpc.table import Call
-from proconsul.runtime.scheduler import client
+from proconsul.runtime.clients import client
 from proconsul.server.in_flight import WritesUnderWay
 
 R = TypeVar("R")

@@ -21,7 +21,7 @@ from proconsul.domain.acl.requests import (
     ACLTokenResponse,
 )
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLRole, ACLServiceIdentity, ACLToken
-from proconsul.runtime.scheduler import Scheduler, budget_s
+from proconsul.runtime.scheduler import budget_s
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 
@@ -84,7 +84,7 @@ class World:
             Environment(
                 "dc1", "dc1", self.servers.call,
                 lambda _name, work: loop.create_task(work),
-                lambda: self.now, lambda: int(self.now * 1e9), Metrics(lambda: self.now), Scheduler(),
+                lambda: self.now, lambda: int(self.now * 1e9), Metrics(lambda: self.now),
             ),
             may_be_disabled=True,
         )  # fmt: skip

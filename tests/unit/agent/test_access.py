@@ -22,7 +22,6 @@ from proconsul.domain import errors
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.definitions import CheckType
 from proconsul.gossip.core.serf import Member, MemberStatus
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.telemetry.metrics import Metrics
 
 RULES = {
@@ -76,10 +75,10 @@ def world(*, enabled: bool = True) -> Access:
         Tokens(),
         Environment(
             "dc1", "dc1", _nobody, lambda _name, work: asyncio.ensure_future(work),
-            time.monotonic, time.time_ns, Metrics(), Scheduler(),
+            time.monotonic, time.time_ns, Metrics(),
         ),
     )  # fmt: skip
-    return Access("me", resolver, tokens, local, Scheduler())
+    return Access("me", resolver, tokens, local)
 
 
 def service(name: str, **fields: Any) -> c.NodeService:
@@ -195,9 +194,7 @@ def test_only_what_may_be_read_is_shown() -> None:
 def test_only_members_that_may_be_read_are_shown() -> None:
     async def scene() -> None:
         members = [Member(name, ("10.0.0.1", 1), {}, MemberStatus.ALIVE) for name in ("me", "you")]
-        core = SimpleNamespace(
-            lan=SimpleNamespace(members=lambda: members), wan=None, scheduler=Scheduler()
-        )
+        core = SimpleNamespace(lan=SimpleNamespace(members=lambda: members), wan=None)
         membership = Membership("dc1", core, world())
         assert await membership.members(False, "reader") == members
         assert await membership.members(False, "node") == members[:1]

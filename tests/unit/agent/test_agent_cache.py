@@ -30,7 +30,7 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.errors import AclNotFoundError, NoServersError
 from proconsul.domain.options import DatacentersRequest, ServiceSpecificRequest
-from proconsul.runtime.scheduler import client
+from proconsul.runtime.clients import client
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until

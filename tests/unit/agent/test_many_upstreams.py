@@ -12,8 +12,6 @@ import pytest
 from proconsul.agent.proxies import queries
 from proconsul.agent.proxies.upstreams import Upstreams
 from proconsul.domain.catalog import Upstream
-from proconsul.runtime.pace import TaskPace
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.runtime.scope import TaskScope
 
 
@@ -34,7 +32,7 @@ def test_queries_that_are_started_together_begin_in_several_turns(
 
     async def run() -> None:
         async with TaskScope("test") as scope:
-            running = queries.Queries("dc1", Mock(), Mock(), Scheduler(), scope)
+            running = queries.Queries("dc1", Mock(), Mock(), scope)
             for number in range(50):
                 running.listen(queries.Key(question, (number,), ""), asyncio.Event())
             while (before := len(begun)) < 50:

@@ -20,7 +20,6 @@ from proconsul.agent.events import (
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.errors import DomainError
 from proconsul.gossip.core.serf import UserEvent as GossipEvent
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.testing.waiting import until
 from proconsul.util.errors import WireError
 from proconsul.util.steps import run_to_completion
@@ -86,7 +85,6 @@ def test_filters_choose_agents(filters: dict[str, str], meant: bool) -> None:
 def test_filters_are_applied_in_steps_and_events_keep_their_order() -> None:
     async def test() -> None:
         events = UserEvents("n1", list, None)
-        events._scheduler = Scheduler(slice_s=0.0)
         for ltime in range(20):
             events.heard(said(event(node_filter="" if ltime % 2 else "(.?){120}$"), ltime))
         assert not events.recent()

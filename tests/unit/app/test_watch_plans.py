@@ -17,7 +17,6 @@ from proconsul.domain.kv import DirEntry, IndexedDirEntries
 from proconsul.domain.watches import WatchError, parse_watch
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import run_to_completion
@@ -79,7 +78,6 @@ class Agent:
 
     def __init__(self) -> None:
         self.metrics = Metrics()
-        self.scheduler = Scheduler()
         self.values = [b"one", b"two"]
         self.asked: list[str] = []
 

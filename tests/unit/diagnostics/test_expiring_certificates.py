@@ -16,7 +16,6 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.gossip.pool import QueryResult
 from proconsul.rpc.table import Call
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.operator.census import CertificateCensus
 from proconsul.testing import virtual_time
@@ -51,9 +50,7 @@ def census(rules: str) -> dict[str, tuple[int, str]]:
     pool: Any = Pool()
     call = Call(PolicyAuthorizer(parse_rules(rules), default_allow=True), None)
     found = virtual_time.run(
-        CertificateCensus(pool, Scheduler(), TaskScope("test").spawn).certificates(
-            DCSpecificRequest(), call
-        )
+        CertificateCensus(pool, TaskScope("test").spawn).certificates(DCSpecificRequest(), call)
     )
     return {agent.node: (len(agent.certificates), agent.problem) for agent in found.agents or ()}
 
@@ -76,7 +73,7 @@ def test_callers_that_hang_up_cause_no_further_rounds_of_gossip() -> None:
 
     async def scenario() -> None:
         async with TaskScope("test") as scope:
-            shared = CertificateCensus(pool, Scheduler(), scope.spawn)
+            shared = CertificateCensus(pool, scope.spawn)
             for _ in range(5):
                 with suppress(TimeoutError):
                     async with asyncio.timeout(0.1):

@@ -12,7 +12,6 @@ from survey_support import Servers, probe, wall
 from proconsul.diagnostics.probes.live_matrix import DATACENTERS_MAX, LiveMatrix
 from proconsul.diagnostics.probes.viewers import TOKENS_MAX, Viewers
 from proconsul.domain.errors import DomainError, PermissionDeniedError
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.shared_result import SharedResult
 from proconsul.testing import virtual_time
@@ -26,7 +25,7 @@ def with_datacenters(count: int) -> Callable[[Story], Callable[[], None]]:
     async def run(story: Story) -> None:
         servers = Servers(*(f"dc{number + 1}" for number in range(count)))
         async with TaskScope("test") as scope:
-            await story(servers, LiveMatrix(servers.questions, scope.spawn, Scheduler(), wall))
+            await story(servers, LiveMatrix(servers.questions, scope.spawn, wall))
 
     return lambda story: lambda: virtual_time.run(run(story))
 
@@ -118,7 +117,7 @@ async def test_datacenters_above_the_limit_are_counted(servers: Servers, live: L
 
 
 def test_only_idle_tokens_make_room_for_new_ones() -> None:
-    viewers = Viewers("dc1", Servers().rpc, TaskScope("test").spawn, Scheduler())
+    viewers = Viewers("dc1", Servers().rpc, TaskScope("test").spawn)
     with ExitStack() as requests:
         for number in range(TOKENS_MAX):
             requests.enter_context(viewers.of(str(number)))

@@ -270,5 +270,6 @@ def test_rights_may_end_at_the_own_datacenter(mesh: TwoDatacenters) -> None:
 
 
 def test_envoys_types_are_not_loaded() -> None:
-    code = "import sys, proconsul.diagnostics.explanation.collector; assert 'google.protobuf' not in sys.modules"
+    module = "proconsul.diagnostics.explanation.collector"
+    code = f"import sys, {module}; assert 'google.protobuf' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)

@@ -21,13 +21,12 @@ from proconsul.domain.errors import AclNotFoundError
 from proconsul.federation.reports import Probe
 from proconsul.federation.status_causes import Cause, failure_of
 from proconsul.net.tcp import ConnectError
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.testing import virtual_time
 
 
 def follow(rpc: Rpc, source: str, to: str) -> Report:
     ends, questions = (End.parse(source), End.parse(to)), Questions(rpc, "secret", "dc1")
-    test = PathTest(*ends, questions, lambda call: Facts(call, AllowAll(), True, NOW), Scheduler())
+    test = PathTest(*ends, questions, lambda call: Facts(call, AllowAll(), True, NOW))
     return virtual_time.run(test.run())
 
 

@@ -19,7 +19,6 @@ from proconsul.domain import catalog
 from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.errors import DomainError
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.runtime.scope import TaskScope
 from proconsul.testing import virtual_time
 from proconsul.util.steps import run_to_completion
@@ -34,7 +33,7 @@ class Servers:
     def __init__(self, scope: TaskScope) -> None:
         self.states = {"dc1": "passing", "dc2": "passing"}
         self.silent, self.changed = "", Signal()
-        self.lists, self._seen = ServiceLists("dc1", self._rpc, Scheduler(), scope), 0
+        self.lists, self._seen = ServiceLists("dc1", self._rpc, scope), 0
 
     async def _rpc(self, method: str, request: Any) -> Any:
         if method == "Catalog.ListDatacenters":

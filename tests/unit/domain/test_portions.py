@@ -19,7 +19,6 @@ from proconsul.domain.decode_steps import decode_answer
 from proconsul.domain.discovery_chain import types as dc
 from proconsul.domain.txn import TxnResult
 from proconsul.rpc.shared_reads import Encodings
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.util.steps import run_to_completion
 
 MANY = range(70_000)
@@ -30,7 +29,7 @@ ENTRIES = tuple(kinds.ServiceConfigEntry("service-defaults", name) for name in N
 
 def parts_of(answer: object) -> list[bytes]:
     async def run() -> list[bytes]:
-        return await Encodings(Scheduler()).encoded(answer)
+        return await Encodings().encoded(answer)
 
     return asyncio.run(run())
 

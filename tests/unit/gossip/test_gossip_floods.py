@@ -15,7 +15,7 @@ from proconsul.gossip.core.serf import Member, MemberEvent, MemberStatus, UserEv
 from proconsul.gossip.core.serf import MemberEventKind as Kind
 from proconsul.gossip.relay import EventRelay, PoolEvent
 from proconsul.net.stream import memory_pair
-from proconsul.runtime.scheduler import Scheduler, client
+from proconsul.runtime.clients import client
 from proconsul.testing.virtual_time import VirtualTimeLoop
 from proconsul.wire import serf as wire
 from proconsul.wire.memberlist_packet import make_compound
@@ -81,7 +81,6 @@ def test_a_sender_of_many_datagrams_delays_only_itself() -> None:
         pool = await world.pool("a")
         pump, ticks = pool._pump, iter(range(10**9))
         assert pump is not None
-        pump._scheduler = Scheduler(slice_s=5, clock=lambda: next(ticks))
         for number in range(20):
             pump.packet(packet(f"flood{number}", 20), ("10.0.0.66", 1))
         pump.packet(packet("honest", 1), ("10.0.0.2", 1))

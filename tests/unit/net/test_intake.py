@@ -22,7 +22,7 @@ from proconsul.net.stream import StreamError, memory_pair
 from proconsul.net.tcp import TcpStream, connect
 from proconsul.net.tcp_server import Server
 from proconsul.net.tls import TlsStream
-from proconsul.runtime.scheduler import client as current_client
+from proconsul.runtime.clients import client as current_client
 from proconsul.testing.waiting import until
 
 

@@ -23,7 +23,6 @@ from proconsul.rpc.table import (
     Endpoint,
     EndpointTable,
 )
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
@@ -64,7 +63,6 @@ class FakeServer:
     failed: list[Destination] = field(default_factory=list)
     on_send: Callable[[], None] = lambda: None
     before_send: Callable[[Destination], Awaitable[object]] | None = None
-    scheduler: Scheduler = field(default_factory=Scheduler)
     answers_pings: bool = True
     hung: str = ""
     """The node that answers no ping although others do."""

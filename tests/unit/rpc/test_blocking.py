@@ -8,7 +8,6 @@ import pytest
 
 from proconsul.domain.kv import DirEntry
 from proconsul.rpc.blocking import AHEAD_S, BlockingLimits, block, wait_s
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.state import kv
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
@@ -55,9 +54,9 @@ def test_waits_are_bounded_and_jittered() -> None:
 def test_answers_at_once_without_an_index_or_with_an_old_one() -> None:
     async def run() -> None:
         table = _Table(5)
-        assert await block(table.query, 0, 60.0, Scheduler()) == (5, "value 5")
-        assert await block(table.query, 4, 60.0, Scheduler()) == (5, "value 5")
-        assert (await block(_Table(0).query, 0, 60.0, Scheduler()))[0] == 1  # never 0
+        assert await block(table.query, 0, 60.0) == (5, "value 5")
+        assert await block(table.query, 4, 60.0) == (5, "value 5")
+        assert (await block(_Table(0).query, 0, 60.0))[0] == 1  # never 0
 
     asyncio.run(run())
 
@@ -65,7 +64,7 @@ def test_answers_at_once_without_an_index_or_with_an_old_one() -> None:
 def test_waits_for_a_newer_index_through_false_alarms() -> None:
     async def run() -> None:
         table = _Table(5)
-        waiting = asyncio.get_running_loop().create_task(block(table.query, 5, 60.0, Scheduler()))
+        waiting = asyncio.get_running_loop().create_task(block(table.query, 5, 60.0))
         await asyncio.sleep(0)
         table.commit(5)
         await asyncio.sleep(0.001)
@@ -83,9 +82,7 @@ def test_a_restore_wakes_whatever_index_it_brings(index: int) -> None:
     async def run() -> None:
         store = Store()
         store.write(5, lambda tx: kv.set_entry(tx, DirEntry.of("k", b"old")))
-        waiting = asyncio.get_running_loop().create_task(
-            block(lambda: now(store), 5, 60.0, Scheduler())
-        )
+        waiting = asyncio.get_running_loop().create_task(block(lambda: now(store), 5, 60.0))
         await asyncio.sleep(0)
         other = Store()
         other.write(index, lambda tx: kv.set_entry(tx, DirEntry.of("k", b"restored")))
@@ -94,9 +91,7 @@ def test_a_restore_wakes_whatever_index_it_brings(index: int) -> None:
         assert row is not None
         assert (found, row.value) == (index, b"restored")
         # Whoever asks of the restored state waits for its next change.
-        waiting = asyncio.get_running_loop().create_task(
-            block(lambda: now(store), index, 60.0, Scheduler())
-        )
+        waiting = asyncio.get_running_loop().create_task(block(lambda: now(store), index, 60.0))
         await asyncio.sleep(0)
         store.write(index, lambda tx: kv.set_entry(tx, DirEntry.of("other")))
         store.write(index + 1, lambda tx: kv.set_entry(tx, DirEntry.of("k", b"new")))
@@ -108,7 +103,7 @@ def test_a_restore_wakes_whatever_index_it_brings(index: int) -> None:
 def test_a_server_that_lags_behind_the_index_asked_for_waits() -> None:
     async def run() -> None:
         table = _Table(3)
-        waiting = asyncio.get_running_loop().create_task(block(table.query, 5, 60.0, Scheduler()))
+        waiting = asyncio.get_running_loop().create_task(block(table.query, 5, 60.0))
         await asyncio.sleep(0)
         for index in (4, 5):
             table.commit(index)
@@ -123,9 +118,9 @@ def test_a_server_that_lags_behind_the_index_asked_for_waits() -> None:
 def test_time_is_up_with_what_there_is_and_nothing_stays_behind() -> None:
     async def run() -> None:
         table = _Table(5)
-        assert await block(table.query, 5, 0.01, Scheduler()) == (5, "value 5")
+        assert await block(table.query, 5, 0.01) == (5, "value 5")
         assert not table.callbacks
-        waiting = asyncio.get_running_loop().create_task(block(table.query, 9, 60.0, Scheduler()))
+        waiting = asyncio.get_running_loop().create_task(block(table.query, 9, 60.0))
         await asyncio.sleep(0)
         assert table.callbacks
         waiting.cancel()
@@ -137,8 +132,8 @@ def test_time_is_up_with_what_there_is_and_nothing_stays_behind() -> None:
 
 def test_those_whose_time_is_up_together_are_answered_a_few_at_a_time() -> None:
     async def run() -> None:
-        table, scheduler = _Table(5), Scheduler()
-        waiting = [asyncio.create_task(block(table.query, 5, 0.01, scheduler)) for _ in range(400)]
+        table = _Table(5)
+        waiting = [asyncio.create_task(block(table.query, 5, 0.01)) for _ in range(400)]
         await asyncio.sleep(0)
         asyncio.get_running_loop().call_soon(time.sleep, 0.02)
         most = before = 0
@@ -166,7 +161,7 @@ def test_an_answer_that_takes_long_is_not_made_anew_for_changes_of_something_els
             store.write(5 + evaluated, lambda tx: kv.set_entry(tx, DirEntry.of(f"x{evaluated}")))
             return answer
 
-        waiting = asyncio.get_running_loop().create_task(block(slow, 5, 60.0, Scheduler()))
+        waiting = asyncio.get_running_loop().create_task(block(slow, 5, 60.0))
         for _ in range(100):
             await asyncio.sleep(0)
         assert evaluated == 1
@@ -182,9 +177,7 @@ def test_an_index_from_before_a_restore_waits_only_until_the_server_has_a_leader
 ) -> None:
     async def run() -> None:
         clock = asyncio.get_running_loop().time
-        result = await block(
-            _Table(5).query, 400, 600.0, Scheduler(), lambda: clock() >= leader_at_s
-        )
+        result = await block(_Table(5).query, 400, 600.0, lambda: clock() >= leader_at_s)
         assert result == (5, "value 5")
         assert clock() == pytest.approx(max(leader_at_s, AHEAD_S), abs=0.1)
 

@@ -32,7 +32,7 @@ from proconsul.rpc.table import (
     EndpointTable,
 )
 from proconsul.runtime import scheduler as turns_module
-from proconsul.runtime.scheduler import ANONYMOUS, BusyError, Scheduler, client
+from proconsul.runtime.clients import ANONYMOUS, BusyError, client
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.util.errors import WireError
@@ -160,7 +160,7 @@ def test_the_answer_to_a_write_is_decoded_however_busy_the_agent_is(
 ) -> None:
     monkeypatch.setattr(turns_module, "WAITING_MAX", 0)
     answer = txn.TxnResponse(errors=[txn.TxnError(what="x" * 100)] * 1000)
-    decoding = decoded_answer(Scheduler(slice_s=0), METHODS["Txn.Apply"], encode(answer))
+    decoding = decoded_answer(METHODS["Txn.Apply"], encode(answer))
     assert virtual_time.run(decoding) == answer
 
 
@@ -191,7 +191,7 @@ def test_a_write_whose_answer_cannot_be_encoded_now_has_an_unknown_outcome(
 
     monkeypatch.setattr(turns_module, "WAITING_MAX", 0)
     table = EndpointTable([Endpoint(METHODS["Txn.Apply"], Cost.WRITE, long_answer)])
-    server = FakeServer(is_leader=True, scheduler=Scheduler(slice_s=0))
+    server = FakeServer(is_leader=True)
     forwarder = Forwarder(ForwardConfig("dc1", "dc1"), server, table, Metrics(), random.Random(0))
     with pytest.raises(errors.OutcomeUnknownError, match="busy"):
         virtual_time.run(forwarder.dispatch("Txn.Apply", encode({"Ops": []}), PEER))

@@ -42,7 +42,8 @@ from proconsul.rpc.table import (
     EndpointTable,
     UnknownMethod,
 )
-from proconsul.runtime.scheduler import ANONYMOUS, BusyError, budget_s, client
+from proconsul.runtime.clients import ANONYMOUS, BusyError, client
+from proconsul.runtime.scheduler import budget_s
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until

@@ -20,8 +20,6 @@ from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.yamux.session import LARGE_READ_BYTES, Budget, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
-from proconsul.runtime.pace import TaskPace
-from proconsul.runtime.scheduler import Crowd
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.wire.netrpc import encode_request, request_decoder
@@ -36,7 +34,6 @@ class Failing(Service):
     def __init__(self) -> None:
         super().__init__()
         self.by_turn = Counter[int]()
-        self.shared.pace = TaskPace(lambda: self.by_turn.total() * 0.001)  # 1 ms for each request
         self._turn = 0
         self._tick()
 

@@ -16,8 +16,8 @@ from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
+from proconsul.runtime.clients import BusyError
 from proconsul.runtime.quota import Account, Quota
-from proconsul.runtime.scheduler import BusyError
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.testing.certs import TestAuthority

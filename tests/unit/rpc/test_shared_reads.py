@@ -12,7 +12,6 @@ from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import QuerySource, ServiceSpecificRequest
 from proconsul.rpc.shared_reads import ENTRIES_MAX, QUESTION_ITEMS_MAX, ROWS_MAX, SharedReads
 from proconsul.runtime import joint
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.state.fsm import Fsm
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
@@ -23,8 +22,8 @@ class World:
 
     def __init__(self, steps: int = 0) -> None:
         self.fsm, self.everyone = Fsm(), AllowAll()
-        self.store, self.scheduler = self.fsm.store, Scheduler(slice_s=1e-9)
-        self.reads = SharedReads(self.store, self.scheduler)
+        self.store = self.fsm.store
+        self.reads = SharedReads(self.store)
         self.steps, self.count, self.ended = steps, 0, 0
 
     def evaluate(self) -> Steps[QueryResult[list[int]]]:

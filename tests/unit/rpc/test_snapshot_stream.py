@@ -23,7 +23,7 @@ from proconsul.rpc.snapshot_stream import (
     nothing,
     serve,
 )
-from proconsul.runtime.scheduler import client
+from proconsul.runtime.clients import client
 from proconsul.testing import virtual_time
 from proconsul.wire.msgpack import unpack_first
 

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from proconsul.runtime.loading import load
+from proconsul.runtime.workers import load
 
 
 def test_the_loop_runs_during_an_import_and_a_cancelled_caller_does_not_end_it(

@@ -14,24 +14,19 @@ from proconsul.interfaces.http.encodings import SharedEncodings
 from proconsul.interfaces.http.long_json import Rows, long_json
 from proconsul.rpc import shared_reads
 from proconsul.runtime import long_answers
+from proconsul.runtime.clients import BusyError, client
 from proconsul.runtime.long_answers import Encoding, LongAnswers
-from proconsul.runtime.scheduler import BusyError, Scheduler, client
 from proconsul.util.steps import Steps, Tally
 
 MIB = 1 << 20
 STEP_BYTES = MIB // 4
 
 
-def _scheduler() -> Scheduler:
-    """Each turn of the loop runs one step, and the clock counts the steps."""
-    return Scheduler(slice_s=1e-6, clock=map((1e-6).__mul__, range(1 << 60)).__next__)
-
-
 class _World:
     """Makes answers that only pretend to have their size."""
 
     def __init__(self) -> None:
-        self.answers = LongAnswers(_scheduler())
+        self.answers = LongAnswers()
         self.held = self.peak = 0
         self.finished: list[str] = []
 
@@ -59,8 +54,8 @@ def _ask(who: Hashable, encoding: Encoding[str]) -> asyncio.Task[str]:
     return asyncio.create_task(ask())
 
 
-async def _pass(scheduler: int) -> None:
-    for _ in range(scheduler):
+async def _pass(iterations: int) -> None:
+    for _ in range(iterations):
         await asyncio.sleep(0)
 
 
@@ -108,9 +103,9 @@ def test_abandoned_and_failed_answers_give_their_places_back() -> None:
 
     async def run() -> None:
         world = _World()
-        for scheduler in range(0, 300, 7):
+        for iterations in range(0, 300, 7):
             asking = [_ask("one", world.encoding("left", 100 * MIB)) for _ in range(5)]
-            await _pass(scheduler)
+            await _pass(iterations)
             for task in asking:
                 task.cancel()
             with pytest.raises(ValueError, match="no encoding"):
@@ -157,7 +152,7 @@ def test_both_interfaces_count_the_bytes_of_different_answers(
         return (b"",)
 
     async def run() -> None:
-        http, rpc = SharedEncodings(_scheduler()), shared_reads.Encodings(_scheduler())
+        http, rpc = SharedEncodings(), shared_reads.Encodings()
 
         async def ask(number: int) -> None:
             client.set(number)

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
+from proconsul.runtime.clients import BusyError
 from proconsul.runtime.quota import MODERATE_BYTES, Account, Quota, charge
-from proconsul.runtime.scheduler import BusyError
 from proconsul.util.steps import Steps, Tally, run_to_completion
 
 LARGE = 2 * MODERATE_BYTES

@@ -6,12 +6,12 @@ from functools import partial
 
 import pytest
 
-from proconsul.runtime.worker import Worker
+from proconsul.runtime.workers import WorkerPool
 
 
 def test_calls_keep_their_order_while_threads_end_and_start() -> None:
     async def scenario() -> None:
-        worker = Worker("test", idle_s=0)
+        worker = WorkerPool("test", idle_s=0)
         seen: list[int] = []
         for number in range(500):
             worker.post(partial(seen.append, number))
@@ -24,7 +24,7 @@ def test_calls_keep_their_order_while_threads_end_and_start() -> None:
 
 def test_an_error_reaches_the_caller_and_the_thread_continues() -> None:
     async def scenario() -> None:
-        worker = Worker("test", idle_s=5)
+        worker = WorkerPool("test", idle_s=5)
         thread = await worker.run(threading.current_thread)
         with pytest.raises(ZeroDivisionError):
             await worker.run(lambda: 1 / 0)

@@ -127,7 +127,7 @@ def test_a_transaction_without_a_write_does_not_reach_the_log(op: txn.TxnOp) -> 
 
 def test_large_questions_are_not_kept() -> None:
     server = ServerInMemory()
-    reads, authorizer = SharedReads(server.store, server.scheduler), AllowAll()
+    reads, authorizer = SharedReads(server.store), AllowAll()
     for tags in (["a"], ["a"] * 5000, [LONG] * 20):
         request = o.ServiceSpecificRequest(service_tags=tags)
         reads.reading("m", request, authorizer, server.store.catalog.nodes)

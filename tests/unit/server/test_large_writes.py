@@ -20,7 +20,6 @@ from proconsul.federation.anti_entropy import are_same
 from proconsul.federation.locator import ADDRESSES_MAX, GatewayLocator
 from proconsul.federation.replication import diff
 from proconsul.rpc.table import Call
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.server.kv import txn as transactions
 from proconsul.util.steps import Steps
 
@@ -29,16 +28,15 @@ GATEWAYS = [gateway_node(("10.0.0.1", port), node=f"g{port}") for port in range(
 
 def test_a_federation_state_of_many_gateways_is_encoded_over_many_turns() -> None:
     server = ServerInMemory()
-    server.scheduler = Scheduler(slice_s=1e-9)
     request = FederationStateRequest(op="upsert", state=state("dc2", *GATEWAYS))
 
     async def main() -> int:
         handler = server.table["FederationState.Apply"].handler
-        task, scheduler = asyncio.ensure_future(handler(request, Call(AllowAll(), None))), 0
+        task, iterations = asyncio.ensure_future(handler(request, Call(AllowAll(), None))), 0
         while not task.done():
-            scheduler += 1
+            iterations += 1
             await asyncio.sleep(0)
-        return scheduler
+        return iterations
 
     assert asyncio.run(main()) > 20
     assert server.store.federation.all().value[0].mesh_gateways == GATEWAYS

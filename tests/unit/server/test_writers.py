@@ -13,7 +13,7 @@ from proconsul.domain import kv, txn
 from proconsul.domain.acl.authorizers import EVERYTHING
 from proconsul.domain.messages import MessageType
 from proconsul.rpc.table import Call
-from proconsul.runtime.scheduler import client
+from proconsul.runtime.clients import client
 from proconsul.server.in_flight import WritesUnderWay
 from proconsul.server.server import Server
 from proconsul.server.writers import LONG_WRITES_MAX, WRITES_MAX, Writers

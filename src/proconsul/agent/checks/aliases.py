@@ -18,8 +18,7 @@ from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.catalog import CONNECT_PROXY, CRITICAL, PASSING, WARNING, HealthCheck
 from proconsul.domain.options import NodeSpecificRequest
 from proconsul.rpc.caller import RpcCaller
-from proconsul.runtime.scheduler import Crowd
-from proconsul.runtime.slices import SLICE_S, in_slices
+from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
@@ -63,7 +62,6 @@ class AliasChecks:
     ) -> None:
         self._datacenter, self._state, self._caller = datacenter, state, caller
         self._tokens, self._update, self._rights = tokens, update, rights
-        self._crowd = Crowd(slice_s=SLICE_S)
         self._judging = asyncio.Lock()
         """Aliases are judged one after the other, since thousands may follow a node with many checks."""
 
@@ -75,12 +73,12 @@ class AliasChecks:
             await self._follow_local(spec)
 
     async def _follow_local(self, spec: CheckSpec) -> None:
-        changed, readable_name = _Signal(self._crowd), ""
+        changed, readable_name = _Signal(), ""
         service_ids = ("", spec.how.alias_service)  # the empty ID stands for the node's own checks
         unsubscribes = [self._state.subscribe(changed.set, each) for each in service_ids]
         try:
             while True:
-                await self._crowd.turn()
+                await checkpoint()
                 changed.clear()
                 reads_node = await self._may_quote_node(spec)
                 followed = self._state.service(spec.how.alias_service)
@@ -137,7 +135,7 @@ class AliasChecks:
                 return _missing(spec)
             counting = self._state.checks_for(spec.how.alias_service)
             others = (check for check in counting if check.check_id != spec.check_id)
-            return (await in_slices(judged(spec, others, reads_node=reads_node)))[:2]
+            return (await run_steps(judged(spec, others, reads_node=reads_node), internal=True))[:2]
 
     async def _follow_catalog(self, spec: CheckSpec) -> None:
         request = NodeSpecificRequest(
@@ -164,9 +162,11 @@ class AliasChecks:
                     await asyncio.sleep(1)
                 continue
             failures, index = 0, max(answer.index, 1)
-            await self._crowd.turn()
+            await checkpoint()
             async with self._judging:
-                status, output, found = await in_slices(judged(spec, answer.health_checks or ()))
+                status, output, found = await run_steps(
+                    judged(spec, answer.health_checks or ()), internal=True
+                )
             if not found and not await self._exists(request, spec.how.alias_service):
                 status, output = _missing(spec)
             self._update(spec.check_id, status, output)
@@ -185,19 +185,11 @@ class AliasChecks:
 
 
 class _Signal:
-    """An event for one task. One change may concern a thousand aliases, so they wake a few at a time."""
+    """An event whose wait has a time limit."""
 
-    def __init__(self, crowd: Crowd) -> None:
-        self._crowd, self._event, self._is_set = crowd, asyncio.Event(), False
-
-    def set(self) -> None:
-        if not self._is_set:
-            self._is_set = True
-            self._crowd.later(self._event.set)
-
-    def clear(self) -> None:
-        self._is_set = False
-        self._event.clear()
+    def __init__(self) -> None:
+        self._event = asyncio.Event()
+        self.set, self.clear = self._event.set, self._event.clear
 
     async def wait(self, timeout_s: float) -> None:
         timer = asyncio.get_running_loop().call_later(timeout_s, self.set)

@@ -13,10 +13,10 @@ import socket
 import ssl
 import threading
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
 from proconsul.runtime.loops import LoopThread
+from proconsul.runtime.workers import WorkerPool
 from proconsul.util.address import is_ip
 
 T = TypeVar("T")
@@ -27,8 +27,8 @@ _loading = threading.Lock()
 
 
 @functools.cache
-def _lookups() -> ThreadPoolExecutor:
-    return ThreadPoolExecutor(LOOKUPS_MAX, "check-lookups")
+def _lookups() -> WorkerPool:
+    return WorkerPool("check-lookups", LOOKUPS_MAX)
 
 
 @functools.cache
@@ -41,7 +41,7 @@ async def addresses_of(host: str) -> list[str]:
     if is_ip(host):
         return [host]
     lookup = functools.partial(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM)
-    found = await asyncio.get_running_loop().run_in_executor(_lookups(), lookup)
+    found = await _lookups().run(lookup)
     return [str(address[0]) for *_, address in found]
 
 

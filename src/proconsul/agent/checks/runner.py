@@ -17,9 +17,8 @@ from typing import Any
 from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.services.local import LocalStateError
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
-from proconsul.runtime.scheduler import Crowd
+from proconsul.runtime.scheduler import checkpoint, running_scheduler
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.slices import SLICE_S
 from proconsul.util.clock import Rng
 from proconsul.util.redact import redact_credentials
 
@@ -47,9 +46,6 @@ class CheckRunner:
         """`follow_alias` runs a check that shows the health of something else, until it is cancelled."""
         self._update, self._scope, self._rng = update, scope, rng
         self._probes, self._follow_alias = probes or Probes(), follow_alias
-        self._crowd = Crowd(slice_s=SLICE_S)
-        """Checks that were registered together are due at the same time, so they start a few at a time. Their
-        slice is short, because most of the work of a probe follows in later turns of the loop."""
         self._specs: dict[str, CheckSpec] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._ttl: dict[str, asyncio.TimerHandle] = {}
@@ -66,7 +62,9 @@ class CheckRunner:
         if spec.ttl_s > 0:
             self._arm(spec)
         else:
-            run = partial(_Probing(spec, self._probes, self._update, self._rng).run, self._crowd)
+            run: Callable[[], Coroutine[Any, Any, None]] = _Probing(
+                spec, self._probes, self._update, self._rng
+            ).run
             if spec.how.is_alias and self._follow_alias is not None:
                 run = partial(self._follow_alias, spec)
             self._tasks[spec.check_id] = self._scope.supervise(f"check/{spec.check_id}", run)
@@ -110,7 +108,9 @@ class CheckRunner:
             if self._ttl.get(spec.check_id) is armed:  # no report has come meanwhile
                 self._expired(spec)
 
-        armed = self._ttl[spec.check_id] = loop.call_later(spec.ttl_s, self._crowd.later, expire)
+        armed = self._ttl[spec.check_id] = loop.call_later(
+            spec.ttl_s, running_scheduler().defer, expire, "checks"
+        )
 
     def _expired(self, spec: CheckSpec) -> None:
         log.warning("Check missed TTL, is now critical: check=%s", spec.check_id)
@@ -131,14 +131,14 @@ class _Probing:
         self._failures = spec.how.failures_before_critical
         self._reported = ""
 
-    async def run(self, crowd: Crowd) -> None:
+    async def run(self) -> None:
         spec = self._spec
         interval = max(spec.interval_s, INTERVAL_S_MIN)
         clock = asyncio.get_running_loop().time
         failing_since: float | None = None
         retry = FIRST_RETRY_S
         while True:
-            await crowd.turn()
+            await checkpoint()
             status, output = await self._probes.probe(spec)
             self._report(status, output)
             if status != CRITICAL:

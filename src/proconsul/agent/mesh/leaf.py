@@ -29,8 +29,8 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc.blocking import AHEAD_S
 from proconsul.rpc.caller import RpcCaller
-from proconsul.runtime.fair_slots import FairSlots
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.workers import compute
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.gotime import decode_time
@@ -109,8 +109,6 @@ class LeafManager:
         self._following: asyncio.Task[None] | None = None
         self._watching_clock: asyncio.Task[None] | None = None
         self._entries: dict[LeafRequest, _Entry] = {}
-        self._signing = FairSlots(1)
-        """Keys and certificates are handled one at a time, because busy threads slow down the loop."""
         self._trust: tuple[tuple[str, ...], frozenset[str]] = ((), frozenset())
 
     async def get(
@@ -257,12 +255,12 @@ class LeafManager:
         if not roots.trust_domain:
             raise DomainError(NO_CA)
         request = entry.request
-        key_pem, csr = await self._signing.in_thread(signing_request, request, roots.trust_domain)
+        key_pem, csr = await compute(signing_request, request, roots.trust_domain)
         reply: IssuedCert = await self._caller.call(
             "ConnectCA.Sign",
             CASignRequest(datacenter=request.datacenter, csr=csr, token=request.token),
         )
-        signer, authorities = await self._signing.in_thread(signers, reply.cert_pem)
+        signer, authorities = await compute(signers, reply.cert_pem)
         self._take(entry, replace(reply, private_key_pem=key_pem), signer, authorities)
         if (await self._current_roots()).roots != roots.roots:  # `_keep` has missed this change
             asyncio.get_running_loop().call_later(RETRY_S_MIN, self._roots_changed.fire)

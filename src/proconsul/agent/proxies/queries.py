@@ -19,8 +19,8 @@ from proconsul.agent.mesh.leaf import NO_CA, RATE_LIMITED, LeafManager
 from proconsul.domain import errors
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.errors import TransportError
-from proconsul.runtime.pace import TaskPace
-from proconsul.runtime.scheduler import BUSY, Scheduler
+from proconsul.runtime.clients import BUSY
+from proconsul.runtime.scheduler import run_steps, throttle
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
@@ -68,18 +68,10 @@ class Queries:
         datacenter: str,
         caller: RpcCaller,
         leaves: LeafManager,
-        scheduler: Scheduler,
         scope: TaskScope,
     ) -> None:
-        self.datacenter, self.caller, self.leaves, self.scheduler = (
-            datacenter,
-            caller,
-            leaves,
-            scheduler,
-        )
+        self.datacenter, self.caller, self.leaves = (datacenter, caller, leaves)
         self._scope = scope
-        self._pace = TaskPace()
-        """The hundreds of queries of one proxy begin together, and often wake and end together."""
         self._running: dict[Key, tuple[Query, asyncio.Task[None]]] = {}
 
     def listen(self, key: Key, changed: asyncio.Event) -> Query:
@@ -88,9 +80,7 @@ class Queries:
             query = Query(self, key.token)
             # In a context of its own, because it belongs to no client and has no budget of time.
             name = f"watch {key.question.__name__}"
-            task = Context().run(
-                self._scope.supervise, name, lambda: self._pace.run(query.run(key))
-            )
+            task = Context().run(self._scope.supervise, name, lambda: throttle(query.run(key)))
             self._running[key] = (query, task)
         query = self._running[key][0]
         query.listeners.add(changed)
@@ -110,7 +100,7 @@ class Query:
 
     def __init__(self, queries: Queries, token: str) -> None:
         self.datacenter, self.leaves, self.token = queries.datacenter, queries.leaves, token
-        self.compute = queries.scheduler.run
+        self.compute = run_steps
         self._caller, self._tests_token = queries.caller, True
         self._failures = self._refusals = 0
         self.listeners: set[asyncio.Event] = set()

@@ -39,7 +39,8 @@ from proconsul.envoy.mesh_gateway import mesh_gateway_resources
 from proconsul.envoy.resources import ResourceSet
 from proconsul.envoy.sidecar import sidecar_resources
 from proconsul.envoy.terminating_gateway import terminating_gateway_resources
-from proconsul.runtime.worker import Worker
+from proconsul.runtime.scheduler import checkpoint, run_steps
+from proconsul.runtime.workers import WorkerPool
 from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.proxycfg")
@@ -113,7 +114,7 @@ class ProxySource:
         self._surroundings, self._queries, self._state = surroundings, queries, state
         self._default_token, self._authorizer = default_token, authorizer
         self._shared = SharedParts()
-        self._parser = Worker("escape-hatches")
+        self._parser = WorkerPool("escape-hatches")
 
     async def watch(self, proxy_id: str, token: str) -> AsyncGenerator[ResourceSet, None]:
         """Gives the proxy's resources as soon as all of them are known, and whenever they change.
@@ -122,7 +123,7 @@ class ProxySource:
         """
         answers, assembly = Answers(self._queries), Assembly(self._shared)
         unsubscribe = self._state.subscribe(answers.changed.set)
-        run, last, resources, logged = self._queries.scheduler.run, None, ResourceSet(), set[str]()
+        run, last, resources, logged = run_steps, None, ResourceSet(), set[str]()
         unparsed = proxy = NodeService()
         reading = _ReadingToken(proxy_id, token or self._default_token())
         try:
@@ -165,7 +166,7 @@ class ProxySource:
             recheck.cancel()
         if (pause_s := earliest - loop.time()) > 0:
             await asyncio.sleep(pause_s)
-        await self._queries.scheduler.one_by_one()
+        await checkpoint()
 
     async def _permitted(self, proxy_id: str, token: str) -> NodeService:
         """Returns the proxy if the token may act for its service.

@@ -17,7 +17,7 @@ from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
 from proconsul.domain.catalog import MESH_GATEWAY
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
 from proconsul.domain.options import ServiceSpecificRequest
-from proconsul.runtime.slices import in_slices
+from proconsul.runtime.scheduler import run_steps
 
 
 class GuardedRegistrations:
@@ -52,7 +52,9 @@ class GuardedRegistrations:
         await access.vet_service(definition.token, definition.service)
 
         async def expanded() -> list[ServiceDefinition]:
-            return await in_slices(registrations.with_sidecar(definition, self._state.services))
+            return await run_steps(
+                registrations.with_sidecar(definition, self._state.services), internal=True
+            )
 
         definitions = await expanded()
         for each in definitions:
@@ -103,7 +105,7 @@ class GuardedRegistrations:
 
         async def change() -> None:
             self._access.judge_service_update(authorizer, service_id)
-            await in_slices(self._registrations.remove_service(service_id))
+            await run_steps(self._registrations.remove_service(service_id), internal=True)
             await self._registrations.flushed()
 
         await self._apply(change)

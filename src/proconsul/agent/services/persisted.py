@@ -7,6 +7,7 @@ can read them.
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import logging
 import os
@@ -29,7 +30,7 @@ from proconsul.agent.services.stored import (
 )
 from proconsul.domain.catalog import HealthCheck, NodeService
 from proconsul.domain.definitions import CheckType
-from proconsul.runtime.worker import Worker
+from proconsul.runtime.workers import WorkerPool
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.agent")
@@ -99,7 +100,7 @@ class Persisted:
         self._reports = self._checks / "state" if self._checks else None
         self._earlier_reports = _names_in(self._reports)
         """The file names of an earlier process's reports, so that a new check need not read the disk."""
-        self._disk = Worker("registrations")
+        self._disk = WorkerPool("registrations")
         self._unwritten: dict[str, list[StoredReport]] = {}
         """The newest unwritten report of each check, alone in a list.
 
@@ -115,7 +116,10 @@ class Persisted:
         The caller registers only if this succeeds. Raises `NotKeptError`, and then the old files stay.
         """
         if self._services is not None:
-            await self._disk.run(partial(Registration(self._services, self._checks).keep, fill))
+            # The files are written even if the caller hangs up.
+            await asyncio.shield(
+                self._disk.run(Registration(self._services, self._checks).keep, fill)
+            )
 
     async def flushed(self) -> None:
         """Waits until all reports are written and all forgotten files are removed. Raises `OSError`."""

@@ -43,8 +43,8 @@ from proconsul.domain.definitions import (
     UnknownIdError,
 )
 from proconsul.rpc.caller import RpcCaller
+from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.slices import in_slices
 from proconsul.util.clock import Clock, Rng
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, run_to_completion
@@ -110,7 +110,8 @@ class Registrations:
         `defaults` has the results of `central.fetch`, by service ID.
         """
         made = [
-            await in_slices(defined_by(each, self._settings, local=False)) for each in definitions
+            await run_steps(defined_by(each, self._settings, local=False), internal=True)
+            for each in definitions
         ]
         for each in made:
             require_short_id(max(each.checks, key=len, default=""))
@@ -120,9 +121,11 @@ class Registrations:
         self._state.room.require(claim for each in made for claim in each.claims)
         await self._files.keep(lambda files: _keep(files, made))
         for each in made:
-            await in_slices(self._add(each, (defaults or {}).get(each.service.id), local=False))
+            await run_steps(
+                self._add(each, (defaults or {}).get(each.service.id), local=False), internal=True
+            )
             if replace_existing_checks:
-                await in_slices(self._remove_other_checks(each))
+                await run_steps(self._remove_other_checks(each), internal=True)
 
     def add_service(self, definition: ServiceDefinition, *, local: bool = False) -> Steps[None]:
         """Register or replace a service with its checks, without a file. Raises `ProconsulError`.

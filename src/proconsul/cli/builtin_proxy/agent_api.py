@@ -10,7 +10,8 @@ from typing import Any, TypeVar
 
 from proconsul.cli.client import ApiError, Client, Query
 from proconsul.cli.command import CommandError
-from proconsul.runtime.threads import AbandonableThreads, ThreadsBusyError
+from proconsul.runtime.clients import BusyError
+from proconsul.runtime.workers import WorkerPool
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.proxy")
@@ -30,7 +31,7 @@ class AgentApi:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._threads = AbandonableThreads("agent", THREADS_MAX)
+        self._threads = WorkerPool("agent", THREADS_MAX, calls_max=THREADS_MAX)
         self._places = asyncio.Semaphore(REQUESTS_MAX)
 
     async def call(self, request: Callable[[Client], T]) -> T:
@@ -38,7 +39,7 @@ class AgentApi:
         try:
             async with asyncio.timeout(REQUEST_S), self._places:
                 return await self._threads.run(partial(request, self._client))
-        except (TimeoutError, ThreadsBusyError):
+        except (TimeoutError, BusyError):
             raise ApiError(
                 f"the agent at {self._client.settings.address} does not answer"
             ) from None

@@ -19,7 +19,6 @@ from proconsul.config.goflags import Parsed
 from proconsul.interfaces.http.profiler import Profiler
 from proconsul.net.http import HttpServer, Request, Response
 from proconsul.runtime.open_files import allow_open_files
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metric_names import MetricNames
 from proconsul.telemetry.metrics import Metrics
@@ -107,11 +106,11 @@ def _push_metrics(config: ProxyConfig, metrics: Metrics, scope: TaskScope) -> No
 
 
 async def _serve_profiles(address: Address) -> None:
-    profiler, scheduler = Profiler(), Scheduler()
+    profiler = Profiler()
 
     async def answer(request: Request) -> Response:
         path, _, query = request.target.decode("latin-1").partition("?")
         name, options = path.removeprefix("/debug/pprof").strip("/"), dict(parse_qsl(query))
-        return await profiler.answer(name, lambda key: options.get(key, ""), scheduler)
+        return await profiler.answer(name, lambda key: options.get(key, ""))
 
     await HttpServer(answer).listen_tcp(address[0] or ANY_ADDRESS, address[1])

@@ -12,7 +12,7 @@ from proconsul.agent.cache import Rpc
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.judge import judge
 from proconsul.diagnostics.explanation.report import Report
-from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
@@ -24,14 +24,12 @@ ROUNDS_MAX = 7
 """Each round needs the one before: source, listeners, chain, datacenters, targets, details, rights."""
 
 
-async def explain(facts: Facts, token: str, rpc: Rpc, scheduler: Scheduler) -> Report:
+async def explain(facts: Facts, token: str, rpc: Rpc) -> Report:
     """Completes the facts and returns the report."""
-    return await collect(judge, facts, token, rpc, scheduler)
+    return await collect(judge, facts, token, rpc)
 
 
-async def collect(
-    decide: Callable[[Facts], Steps[T]], facts: Facts, token: str, rpc: Rpc, scheduler: Scheduler
-) -> T:
+async def collect(decide: Callable[[Facts], Steps[T]], facts: Facts, token: str, rpc: Rpc) -> T:
     """Repeats `decide` until it lacks no facts. The questions of one round are asked together."""
 
     async def ask(key: str, method: str, request: Any) -> None:
@@ -45,7 +43,7 @@ async def collect(
             fact = Fact(error=str(error) or type(error).__name__)
         facts.known[key] = fact
 
-    report = await scheduler.run(decide(facts))
+    report = await run_steps(decide(facts))
     for _ in range(ROUNDS_MAX):
         missing, facts.missing = facts.missing, {}
         if not missing:
@@ -56,5 +54,5 @@ async def collect(
                 tasks.append(scope.spawn(method, ask(key, method, request)))
                 await asyncio.sleep(0)  # a server answers its own agent without a pause
             await asyncio.wait(tasks)
-        report = await scheduler.run(decide(facts))
+        report = await run_steps(decide(facts))
     return report

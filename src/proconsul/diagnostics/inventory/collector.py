@@ -12,13 +12,11 @@ from proconsul.domain.coordinate import DatacenterMap
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.gossip.core.serf.coordinate import Coordinate
 from proconsul.rpc.methods import Empty
-from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scheduler import run_steps
 from proconsul.util.steps import Steps
 
 
-async def collect(
-    inquiry: Inquiry, scheduler: Scheduler, *, with_servers: bool
-) -> dict[str, Datacenter | None]:
+async def collect(inquiry: Inquiry, *, with_servers: bool) -> dict[str, Datacenter | None]:
     """Returns the facts by datacenter. `with_servers` adds Raft's members, which needs `operator:read`."""
 
     async def fetch(name: str) -> Datacenter:
@@ -31,13 +29,13 @@ async def collect(
         if with_servers:
             raft = await inquiry.optional("servers", "Operator.RaftGetConfiguration", request)
             found.servers = (raft and raft.servers) or ()
-        await scheduler.run(found.fill(dump.nodes or (), entries, queries or (), intentions or ()))
+        await run_steps(found.fill(dump.nodes or (), entries, queries or (), intentions or ()))
         return found
 
     maps = await inquiry.ask("Coordinate.ListDatacenters", Empty())
     datacenters = await inquiry.everywhere(fetch)
     for found in filter(None, datacenters.values()):
-        found.nearest = await scheduler.run(_nearest(found.name, list(datacenters), maps or ()))
+        found.nearest = await run_steps(_nearest(found.name, list(datacenters), maps or ()))
     return datacenters
 
 

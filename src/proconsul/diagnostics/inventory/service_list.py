@@ -21,7 +21,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import ServiceDump
 from proconsul.domain.errors import RETRY_ELSEWHERE, DomainError
 from proconsul.domain.options import ServiceDumpRequest
-from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
 
 FIRST_ANSWER_S = 0.5
@@ -55,13 +55,8 @@ class Listing(NamedTuple):
 class ServiceLists:
     """The lists of all tokens that have asked recently."""
 
-    def __init__(self, datacenter: str, rpc: Rpc, scheduler: Scheduler, scope: TaskScope) -> None:
-        self._datacenter, self._rpc, self._scheduler, self._scope = (
-            datacenter,
-            rpc,
-            scheduler,
-            scope,
-        )
+    def __init__(self, datacenter: str, rpc: Rpc, scope: TaskScope) -> None:
+        self._datacenter, self._rpc, self._scope = (datacenter, rpc, scope)
         self._lists: dict[tuple[str, Authorizer], _List] = {}
 
     async def get(self, token: str, authorizer: Authorizer, seen: int, wait_s: float) -> Listing:
@@ -72,7 +67,7 @@ class ServiceLists:
         key = token, authorizer
         if key not in self._lists:
             self._require_room(authorizer)
-            self._lists[key] = _List(self._datacenter, Inquiry(self._rpc, token), self._scheduler)
+            self._lists[key] = _List(self._datacenter, Inquiry(self._rpc, token))
             _ = self._scope.spawn("service-list", self._keep(key))
         return await self._lists[key].get(seen, wait_s)
 
@@ -95,8 +90,8 @@ class ServiceLists:
 class _List:
     """The services that one token sees."""
 
-    def __init__(self, datacenter: str, inquiry: Inquiry, scheduler: Scheduler) -> None:
-        self._inquiry, self._scheduler = inquiry, scheduler
+    def __init__(self, datacenter: str, inquiry: Inquiry) -> None:
+        self._inquiry = inquiry
         self._contacts = {datacenter: Contact(datacenter)}
         self._rows: dict[str, dict[str, ServiceRow]] = {}
         self._heard: dict[str, datetime] = {}
@@ -120,7 +115,7 @@ class _List:
             self._used_at = self._clock()
         names = sorted(self._contacts)
         version, contacts = self._version, [self._contacts[name] for name in names]
-        rows = await self._scheduler.run(merged([self._rows.get(name, {}) for name in names]))
+        rows = await run_steps(merged([self._rows.get(name, {}) for name in names]))
         return Listing(version, contacts, rows)
 
     async def follow_while_used(self, scope: TaskScope) -> None:
@@ -158,8 +153,8 @@ class _List:
         """Reads the next catalog after `index`. Returns its index and its number of instances."""
         dump = await self._next_dump(name, index)
         self._heard[name] = datetime.now(UTC).replace(microsecond=0)
-        rows = await self._scheduler.run(summarised(name, dump.nodes or ()))
-        is_new = await self._scheduler.run(differ(self._rows.get(name, {}), rows))
+        rows = await run_steps(summarised(name, dump.nodes or ()))
+        is_new = await run_steps(differ(self._rows.get(name, {}), rows))
         if is_new or self._contacts[name].status != "ok":
             self._rows[name], self._contacts[name] = rows, Contact(name, "ok")
             self._announce()

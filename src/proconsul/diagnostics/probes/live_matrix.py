@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from proconsul.diagnostics.probes.findings import View
 from proconsul.diagnostics.probes.matrix import PENDING, Matrix, Sighting, compose
 from proconsul.diagnostics.probes.questions import Questions
-from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.shared_result import SharedResult, Spawn
 
 DATACENTERS_MAX = 64
@@ -35,15 +35,9 @@ class LiveMatrix:
         self,
         questions: Questions,
         spawn: Spawn,
-        scheduler: Scheduler,
         wall: Callable[[], float] = time.time,
     ) -> None:
-        self._questions, self._spawn, self._scheduler, self._wall = (
-            questions,
-            spawn,
-            scheduler,
-            wall,
-        )
+        self._questions, self._spawn, self._wall = (questions, spawn, wall)
         self._sightings: dict[str, Sighting] = {}
         self._polls: dict[str, SharedResult[None]] = {}
         """Has the same keys as `_sightings`, and always the agent's own datacenter."""
@@ -78,7 +72,7 @@ class LiveMatrix:
         await asyncio.wait([poll.start() for poll in self._polls.values()], timeout=TICK_S)
         self._follow_datacenters()  # our own survey may have named more of them
         steps = compose(self._questions.home, dict(self._sightings), self._wall())
-        matrix = await self._scheduler.run(steps)
+        matrix = await run_steps(steps)
         if matrix.fingerprint != self._fingerprint:
             # With the time as its base, the index still grows after the agent has restarted.
             self._index = max(self._index + 1, int(self._wall() * 1000))

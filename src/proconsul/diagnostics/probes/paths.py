@@ -20,7 +20,6 @@ from proconsul.diagnostics.probes.questions import Questions
 from proconsul.domain.errors import ACL_NOT_FOUND
 from proconsul.federation.reports import DatacenterProbe, ServerProbe
 from proconsul.federation.status_causes import Cause
-from proconsul.runtime.scheduler import Scheduler
 
 
 class PathTest:
@@ -32,9 +31,8 @@ class PathTest:
         to: End,
         questions: Questions,
         facts: Callable[[Call], Facts],
-        scheduler: Scheduler,
     ) -> None:
-        self._source, self._to, self._questions, self._scheduler = source, to, questions, scheduler
+        self._source, self._to, self._questions = source, to, questions
         self._here = source.datacenter or questions.home
         self._facts = facts(Call(source.service, to.service, self._here, to.datacenter))
 
@@ -56,7 +54,7 @@ class PathTest:
 
     async def _between_services(self) -> Report:
         facts, wanted = self._facts, self._to.datacenter
-        asking = (self._questions.token, self._questions.rpc, self._scheduler)
+        asking = (self._questions.token, self._questions.rpc)
         report = await explain(facts, *asking)
         if wanted and report.problem and report.problem.cause == "no-upstream":
             # No upstream names that datacenter, but a redirect or a failover may lead there.
@@ -77,7 +75,6 @@ class PathTest:
             self._facts,
             self._questions.token,
             self._questions.rpc,
-            self._scheduler,
         )
 
     async def _between_servers(self, there: str) -> list[Path]:

@@ -15,7 +15,6 @@ from proconsul.diagnostics.probes.live_matrix import LiveMatrix
 from proconsul.diagnostics.probes.questions import Questions
 from proconsul.diagnostics.probes.servers import ServerOverviews
 from proconsul.domain.errors import RETRY_ELSEWHERE, DomainError
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.runtime.shared_result import Spawn
 
 TOKENS_MAX = 32
@@ -33,8 +32,8 @@ class Viewer:
 class Viewers:
     """At most `TOKENS_MAX` viewers. The one that has been idle for longest makes room for a new one."""
 
-    def __init__(self, home: str, rpc: Rpc, spawn: Spawn, scheduler: Scheduler) -> None:
-        self._home, self._rpc, self._spawn, self._scheduler = home, rpc, spawn, scheduler
+    def __init__(self, home: str, rpc: Rpc, spawn: Spawn) -> None:
+        self._home, self._rpc, self._spawn = home, rpc, spawn
         self._viewers: dict[str, Viewer] = {}
 
     @contextmanager
@@ -55,6 +54,4 @@ class Viewers:
                 raise DomainError(f"{TOKENS_MAX} tokens follow the federation: {RETRY_ELSEWHERE}")
             del self._viewers[idle[0]]
         questions = Questions(self._rpc, token, self._home)
-        return Viewer(
-            LiveMatrix(questions, self._spawn, self._scheduler), ServerOverviews(questions)
-        )
+        return Viewer(LiveMatrix(questions, self._spawn), ServerOverviews(questions))

@@ -20,6 +20,7 @@ from proconsul.domain.prepared_query import (
 )
 from proconsul.interfaces.dns.questions import NodeLookup, QueryLookup, ServiceLookup
 from proconsul.interfaces.dns.settings import DnsSettings
+from proconsul.runtime.scheduler import checkpoint
 from proconsul.util.errors import ProconsulError
 from proconsul.wire import dns
 
@@ -85,7 +86,7 @@ class Lookups:
         if self._aliases % ALIASES_AT_ONCE == 0:
             if self.now:
                 raise MustWait
-            await self._agent.scheduler.one_by_one()
+            await checkpoint()
 
     async def service(self, lookup: ServiceLookup) -> c.IndexedCheckServiceNodes:
         """Returns the instances, healthy or not. Raises `ProconsulError`, `TimeoutError`."""

@@ -31,7 +31,6 @@ from proconsul.interfaces.dns.questions import (
 )
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.runtime.joint import Joint
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import ROWS_PER_STEP, Steps
 from proconsul.wire import dns
@@ -57,12 +56,10 @@ class _Index(NamedTuple):
 
 
 class Parents:
-    """Finds out if names have others below them. `scheduler` are the agent's, `clock` returns seconds."""
+    """Finds out if names have others below them. `clock` returns seconds."""
 
-    def __init__(
-        self, settings: DnsSettings, scheduler: Callable[[], Scheduler], clock: Callable[[], float]
-    ) -> None:
-        self._settings, self._scheduler, self._clock = settings, scheduler, clock
+    def __init__(self, settings: DnsSettings, clock: Callable[[], float]) -> None:
+        self._settings, self._clock = settings, clock
         self._indexes: dict[Hashable, _Index] = {}
 
     async def has_names_below(self, labels: Name, lookup: Lookup | None, lookups: Lookups) -> bool:
@@ -128,7 +125,7 @@ class Parents:
             return set()
         if known is None or known.rows is not rows:
             until = 0.0 if lookups.is_own else self._clock() + ELSEWHERE_S
-            names = Joint(self._scheduler(), partial(_parents, names_of, rows or ()))
+            names = Joint(partial(_parents, names_of, rows or ()))
             if len(self._indexes) >= INDEXES_MAX:
                 self._indexes.clear()
             known = self._indexes[key] = _Index(rows, names, until)

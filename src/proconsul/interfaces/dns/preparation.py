@@ -5,7 +5,7 @@ This takes long for services with many instances. So it is done in steps, and on
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
+from collections.abc import Hashable
 from functools import partial
 from typing import NamedTuple
 
@@ -15,7 +15,7 @@ from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.instances import Instance, Shape, instances_of
 from proconsul.interfaces.dns.srv_entries import Entries, entries_of
 from proconsul.runtime.joint import Joint
-from proconsul.runtime.scheduler import Scheduler, unlimited
+from proconsul.runtime.scheduler import unlimited
 from proconsul.util.steps import Steps, chosen_by_cost
 from proconsul.wire import dns
 
@@ -38,10 +38,10 @@ class Prepared(NamedTuple):
 
 
 class Preparation:
-    """Converts instances and stores the result until they change. `scheduler` are the agent's."""
+    """Converts instances and stores the result until they change."""
 
-    def __init__(self, scheduler: Callable[[], Scheduler], *, only_passing: bool) -> None:
-        self._scheduler, self._only_passing = scheduler, only_passing
+    def __init__(self, *, only_passing: bool) -> None:
+        self._only_passing = only_passing
         self._kept: dict[Hashable, tuple[list[CheckServiceNode], Joint[Prepared]]] = {}
         """The rows and the result for each question."""
         self._row_count = 0
@@ -69,7 +69,7 @@ class Preparation:
             with unlimited():
                 return await kept[1]
         steps = partial(self._made_ready, shape, rows or [], healthy=healthy, ordered=ordered)
-        work = Joint(self._scheduler(), steps)
+        work = Joint(steps)
         if key is not None and rows:
             self._row_count += len(rows)
             if len(self._kept) >= PREPARED_MAX or self._row_count > PREPARED_ROWS_MAX:

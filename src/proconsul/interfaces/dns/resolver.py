@@ -53,7 +53,7 @@ from proconsul.interfaces.dns.reply import (
 from proconsul.interfaces.dns.reverse import ReverseNames, reverse_address
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.rpc.table import Cost
-from proconsul.runtime.scheduler import budget_s
+from proconsul.runtime.scheduler import budget_s, run_steps
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.goduration import parse_duration_ns
@@ -109,9 +109,9 @@ class Resolver:
         self.settings, self._log = settings, log
         self._recursion, self._rng, self._unix_s = recursion, rng, unix_s
         self._agent = agent
-        self._reverse_names = ReverseNames(settings, lambda: agent.scheduler)
-        self._parents = Parents(settings, lambda: agent.scheduler, time.monotonic)
-        self._preparation = Preparation(lambda: agent.scheduler, only_passing=settings.only_passing)
+        self._reverse_names = ReverseNames(settings)
+        self._parents = Parents(settings, time.monotonic)
+        self._preparation = Preparation(only_passing=settings.only_passing)
 
     # -- by kind of question
 
@@ -240,11 +240,7 @@ class Resolver:
 
     async def in_turn(self, steps: Steps[T], rows: int) -> T:
         """Runs `steps` at once if they handle few `rows`, and otherwise in turns with other clients."""
-        return (
-            run_to_completion(steps)
-            if rows <= ROWS_PER_STEP
-            else await self._agent.scheduler.run(steps)
-        )
+        return run_to_completion(steps) if rows <= ROWS_PER_STEP else await run_steps(steps)
 
     def _chosen(
         self, ask: Ask, found: Prepared, reply: Reply, *, ordered: bool
@@ -392,7 +388,7 @@ class Resolver:
             return [], []
         servers = out.nodes or ()
         is_healthy = partial(addresses.is_healthy, only_passing=settings.only_passing)
-        rows = await self._agent.scheduler.run(chosen_by_cost(servers, is_healthy, checks_cost))
+        rows = await run_steps(chosen_by_cost(servers, is_healthy, checks_cost))
         if not rows:
             self._log.warning("no servers found")
         reply.is_repeatable = len(rows) == 1

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable
 from functools import partial
 
 from proconsul.domain.catalog import Node
@@ -11,7 +10,6 @@ from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.lookups import Lookups
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.runtime.joint import Joint
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.util.steps import ROWS_PER_STEP, Steps
 from proconsul.wire import dns
 from proconsul.wire.dns import Name
@@ -20,10 +18,10 @@ _IPV4_ARPA, _IPV6_ARPA = (b"in-addr", b"arpa"), (b"ip6", b"arpa")
 
 
 class ReverseNames:
-    """Finds the name at an address. `scheduler` are the agent's."""
+    """Finds the name at an address."""
 
-    def __init__(self, settings: DnsSettings, scheduler: Callable[[], Scheduler]) -> None:
-        self._settings, self._scheduler = settings, scheduler
+    def __init__(self, settings: DnsSettings) -> None:
+        self._settings = settings
         self._rows: object = None
         self._nodes: Joint[dict[bytes | None, Node]] | None = None
 
@@ -49,7 +47,7 @@ class ReverseNames:
         """Returns all nodes by address. The index is built once for each new list of rows."""
         rows = (await lookups.nodes()).nodes or []
         if self._nodes is None or self._rows is not rows:
-            self._rows, self._nodes = rows, Joint(self._scheduler(), partial(_by_address, rows))
+            self._rows, self._nodes = rows, Joint(partial(_by_address, rows))
         return await self._nodes
 
 

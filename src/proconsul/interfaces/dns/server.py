@@ -18,6 +18,7 @@ from proconsul.interfaces.dns.recursion import Recursion
 from proconsul.interfaces.dns.reply import Reply
 from proconsul.interfaces.dns.resolver import Ask, Resolver
 from proconsul.interfaces.dns.settings import DnsSettings, Exchange
+from proconsul.runtime.scheduler import checkpoint
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.clock import Rng
 from proconsul.util.errors import WireError
@@ -156,7 +157,7 @@ class DnsServer:
         other = self._in_progress.get(key)
         if other is not None:
             await asyncio.wait([other], timeout=EQUAL_WAIT_S)
-            await self._agent.scheduler.one_by_one()
+            await checkpoint()
         if self._settings.allow_stale and (kept := self._kept.get(data, ask.tcp)) is not None:
             return kept
         if other is not None:

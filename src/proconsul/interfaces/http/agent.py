@@ -24,7 +24,7 @@ from proconsul.interfaces.http.long_json import Portions, Rows, each
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest, parse_bool
 from proconsul.interfaces.http.responses import text_answer
 from proconsul.net.http import Response
-from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.telemetry.logs import Monitor, is_level
 from proconsul.telemetry.metrics import PROMETHEUS_CONTENT_TYPE, Metrics
 from proconsul.util.goquote import go_quote
@@ -77,7 +77,7 @@ async def members(api: HttpApi, req: ApiRequest) -> Response:
         raise HttpError(500, "Network segments are not supported in this version of Consul")
     found = await api.agent.membership.members(wan, api.token(req))
     if expression := req.first("filter"):
-        found = await api.agent.scheduler.run(_chosen_members(expression, found))
+        found = await run_steps(_chosen_members(expression, found))
     return await api.long_json(req, Rows(found, each(views.member), weigh=lambda _: MEMBER_BYTES))
 
 
@@ -95,7 +95,7 @@ async def metrics(api: HttpApi, req: ApiRequest) -> Response:
     if not authorizer.agent_read(api.config.node_name):
         raise PermissionDeniedError
     if not _wants_prometheus(req):
-        summary = await api.agent.scheduler.run(api.agent.metrics.summary_steps())
+        summary = await run_steps(api.agent.metrics.summary_steps())
         lists = {name: Rows(summary[name], list) for name in ("Gauges", "Counters", "Samples")}
         return await api.long_json(req, summary | lists)
     if api.config.prometheus_retention_s <= 0:
@@ -229,12 +229,12 @@ async def monitor(api: HttpApi, req: ApiRequest) -> Response:
     level = req.first("loglevel") or "INFO"
     if not is_level(level):
         raise bad_request(f"Bad request: Unknown log level: {level}")
-    lines = _lines(level, permitted, api.agent.scheduler, as_json=req.has("logjson"))
+    lines = _lines(level, permitted, as_json=req.has("logjson"))
     return Response(200, stream=lines)
 
 
 async def _lines(
-    level: str, permitted: Callable[[], Awaitable[bool]], scheduler: Scheduler, *, as_json: bool
+    level: str, permitted: Callable[[], Awaitable[bool]], *, as_json: bool
 ) -> AsyncIterator[bytes]:
     loop, more = asyncio.get_running_loop(), asyncio.Event()
     source = Monitor(level, as_json=as_json, wake=lambda: _on(loop, more))
@@ -242,7 +242,7 @@ async def _lines(
         while True:
             await more.wait()
             more.clear()
-            await scheduler.one_by_one()  # one line wakes all monitors
+            await checkpoint()  # one line wakes all monitors
             try:
                 if not await permitted():
                     return

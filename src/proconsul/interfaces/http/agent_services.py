@@ -48,6 +48,7 @@ from proconsul.interfaces.http.long_json import Portions, Rows, each, each_by_na
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import JSON_HEAD
 from proconsul.net.http import Response
+from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.util.steps import Steps, Tally, mapped, ordered
 
 log = logging.getLogger("proconsul.http")
@@ -90,7 +91,7 @@ async def _filtered(
         wanted = yield from filter_in_steps(req.first("filter"), row, judged_by_rows=judged_by_rows)
         return (yield from wanted.values_in_steps(found))
 
-    return await api.agent.scheduler.run(steps())
+    return await run_steps(steps())
 
 
 async def service(api: HttpApi, req: ApiRequest) -> Response:
@@ -114,7 +115,7 @@ async def service(api: HttpApi, req: ApiRequest) -> Response:
             break
         if api.agent.local.service(req.rest) is found:  # it may have changed while it was hashed
             await api.agent.local.service_changed(req.rest, left_s)
-        await api.agent.scheduler.one_by_one()
+        await checkpoint()
     # Go's struct has the hash before Proxy and Connect.
     tail = {key: view.pop(key) for key in ("Proxy", "Connect") if key in view}
     view = view | {"ContentHash": content_hash} | tail
@@ -259,7 +260,7 @@ async def health_by_id(api: HttpApi, req: ApiRequest) -> Response:
             return Response(404, b"", _reason_head(reason) + JSON_HEAD)
         missing = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
         return api.json(req, missing, _reason_head(reason), 404)
-    health = await api.agent.scheduler.run(_health(api, found, await _node_checks(api, req)))
+    health = await run_steps(_health(api, found, await _node_checks(api, req)))
     code, status = health.code, health.status
     if _wants_text(req):
         return _status_text(code, status)
@@ -284,7 +285,7 @@ async def health_by_name(api: HttpApi, req: ApiRequest) -> Response:
             yield
         return code, status
 
-    code, status = await api.agent.scheduler.run(worst())
+    code, status = await run_steps(worst())
     if _wants_text(req):
         return _status_text(code, status)
     rows = trees(instances, _health_view, lambda health: instance_bytes(health.instance))
@@ -296,9 +297,7 @@ async def _node_checks(api: HttpApi, req: ApiRequest) -> list[HealthCheck]:
     checks = api.agent.local.checks_of("")
     if not checks or await api.agent.access.reads_node(api.token(req)):
         return checks
-    return await api.agent.scheduler.run(
-        mapped(checks, lambda check: replace(check, notes="", output=""))
-    )
+    return await run_steps(mapped(checks, lambda check: replace(check, notes="", output="")))
 
 
 class _Health(NamedTuple):

@@ -56,9 +56,9 @@ from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
 from proconsul.net.http.protocol import COUNTED_BYTES_MIN
 from proconsul.rpc.table import Cost
-from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.clients import caller, client, set_if_changed
 from proconsul.runtime.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
-from proconsul.runtime.scheduler import budget_s, caller, client, set_if_changed
+from proconsul.runtime.scheduler import FairSemaphore, budget_s, checkpoint, run_steps
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
@@ -112,8 +112,8 @@ class HttpApi:
         self.agent = agent
         self.config = config
         self.profiler = Profiler()
-        self.encodings = SharedEncodings(agent.scheduler)
-        self.estates = FairSlots(ESTATES_MAX)
+        self.encodings = SharedEncodings()
+        self.estates = FairSemaphore(ESTATES_MAX)
         self._memory = Quota(REQUESTS_BYTES_MAX)
         self._routes, self._patterns = routes, Patterns(routes)
         self._head = b"".join(
@@ -209,7 +209,7 @@ class HttpApi:
     async def decoded(self, steps: Steps[T]) -> T:
         """Runs `steps`, which decode a body, while other requests are served. Raises `GoDecodeError`."""
         try:
-            return await self.agent.scheduler.run(steps)
+            return await run_steps(steps)
         except RecursionError:
             raise GoDecodeError("exceeded max depth") from None
 
@@ -381,14 +381,12 @@ class HttpApi:
             return refusal
         if len(body) > VETTED_BYTES_MIN:
             require_for_large_request(await self.agent.access.authorizer(self.token(req)))
-            await (
-                self.agent.scheduler.one_by_one()
-            )  # merely copying such a body takes a millisecond
+            await checkpoint()  # merely copying such a body takes a millisecond
         if route.pattern != "/v1/kv/":
             _, values = punctuation(body)
             charge(2 * ITEM_BYTES * min(values, VALUES_MAX))  # once as JSON, and once as structs
             if len(body) > VETTED_BYTES_MIN:
-                await self.agent.scheduler.one_by_one()  # counting has taken as long as a slice
+                await checkpoint()  # counting has taken as long as a slice
         return await complete(route.handler(self, req))
 
     def _check(self, route: Route, path: str, request: Request) -> Response | None:

@@ -23,6 +23,7 @@ from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.interfaces.http.views import datacenter_maps, node_coordinate
 from proconsul.net.http import Response
+from proconsul.runtime.scheduler import run_steps
 from proconsul.util.steps import chosen
 from proconsul.wire.gotime import decode_time, format_time
 
@@ -80,7 +81,7 @@ async def _of_segment(
 ) -> Rows[NodeCoordinate]:
     rows, segment = out.coordinates or [], req.first("segment")
     if req.has("segment"):
-        rows = await api.agent.scheduler.run(chosen(rows, lambda row: row.segment == segment))
+        rows = await run_steps(chosen(rows, lambda row: row.segment == segment))
     return Rows(rows, each(node_coordinate))
 
 

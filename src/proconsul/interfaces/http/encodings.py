@@ -14,7 +14,7 @@ from msgspec import Struct
 from proconsul.interfaces.http.long_json import Portions, same
 from proconsul.net.http import Response
 from proconsul.runtime.long_answers import Encoding, LongAnswers
-from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scheduler import run_steps
 from proconsul.util.steps import Steps, Tally
 
 Encode: TypeAlias = Callable[[Tally], Steps[Portions]]
@@ -48,14 +48,11 @@ class SharedEncodings:
     servers, and with ACL filters.
     """
 
-    def __init__(
-        self, scheduler: Scheduler, entries_max: int = ENTRIES_MAX, bytes_max: int = BYTES_MAX
-    ) -> None:
-        self._scheduler = scheduler
+    def __init__(self, entries_max: int = ENTRIES_MAX, bytes_max: int = BYTES_MAX) -> None:
         self._entries: OrderedDict[object, _Entry] = OrderedDict()
         self._entries_max, self._bytes_max = entries_max, bytes_max
         self._bytes = 0
-        self._long = LongAnswers(scheduler)
+        self._long = LongAnswers()
         self._last_zipped = (b"", b"")
         self._zipping: tuple[bytes | Portions, asyncio.Future[Portions] | None] = (b"", None)
         self._to_zip = 0
@@ -98,7 +95,7 @@ class SharedEncodings:
             entry is not None
             and isinstance(entry.body, Encoding)
             and entry.index == index
-            and (entry.value is value or await self._scheduler.run(same(entry.value, value)))
+            and (entry.value is value or await run_steps(same(entry.value, value)))
         ):
             self.hits += 1
             return await self._made(key, entry, entry.body)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from proconsul.domain.errors import RETRY_ELSEWHERE, RETRY_LATER, is_outcome_unknown
-from proconsul.runtime.scheduler import BUSY, OVER_BUDGET
+from proconsul.runtime.clients import BUSY
+from proconsul.runtime.scheduler import OVER_BUDGET
 from proconsul.util.errors import ProconsulError
 
 # These texts cross RPC as plain strings. Consul, too, recognises the errors by their text alone.

@@ -26,6 +26,7 @@ from proconsul.interfaces.http.long_json import FEW_ROWS
 from proconsul.interfaces.http.options import meta_filters, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.net.http import Response
+from proconsul.runtime.scheduler import run_steps
 from proconsul.util.steps import UNITS_PER_STEP, chosen_by_cost
 
 
@@ -92,9 +93,7 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
         return api.shared_rows(req, out, catalog_rows.instances(found), api.meta(out, request))
 
     async def passing_of_many(out: IndexedCheckServiceNodes) -> Response:
-        found = await api.agent.scheduler.run(
-            chosen_by_cost(out.nodes or (), _is_passing, checks_cost)
-        )
+        found = await run_steps(chosen_by_cost(out.nodes or (), _is_passing, checks_cost))
         return await complete(shown(out, found))
 
     def render(out: IndexedCheckServiceNodes) -> HandlerResult:

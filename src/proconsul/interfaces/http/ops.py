@@ -26,6 +26,7 @@ from proconsul.interfaces.http.long_json import Rows, costly_bytes, each
 from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.net.http import Response
+from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 
@@ -160,7 +161,7 @@ async def event_fire(api: HttpApi, req: ApiRequest) -> Response:
         raw_payload=raw_bytes(req.request.body or None),
         version=VERSION_MAX,
     )
-    await api.agent.scheduler.run(check_event(event))
+    await run_steps(check_event(event))
     request = EventFireRequest(
         datacenter=req.first("dc") or api.config.datacenter,
         name=event.name,
@@ -201,7 +202,7 @@ async def event_list(api: HttpApi, req: ApiRequest) -> Response:
                 await changed.wait()
         except TimeoutError:
             break
-        await api.agent.scheduler.one_by_one()
+        await checkpoint()
     rows = Rows(found, each(_event), weigh=lambda heard: costly_bytes(heard.event))
     return await api.long_json(req, rows, b"X-Consul-Index: %d\r\n" % index)
 

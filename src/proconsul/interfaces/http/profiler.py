@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from proconsul.interfaces.http.long_json import PORTION_BYTES, Portions
 from proconsul.interfaces.http.responses import TEXT_HEAD, text_answer
 from proconsul.net.http import Response
-from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scheduler import run_steps
 from proconsul.telemetry import profiling
 from proconsul.util.steps import Steps
 from proconsul.wire.pprof import Stack, profile_steps
@@ -33,9 +33,7 @@ class Profiler:
         self.is_busy = False
         """True while a CPU profile is being taken."""
 
-    async def answer(
-        self, name: str, option: Callable[[str], str], scheduler: Scheduler
-    ) -> Response:
+    async def answer(self, name: str, option: Callable[[str], str]) -> Response:
         """Returns the profile `name`. `option` returns a parameter of the URL, or ""."""
         match name:
             case "":
@@ -43,14 +41,12 @@ class Profiler:
             case "cmdline":
                 return text_answer(200, "\0".join(sys.argv[:2]))  # the rest may hold secrets
             case "profile":
-                return await self._cpu(option("seconds") or str(SECONDS), scheduler)
+                return await self._cpu(option("seconds") or str(SECONDS))
             case "heap" | "allocs":
-                found = await scheduler.run(profiling.heap_samples())
-                return await _profile(
-                    scheduler, (("inuse_objects", "count"), ("inuse_space", "bytes")), found
-                )
+                found = await run_steps(profiling.heap_samples())
+                return await _profile((("inuse_objects", "count"), ("inuse_space", "bytes")), found)
             case "goroutine":
-                return await _tasks(option("debug"), scheduler)
+                return await _tasks(option("debug"))
             case "symbol":
                 return text_answer(200, "num_symbols: 0\n")
             case "trace":
@@ -61,7 +57,7 @@ class Profiler:
             case _:
                 return text_answer(404, "Unknown profile\n")
 
-    async def _cpu(self, raw: str, scheduler: Scheduler) -> Response:
+    async def _cpu(self, raw: str) -> Response:
         """Runs a CPU profile, one at a time. It ends with the request, also if the client disconnects."""
         if not raw.isdecimal() or not 0 < int(raw) <= SECONDS_MAX:
             return text_answer(400, f"seconds must be a number from 1 to {SECONDS_MAX}")
@@ -75,15 +71,13 @@ class Profiler:
             self.is_busy = False
         kinds = (("samples", "count"), ("cpu", "nanoseconds"))
         period_ns = int(profiling.PERIOD_S * 1e9)
-        return await _profile(scheduler, kinds, found, time.monotonic_ns() - began, period_ns)
+        return await _profile(kinds, found, time.monotonic_ns() - began, period_ns)
 
 
-async def _tasks(debug: str, scheduler: Scheduler) -> Response:
+async def _tasks(debug: str) -> Response:
     if debug in {"", "0"}:
-        return await _profile(
-            scheduler, (("goroutine", "count"),), await scheduler.run(_task_counts())
-        )
-    return Response(200, head=TEXT_HEAD, portions=await scheduler.run(_task_text()))
+        return await _profile((("goroutine", "count"),), await run_steps(_task_counts()))
+    return Response(200, head=TEXT_HEAD, portions=await run_steps(_task_text()))
 
 
 def _task_counts() -> Steps[dict[Stack, tuple[int]]]:
@@ -110,7 +104,6 @@ def _task_text() -> Steps[Portions]:
 
 
 async def _profile(
-    scheduler: Scheduler,
     kinds: tuple[tuple[str, str], ...],
     samples: Mapping[Stack, tuple[int, ...]],
     duration_ns: int = 0,
@@ -119,4 +112,4 @@ async def _profile(
     steps = profile_steps(
         kinds, samples, unix_ns=time.time_ns(), duration_ns=duration_ns, period=period
     )
-    return Response(200, await scheduler.run(steps), _BINARY)
+    return Response(200, await run_steps(steps), _BINARY)

@@ -34,7 +34,7 @@ from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Response
 from proconsul.rpc.table import Cost
-from proconsul.runtime.loading import load
+from proconsul.runtime.workers import load
 
 GET, PUT, POST = ("GET",), ("PUT",), ("POST",)
 ANY = ("GET", "PUT", "POST", "DELETE", "HEAD", "PATCH", "OPTIONS")

@@ -38,7 +38,7 @@ from proconsul.interfaces.http.long_json import Rows, each, packed_bytes
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
-from proconsul.runtime.scheduler import BusyError
+from proconsul.runtime.clients import BusyError
 from proconsul.util import gobase64
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, mapped

@@ -37,7 +37,8 @@ from proconsul.interfaces.http.options import query_options, wait_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc.blocking import BlockingLimits, wait_s
-from proconsul.runtime.loading import load
+from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.workers import load
 from proconsul.util.distinct import DistinctTexts
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, ordered
@@ -77,7 +78,7 @@ async def services(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/services"""
     request = ServiceDumpRequest(**query_options(req, api.config))
     out: IndexedCheckServiceNodes = await _asked(api, "Internal.ServiceDump", request)
-    rows = await api.agent.scheduler.run(_summarised(out.nodes or (), {}))
+    rows = await run_steps(_summarised(out.nodes or (), {}))
     return await api.long_json(req, rows, api.meta(out))
 
 
@@ -112,7 +113,7 @@ async def gateway_services(api: HttpApi, req: ApiRequest) -> Response:
         raise bad_request("Missing gateway name")
     request = ServiceSpecificRequest(service_name=req.rest, **options)
     out: IndexedServiceDump = await _asked(api, "Internal.GatewayServiceDump", request)
-    rows = await api.agent.scheduler.run(_behind_gateway(api, out.dump or (), request.datacenter))
+    rows = await run_steps(_behind_gateway(api, out.dump or (), request.datacenter))
     return await api.long_json(req, rows, api.meta(out))
 
 

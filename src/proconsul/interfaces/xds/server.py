@@ -17,7 +17,7 @@ import grpc.aio
 from proconsul.interfaces.xds.ports import Certificate, Ports
 from proconsul.interfaces.xds.stream import Stream, Streams, Watch
 from proconsul.interfaces.xds.stream_slots import StreamSlots
-from proconsul.runtime.scheduler import BUSY, Scheduler
+from proconsul.runtime.clients import BUSY
 from proconsul.util import defaults
 from proconsul.util.defaults import GRPC_PORT
 from proconsul.util.errors import ProconsulError
@@ -49,11 +49,10 @@ class XdsConfig:
 class XdsServer:
     """Serves every proxy of one agent. Needs a running event loop (asyncio's or uvloop's)."""
 
-    def __init__(self, config: XdsConfig, watch: Watch, scheduler: Scheduler | None = None) -> None:
-        """`scheduler` shares the event loop's time with the rest of the agent."""
+    def __init__(self, config: XdsConfig, watch: Watch) -> None:
         self._config = config
         slots = StreamSlots(config.streams_max, acls=config.acls)
-        self.shared = Streams(watch, Scheduler() if scheduler is None else scheduler, slots)
+        self.shared = Streams(watch, slots)
         handler, options = self._handler(), self._options()
         self._plain = Ports(config.binds, handler, options)
         self._secure = Ports(config.tls_binds, handler, options)

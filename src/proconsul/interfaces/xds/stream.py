@@ -27,10 +27,9 @@ from proconsul.interfaces.xds.stream_slots import StreamSlots
 from proconsul.interfaces.xds.subscriptions import Refusal, Request, Response, Subscriptions
 from proconsul.net.buffer import joined
 from proconsul.rpc.table import Cost
-from proconsul.runtime.fair_slots import FairSlots
-from proconsul.runtime.scheduler import Scheduler, budget_s, client
+from proconsul.runtime.clients import client
+from proconsul.runtime.scheduler import FairSemaphore, budget_s, checkpoint, run_steps
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.slices import in_slices
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.steps import Steps
 
@@ -59,10 +58,12 @@ closed when the proxy goes away. For the empty id, it only checks the token and 
 class Streams:
     """The state that all streams of one server share."""
 
-    def __init__(self, watch: Watch, scheduler: Scheduler, slots: StreamSlots) -> None:
-        self.watch, self.scheduler = watch, scheduler
+    def __init__(self, watch: Watch, slots: StreamSlots) -> None:
+        self.watch = watch
         self.slots = slots
-        self.first_requests = FairSlots(FIRST_REQUESTS_AT_ONCE, of_client=FIRST_REQUESTS_OF_CLIENT)
+        self.first_requests = FairSemaphore(
+            FIRST_REQUESTS_AT_ONCE, of_client=FIRST_REQUESTS_OF_CLIENT
+        )
         self.names_bytes = 0
         """The memory of the names that all streams have subscribed to."""
         self.pushes = 0
@@ -146,7 +147,7 @@ class Stream:
         return None
 
     async def _decoded(self, data: bytes) -> tuple[str, Request]:
-        return await self._shared.scheduler.run(request_steps(data))
+        return await run_steps(request_steps(data))
 
     async def _first_request(self) -> Any:
         try:
@@ -175,7 +176,7 @@ class Stream:
                     self._finish(grpc.StatusCode.OK, "")
                     return
                 # Sending a change to other proxies is more urgent than reading this acknowledgement.
-                await self._shared.scheduler.one_by_one()
+                await checkpoint()
                 _, request = await self._decoded(data)
                 del data
         except ProconsulError as error:  # also if the agent is busy
@@ -184,7 +185,7 @@ class Stream:
     async def _handle(self, request: Request) -> None:
         """Raises `WireError` if the peer exceeds a bound."""
         async with self._using:
-            refusal = await self._shared.scheduler.run(self._subscriptions.handle(request))
+            refusal = await run_steps(self._subscriptions.handle(request))
         if refusal is not None:
             self._refused(refusal)
         if not self._subscriptions.is_idle:
@@ -249,10 +250,10 @@ class Stream:
                     await self._wake.wait()
 
     async def _write(self, response: Response) -> None:
-        data = await joined(await in_slices(_message(response)))
+        data = await joined(await run_steps(_message(response), internal=True))
         if len(data) > BYTES_PER_STEP:
             # gRPC copies it at once, and many proxies may get such a response.
-            await self._shared.scheduler.one_by_one()
+            await checkpoint()
         await self._context.write(data)
 
     def _token(self) -> str:

@@ -21,6 +21,7 @@ from proconsul.net.http.incoming import BODY, HEADERS, IDLE, Incoming, forget, n
 from proconsul.net.http.message import Request, Response, plain_error
 from proconsul.net.http.outgoing import Outgoing
 from proconsul.net.http.repeats import REQUEST_BYTES_MAX
+from proconsul.runtime.scheduler import throttle
 
 if TYPE_CHECKING:
     from proconsul.net.http.server import HttpServer
@@ -36,9 +37,8 @@ CHUNK_COST_BYTES = 64
 _RECALLED = Request("GET", b"", ("", 0))
 """Stands for all requests that are answered without parsing them."""
 _SHUTTING_DOWN = "agent is shutting down"
-TASK_S, LARGE_READ_S = 0.0001, 0.0005
-"""The estimated costs of a request's task, and of reading up to 256 KiB from a connection that was paused.
-Both happen in the next turn of the loop."""
+LARGE_READ_S = 0.0005
+"""The estimated cost of reading up to 256 KiB in the next loop iteration, once a connection resumes."""
 COUNTED_BYTES_MIN = 4096
 """Smaller amounts are not counted."""
 
@@ -165,7 +165,10 @@ class HttpConnection(asyncio.Protocol):
                 self._gathered, self.deadline = data, math.inf
                 repeats.add(self, data)
                 return
-            if len(data) < self._server.limits.read_ahead_bytes_max and self._server.has_time():
+            if (
+                len(data) < self._server.limits.read_ahead_bytes_max
+                and self._server.scheduler.has_time()
+            ):
                 self._receive(data, 0)
                 return
             self._server.continue_later(self)
@@ -203,7 +206,7 @@ class HttpConnection(asyncio.Protocol):
             self._send(plain_error(503, _SHUTTING_DOWN), None)
         elif not self._closing:
             self._limit_time()
-            if self._server.has_time():
+            if self._server.scheduler.has_time():
                 self._receive(data, 0)
             else:
                 self._put_back(data, 0)
@@ -221,7 +224,7 @@ class HttpConnection(asyncio.Protocol):
     # -- one request after the other
 
     def continue_work(self) -> None:
-        """Sends more of an answer or receives the next request. Called once in a turn of the loop."""
+        """Sends more of an answer or receives the next request."""
         if self._outgoing.unfinished:
             self._send_more()
         elif self._closing:
@@ -323,7 +326,7 @@ class HttpConnection(asyncio.Protocol):
         ):
             self._paused_reading = False
             transport.resume_reading()
-            self._server.spend(LARGE_READ_S)
+            self._server.scheduler.spend(LARGE_READ_S)
 
     # -- answers
 
@@ -341,13 +344,7 @@ class HttpConnection(asyncio.Protocol):
             return
         grace_s = self._server.limits.half_close_grace_s
         self.deadline = self._server.now() + grace_s if self._eof else math.inf
-        work = self._finish(answer, request)
-        if request.method != "PUT" or len(request.body) >= COUNTED_BYTES_MIN:
-            work = self._server.pace.run(work)
-        elif not request.target.startswith(self._server.cheap_writes):
-            work = self._server.write_pace.run(work)
-        self._task = self._server.scope.spawn("request", work)
-        self._server.spend(TASK_S)
+        self._task = self._server.scope.spawn("request", throttle(self._finish(answer, request)))
         if request.spool is not None:
             self._task.add_done_callback(lambda _: forget(request))
         self._task.add_done_callback(self._task_done)
@@ -418,7 +415,7 @@ class HttpConnection(asyncio.Protocol):
         elif outgoing.unfinished:
             self._server.sending(self, response)
             # Hundreds of tasks may get this answer in one turn. `Repeats` limits its time itself.
-            if request is _RECALLED or self._server.has_time():
+            if request is _RECALLED or self._server.scheduler.has_time():
                 self._send_more()
             else:
                 self._server.continue_later(self)
@@ -501,7 +498,7 @@ class HttpConnection(asyncio.Protocol):
         if self._paused_reading and transport is not None and not transport.is_closing():
             self._paused_reading = False
             transport.resume_reading()
-            self._server.spend(LARGE_READ_S)
+            self._server.scheduler.spend(LARGE_READ_S)
 
     def abort(self) -> None:
         """Ends the connection at once, and its request unless companions wait for it."""

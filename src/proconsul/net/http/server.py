@@ -9,8 +9,9 @@ import shutil
 import ssl
 import stat
 import time
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Callable
+from functools import partial
 
 from proconsul.net.http.limits import Held, HttpLimits
 from proconsul.net.http.message import Request, Response
@@ -18,8 +19,7 @@ from proconsul.net.http.protocol import Admit, Handler, HttpConnection
 from proconsul.net.http.repeats import Repeatable, Repeats
 from proconsul.net.http.spool import Spools
 from proconsul.net.http.tls_listener import TlsListener
-from proconsul.runtime.pace import TaskPace
-from proconsul.runtime.scheduler import TurnTime
+from proconsul.runtime.scheduler import running_scheduler
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.unsent import Unsent
 from proconsul.telemetry.metrics import Metrics
@@ -28,14 +28,6 @@ log = logging.getLogger("proconsul.http")
 
 SWEEP_INTERVAL_S = 1.0
 BACKLOG = 1024
-TURN_S = 0.0015
-"""How much of one turn of the event loop may be spent on requests that had to wait."""
-SMALL_WRITES_S = 0.004
-"""How much of a turn may be spent on the tasks of small writes. They get more than other requests: spread
-over more turns, they would reach the disk in smaller batches."""
-AT_ONCE_S = 0.002
-"""How much of a turn may be spent on requests that have just arrived. The others wait, and clients take
-turns."""
 _TOO_MANY = b"Your IP is issuing too many concurrent connections, please rate limit your calls\n"
 
 
@@ -58,10 +50,7 @@ class HttpServer:
         is_vetted: Callable[[Request], bool] = lambda _: False,
         repeatable: Repeatable | None = None,
         metrics: Metrics | None = None,
-        cheap_writes: tuple[bytes, ...] = (),
     ) -> None:
-        """Small PUTs whose targets begin with one of `cheap_writes` are not paced, since that costs time."""
-        self.cheap_writes = cheap_writes
         self.handler = handler
         self.admit = admit
         self.spools, self.is_vetted = spools, is_vetted
@@ -69,10 +58,6 @@ class HttpServer:
         self.limits = limits or HttpLimits()
         self.kept = Spools(self.limits.spools_max)
         self.scope = TaskScope("http")
-        self.pace = TaskPace()
-        """Limits the time of the requests' tasks in one turn of the event loop."""
-        self.write_pace = TaskPace(ready_s=SMALL_WRITES_S)
-        """Does the same for writes with small bodies."""
         self.closing = False
         self._metrics = metrics
         self._loop = asyncio.get_running_loop()
@@ -85,17 +70,9 @@ class HttpServer:
         self._received = Held[HttpConnection]()
         self._answering = Held[HttpConnection]()
         self._unsent = Unsent[HttpConnection]()
-        self._later: dict[HttpConnection, None] = {}
-        """Connections that continue in a later turn of the loop."""
-        self._waiting: OrderedDict[str, OrderedDict[HttpConnection, None]] = OrderedDict()
-        """Connections that may continue in this turn, by client. The client that has waited longest is
-        first."""
-        self._turn_comes = False
-        self._until = 0.0
-        """The end of the time for waiting connections in this turn."""
-        self._at_once = TurnTime(AT_ONCE_S)
-        self.has_time = self._at_once.is_left
-        """Returns True if another request may be answered in this turn of the event loop."""
+        self._later: set[HttpConnection] = set()
+        """Connections that wait in the scheduler."""
+        self.scheduler = running_scheduler()
         self._idle = asyncio.Event()
         self._idle.set()
         self._date_second = 0
@@ -229,38 +206,14 @@ class HttpServer:
     # -- shared time and memory
 
     def continue_later(self, connection: HttpConnection) -> None:
-        """Calls `connection.continue_work` in another turn of the event loop."""
-        self._later[connection] = None
-        self._call_soon()
+        """Calls `connection.continue_work` when the scheduler has time for its client."""
+        if connection not in self._later:
+            self._later.add(connection)
+            self.scheduler.defer(partial(self._continue, connection), connection.client)
 
-    def spend(self, seconds: float) -> None:
-        """Counts work that a connection leaves for the next turn towards the time of this one."""
-        self._until -= seconds
-        self._at_once.spend(seconds)
-
-    def _call_soon(self) -> None:
-        if not self._turn_comes:
-            self._turn_comes = True
-            self._loop.call_soon(self._continue)
-
-    def _continue(self) -> None:
-        """Lets connections continue as long as a turn may last. Clients take turns."""
-        self._turn_comes = False
-        later, self._later = self._later, {}
-        for connection in later:
-            client = connection.client
-            if (connections := self._waiting.get(client)) is None:
-                connections = self._waiting[client] = OrderedDict()
-            connections[connection] = None
-        self._until = time.perf_counter() + TURN_S
-        while self._waiting and time.perf_counter() < self._until:
-            client, connections = self._waiting.popitem(last=False)
-            connection, _ = connections.popitem(last=False)
-            if connections:
-                self._waiting[client] = connections
-            connection.continue_work()
-        if self._waiting:
-            self._call_soon()
+    def _continue(self, connection: HttpConnection) -> None:
+        self._later.remove(connection)
+        connection.continue_work()
 
     def receiving(self, connection: HttpConnection, size: int) -> None:
         """Counts the memory of unanswered requests. If it is too much, the largest are dropped."""

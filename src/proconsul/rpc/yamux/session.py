@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
-from itertools import islice
 from typing import NamedTuple
 
 from proconsul.net.buffer import StreamError, WaiterSet
@@ -32,7 +30,7 @@ from proconsul.rpc.yamux.core import (
 )
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.burst import Burst
-from proconsul.runtime.scheduler import Crowd
+from proconsul.runtime.scheduler import running_scheduler
 from proconsul.util.address import host_port
 
 log = logging.getLogger("proconsul.rpc")
@@ -47,8 +45,6 @@ LARGE_READ_BYTES = 128 * 1024
 """After a read of this size, a session waits for its turn, so that few such reads happen in one turn."""
 CORKED_S, CORKED_MAX = 0.01, 16
 """Corked messages wait at most `CORKED_S`, and are sent as soon as there are `CORKED_MAX` of them."""
-ENDED_AT_ONCE = 16
-"""How many streams of a closed session are ended in one call."""
 
 
 class Budget(NamedTuple):
@@ -78,10 +74,8 @@ class YamuxSession:
         on_stream: Callable[[YamuxStream], None] | None = None,
         budget: Budget | None = None,
         everywhere: Unfinished | None = None,
-        crowd: Crowd | None = None,
     ) -> None:
-        """Sessions share `crowd`, so that thousands of streams begin and end a few at a time."""
-        self._budget, self._everywhere, self._crowd = budget, everywhere, crowd
+        self._budget, self._everywhere = budget, everywhere
         self._unfinished = self._busy = 0
         self._overloaded = self._catching_up = self._reading_paused = False
         self._loop = asyncio.get_running_loop()
@@ -171,14 +165,11 @@ class YamuxSession:
             self._handle(events)
         if self.core.output_pieces > corked_pieces:
             self.flush()
-        is_flooded = self._crowd is not None and len(data) >= LARGE_READ_BYTES
+        is_flooded = self._budget is not None and len(data) >= LARGE_READ_BYTES
         if (self.core.behind or is_flooded) and not self._catching_up:
             self._catching_up = True
             self._pace()
-            if self._crowd is not None:
-                self._crowd.later(self._catch_up)
-            else:
-                _ = self._loop.call_soon(self._catch_up)
+            running_scheduler().defer(self._catch_up, "yamux")
 
     def eof_received(self) -> None:
         self._handle(self.core.connection_lost("EOF"))
@@ -358,19 +349,13 @@ class YamuxSession:
         if self._everywhere is not None:
             self._everywhere.hold(self, 0)
         streams, self._streams = self._streams, {}
-        self._lose(iter(streams.values()), StreamError(f"session shutdown: {reason}"))
+        error = StreamError(f"session shutdown: {reason}")
+        for stream in streams.values():
+            stream.lose(error)
         self._can_open.wake()
         self._over.wake()
         if reason == "keepalive timeout":
             self.lower.abort()
-
-    def _lose(self, streams: Iterator[YamuxStream], error: StreamError) -> None:
-        """Reports the end of the session to its streams. With a crowd, they end a few at a time."""
-        few = list(islice(streams, None if self._crowd is None else ENDED_AT_ONCE))
-        if few and self._crowd is not None:
-            self._crowd.later(partial(self._lose, streams, error))
-        for stream in few:
-            stream.lose(error)
 
     def _arm(self) -> None:
         """Schedules `_on_timer` for the core's next timer. An early timer does no harm."""

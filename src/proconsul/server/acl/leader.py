@@ -22,7 +22,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import is_uuid
 from proconsul.federation.replicator import Replicator
 from proconsul.rpc.blocking import next_change
-from proconsul.runtime.slices import in_slices
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.replication import BATCH_DELETES_MAX, batches
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.subsystem import Work
@@ -157,7 +157,7 @@ async def _upgrade_forever(system: AclSystem) -> None:
     """Give accessors to tokens of before Consul 1.4, whenever there are any."""
     while True:
         await asyncio.sleep(ROUND_S)
-        found = await in_slices(system.rows.tokens_to_upgrade(UPGRADES_MAX))
+        found = await run_steps(system.rows.tokens_to_upgrade(UPGRADES_MAX), internal=True)
         if not found.value:
             await next_change((found.watch,), WATCH_S)
             continue
@@ -197,8 +197,9 @@ async def _reap_forever(system: AclSystem) -> None:
 
 async def _reap(system: AclSystem, *, local: bool) -> None:
     now_ns = system.context.unix_ns()
-    tokens = await in_slices(
-        system.rows.expired_tokens(local=local, now_ns=now_ns, limit=BATCH_DELETES_MAX)
+    tokens = await run_steps(
+        system.rows.expired_tokens(local=local, now_ns=now_ns, limit=BATCH_DELETES_MAX),
+        internal=True,
     )
     if not tokens:
         return
@@ -209,4 +210,7 @@ async def _reap(system: AclSystem, *, local: bool) -> None:
     )
     command = r.ACLTokenBatchDeleteRequest([token.accessor_id for token in tokens])
     await system.context.apply(MessageType.ACL_TOKEN_DELETE, command)
-    await in_slices(mapped(tokens, lambda token: system.resolver.forget("token", token.secret_id)))
+    await run_steps(
+        mapped(tokens, lambda token: system.resolver.forget("token", token.secret_id)),
+        internal=True,
+    )

@@ -20,6 +20,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.checks import new_id
 from proconsul.server.acl.filtering import require
 from proconsul.server.acl.system import AclDisabledError, AclSystem
@@ -111,12 +112,9 @@ class Legacy:
         token, _, policies = await self._system.resolver.rows_of(request.acl)
         if not policies:
             raise AclNotFoundError
-        scheduler, versions = (
-            self._context.scheduler,
-            [(row.id, row.modify_index) for row in policies],
-        )
-        merged = await scheduler.run(self._system.resolver.merged_rules(policies))
-        policy = await scheduler.run(legacy_policy(versions, merged))
+        versions = [(row.id, row.modify_index) for row in policies]
+        merged = await run_steps(self._system.resolver.merged_rules(policies))
+        policy = await run_steps(legacy_policy(versions, merged))
         settings = self._system.settings
         parent = "manage" if token.type == t.TYPE_MANAGEMENT else settings.default_policy
         tag = f"{parent}:{policy['ID']}"

@@ -9,6 +9,7 @@ from proconsul.domain.acl.rules import Syntax
 from proconsul.domain.messages import MessageType
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.checks import identified, rows_of_token
 from proconsul.server.acl.filtering import require
 from proconsul.server.acl.system import AclSystem
@@ -70,7 +71,7 @@ class Policies:
             yield from mapped(valid, lambda policy: rows.update({policy.id: policy}))
             return (yield from rows_of_token(request.policy_ids, rows))
 
-        found = await self._context.scheduler.run(asked())
+        found = await run_steps(asked())
         return r.ACLPolicyBatchResponse(policies=found, **meta(self._context, 0))
 
     async def set(self, request: r.ACLPolicySetRequest, call: Call) -> t.ACLPolicy:

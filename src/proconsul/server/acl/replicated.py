@@ -16,7 +16,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import PERMISSION_DENIED
 from proconsul.domain.messages import MessageType
-from proconsul.runtime.slices import in_slices
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.state.acl import Named
 from proconsul.state.acl_queries import AclQueries
@@ -144,7 +144,7 @@ class Roles:
         self, ids: list[str], listed: Sequence[t.ACLRole], _secret: str
     ) -> Sequence[t.ACLRole]:
         wanted = set(ids)
-        return await in_slices(chosen(listed, lambda row: row.id in wanted))
+        return await run_steps(chosen(listed, lambda row: row.id in wanted), internal=True)
 
     def mine(self) -> Steps[list[Any]]:
         return (yield from self._rows.all(ROLES)).value
@@ -199,7 +199,9 @@ class Tokens:
             "ACL.TokenBatchRead", token=secret, accessor_ids=ids
         )
         tokens: list[t.ACLToken] = answer.tokens or []
-        hidden = await in_slices(chosen(tokens, lambda token: token.secret_id == t.REDACTED))
+        hidden = await run_steps(
+            chosen(tokens, lambda token: token.secret_id == t.REDACTED), internal=True
+        )
         if answer.redacted or hidden:
             raise ReplicationError(
                 "failed to retrieve unredacted tokens - replication token in use does not grant "

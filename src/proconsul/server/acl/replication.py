@@ -20,7 +20,7 @@ from proconsul.domain.base import encode
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import ZERO_TIME, raw_time
 from proconsul.federation.replicator import Pace, Progress, Replicator
-from proconsul.runtime.slices import in_slices
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.replicated import Kind, Policies, ReplicationError, Roles, Tokens
 from proconsul.server.context import ServerContext
 from proconsul.telemetry.timing import timed
@@ -97,11 +97,11 @@ class AclReplica:
             raise PermissionDeniedError("no replication token is set")
         with _naming(f"retrieve remote ACL {kind.plural}"), self._timed("fetch"):
             index, listed = await kind.listed(min_index, token)
-        local = await in_slices(kind.mine())
+        local = await run_steps(kind.mine(), internal=True)
         versions = (
             ((kind.key(row), kind.version(row)) for row in rows) for rows in (local, listed)
         )
-        todo = await in_slices(difference(*versions))
+        todo = await run_steps(difference(*versions), internal=True)
         with _naming(f"retrieve ACL {kind.noun} updates"):
             updates = await kind.whole(todo.upserts, listed, token)
             if len(updates) < len(todo.upserts):  # They were deleted meanwhile, or filtered.
@@ -124,7 +124,7 @@ class AclReplica:
                 ids = todo.deletes[start : start + BATCH_DELETES_MAX]
                 await progress.apply(partial(self._context.apply, *kind.deletion(ids)), len(ids))
                 progress.log_deleted(ids)
-        updates = [*await in_slices(kind.displaced(updates)), *updates]
+        updates = [*await run_steps(kind.displaced(updates), internal=True), *updates]
         progress.begin(len(updates))
         with _naming(f"update local ACL {kind.plural}"):
             for batch in batches(updates, lambda row: len(encode(row))):

@@ -9,6 +9,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.messages import MessageType
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.checks import (
     identified,
     links_by_id,
@@ -74,9 +75,9 @@ class Roles:
             **{link.id: None for link in token.roles or ()},
             **{role.id: role for role in valid},
         }
-        found = await self._context.scheduler.run(rows_of_token(request.role_ids, rows))
+        found = await run_steps(rows_of_token(request.role_ids, rows))
         if found:
-            found = await self._context.scheduler.run(self._rows.refreshed(ROLES, found))
+            found = await run_steps(self._rows.refreshed(ROLES, found))
         return r.ACLRoleBatchResponse(roles=found, **meta(self._context, 0))
 
     async def set(self, request: r.ACLRoleSetRequest, call: Call) -> t.ACLRole:

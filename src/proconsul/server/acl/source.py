@@ -73,7 +73,6 @@ def resolver(context: ServerContext) -> TokenResolver:
             time.monotonic,
             context.unix_ns,
             context.metrics,
-            context.scheduler,
         ),
     )
 

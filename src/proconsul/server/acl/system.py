@@ -20,6 +20,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import ACL_DISABLED, DomainError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import QueryMeta, QueryOptions
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.replication import AclReplication
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, scan
@@ -131,7 +132,7 @@ class AclSystem:
     async def check_rules(self, owner: str, rules: str, syntax: Syntax) -> None:
         """Raises `RequestError` for invalid rules. Logs unknown keys with the name of their `owner`."""
         try:
-            parsed = await self.context.scheduler.run(rules_in_steps(rules, syntax))
+            parsed = await run_steps(rules_in_steps(rules, syntax))
         except RulesError as error:
             raise RequestError(str(error)) from error
         if parsed.warning:

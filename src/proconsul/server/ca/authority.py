@@ -19,7 +19,7 @@ from proconsul.domain.base import bytes_of
 from proconsul.domain.federation import raw_time
 from proconsul.domain.messages import MessageType
 from proconsul.domain.spiffe import SigningId
-from proconsul.runtime.loading import load
+from proconsul.runtime.workers import load
 from proconsul.server.ca.limits import SigningLimits
 from proconsul.server.ca.provider import PROVIDER, CaError, Provider, root_row
 from proconsul.server.context import ServerContext

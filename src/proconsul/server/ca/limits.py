@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 
 from proconsul.domain.ca_config import AuthorityConfig
 from proconsul.domain.errors import DomainError
-from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.scheduler import FairSemaphore
 
 RATE_LIMITED = "Rate limit reached, try again later"
 WAIT_S = 0.5
@@ -30,7 +30,7 @@ class SigningLimits:
 
     def __init__(self) -> None:
         self._free_at = 0.0
-        self._next = FairSlots(1)
+        self._next = FairSemaphore(1)
         """Held by the call that signs next, so that clients take turns."""
         self._running = 0
         self._ended = asyncio.Event()

@@ -22,7 +22,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.federation import raw_time
 from proconsul.domain.messages import MessageType
 from proconsul.domain.spiffe import SigningId, authority_common_name
-from proconsul.runtime.loading import load
+from proconsul.runtime.workers import load
 
 if TYPE_CHECKING:
     from proconsul.pki.ca import Subject

@@ -17,7 +17,7 @@ from proconsul.domain.federation import raw_time
 from proconsul.domain.gateways import services_behind
 from proconsul.domain.messages import MessageType
 from proconsul.domain.spiffe import NAMES_MAX, AgentId, ServiceId, leaf_dns_name
-from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.workers import compute
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.provider import CaError
 
@@ -33,8 +33,6 @@ class LeafSigner:
 
     def __init__(self, authority: CertificateAuthority) -> None:
         self._authority = authority
-        self._reading = FairSlots(1)
-        """Requests and certificates are read one at a time, because busy threads slow down the loop."""
         identity = authority.context.config.identity
         self._datacenter, self._domain = identity.datacenter, identity.domain.rstrip(".").lower()
 
@@ -52,7 +50,7 @@ class LeafSigner:
 
             return asked_names(load_request(request_pem)[0])
 
-        names = await self._reading.in_thread(read)
+        names = await compute(read)
         if len(names.uris) != 1:
             # Consul checked only the first one, and signed all of them (CVE-2022-40716)
             raise CaError(f"CSR SAN contains an invalid number of URIs: {len(names.uris)}")
@@ -118,7 +116,7 @@ class LeafSigner:
             begins, ends = int(facts.not_before.timestamp()), int(facts.not_after.timestamp())
             return serial, x509.chain(leaf, own, root.intermediate_certs or []), begins, ends
 
-        serial, chain, begins, ends = await self._reading.in_thread(read)
+        serial, chain, begins, ends = await compute(read)
         index = await authority.context.apply(
             MessageType.CONNECT_CA_LEAF, ca.CALeafRequest(datacenter=self._datacenter),
             may_ignore=True,

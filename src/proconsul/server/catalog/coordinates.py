@@ -44,7 +44,7 @@ class Coordinates:
         self._context, self._wan = context, wan
         self._pending: dict[tuple[str, str], co.NodeCoordinate] = {}
         self._discarded = 0
-        self._reads = SharedReads(context.store, context.scheduler)
+        self._reads = SharedReads(context.store)
 
     async def update(self, request: co.CoordinateUpdateRequest, call: Call) -> Empty:
         if not is_valid(request.coord):

@@ -21,6 +21,7 @@ from proconsul.gossip.pool import GossipPool
 from proconsul.rpc.methods import METHODS, Empty
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.filtering import (
     allowed_instances,
     allowed_service_nodes,
@@ -62,7 +63,7 @@ class Catalog:
     def __init__(self, context: ServerContext, datacenters: Callable[[], list[str]]) -> None:
         """`datacenters()` returns all known ones, the nearest first."""
         self._context, self._datacenters = context, datacenters
-        self._reads = SharedReads(context.store, context.scheduler)
+        self._reads = SharedReads(context.store)
 
     async def register(self, request: c.RegisterRequest, call: Call) -> Empty:
         check_node(request.node, request.id)
@@ -70,7 +71,7 @@ class Catalog:
             raise RequestError("Must provide address if SkipNodeUpdate is not set")
         refuse(excess(Checks=request.checks) or excess_in_node(request.as_node(), "NodeMeta"))
         if len(request.checks or ()) > ROWS_PER_STEP or not is_short(request.service):
-            request, encoded = await self._context.scheduler.run(prepared_command(request))
+            request, encoded = await run_steps(prepared_command(request))
         else:
             request, encoded = run_to_completion(prepared_registration(request)), b""
         if not call.authorizer.is_unrestricted():

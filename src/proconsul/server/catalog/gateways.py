@@ -29,7 +29,7 @@ class Gateways:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store, context.scheduler)
+        self._reads = SharedReads(context.store)
 
     async def services(
         self, request: o.ServiceSpecificRequest, call: Call

@@ -15,7 +15,7 @@ from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.gossip.pool import GossipPool
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.channel import Channel, Overflow
-from proconsul.runtime.slices import in_slices
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.catalog import reconcile
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.raft_members import RaftMembers
@@ -61,8 +61,12 @@ class MemberReconciler:
     async def _compare_all(self, *, reap: bool) -> None:
         context = self._context
         members = self._lan.members()
-        await in_slices(mapped(members, lambda member: self._spellings.add(member.name)))
-        succeeded = await in_slices(reconcile.succeeded_names(members, context.store))
+        await run_steps(
+            mapped(members, lambda member: self._spellings.add(member.name)), internal=True
+        )
+        succeeded = await run_steps(
+            reconcile.succeeded_names(members, context.store), internal=True
+        )
         for number, member in enumerate(members, 1):
             if number % ROWS_PER_STEP == 0 or member.tags.get("role") == "consul":
                 await asyncio.sleep(0)  # most are in the catalog already, and then nothing waits
@@ -74,7 +78,9 @@ class MemberReconciler:
             await self._guarded(self._reconcile, member, False)
         if not reap:
             return
-        for node in await in_slices(reconcile.reaped_nodes(context.store, self._is_member)):
+        for node in await run_steps(
+            reconcile.reaped_nodes(context.store, self._is_member), internal=True
+        ):
             # It may have returned meanwhile.
             if node != context.config.identity.node_name and not self._is_member(node):
                 await self._guarded(self._reaped, node)
@@ -84,7 +90,7 @@ class MemberReconciler:
 
     async def _is_renamed(self, name: str) -> bool:
         namesakes = filter(None, map(self._lan.member, self._spellings.of(name)))
-        return await in_slices(reconcile.is_renamed(name, namesakes))
+        return await run_steps(reconcile.is_renamed(name, namesakes), internal=True)
 
     async def _work_off(self, period_s: float) -> None:
         deadline = asyncio.get_running_loop().time() + period_s
@@ -135,8 +141,8 @@ class MemberReconciler:
         def is_related(other: Member) -> bool:
             return other.address == gone.address or other.tags.get("id", "").lower() == node_id
 
-        members = await in_slices(chosen(self._lan.members(), is_related))
-        owner = await in_slices(reconcile.live_owner(node_id, members))
+        members = await run_steps(chosen(self._lan.members(), is_related), internal=True)
+        owner = await run_steps(reconcile.live_owner(node_id, members), internal=True)
         for member in members:
             has_address = member.address == gone.address and member.status is MemberStatus.ALIVE
             if member.name != gone.name and (member is owner or has_address):

@@ -31,7 +31,7 @@ class DiscoveryChain:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store, context.scheduler)
+        self._reads = SharedReads(context.store)
 
     async def get(self, request: DiscoveryChainRequest, call: Call) -> DiscoveryChainResponse:
         require(call.authorizer.service_read(request.name))

@@ -31,7 +31,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.acl.filtering import require
 from proconsul.server.config_entries.admission import (
     OF_CHAINS,
@@ -64,22 +64,22 @@ class ConfigEntries:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store, context.scheduler)
-        self._changing_chain = FairSlots(1)
+        self._reads = SharedReads(context.store)
+        self._changing_chain = FairSemaphore(1)
 
     async def apply(self, request: ce.ConfigEntryRequest, call: Call) -> bool:
         context = self._context
-        entry = await context.scheduler.run(_normalized(request.entry))
+        entry = await run_steps(_normalized(request.entry))
         op = request.op if request.op == c.UPSERT_CAS else c.UPSERT
         request = replace(request, op=op, entry=entry)
         if entry.kind == c.SERVICE_INTENTIONS:
             self._require_write(entry, call)  # before the work of compiling regular expressions
-        await context.scheduler.run(validation_steps(entry))
+        await run_steps(validation_steps(entry))
         self._require_write(entry, call)
-        await context.scheduler.run(self._require_spellings(entry, call))
-        await context.scheduler.run(check_fit(context.store, entry))
+        await run_steps(self._require_spellings(entry, call))
+        await run_steps(check_fit(context.store, entry))
         async with self._alone(entry):
-            await context.scheduler.run(check_chain_sizes(context.store, entry))
+            await run_steps(check_chain_sizes(context.store, entry))
             if entry.kind == c.SERVICE_INTENTIONS:
                 await context.settled(MessageType.SERVICE_INTENTIONS, request)
             self._require_write(entry, call)  # the stored entry may have changed meanwhile
@@ -129,9 +129,9 @@ class ConfigEntries:
         )
         request = replace(request, entry=entry)
         self._require_write(entry, call)
-        await context.scheduler.run(check_fit(context.store, make(entry.kind, entry.name)))
+        await run_steps(check_fit(context.store, make(entry.kind, entry.name)))
         async with self._alone(entry):
-            await context.scheduler.run(check_chain_sizes(context.store, entry, deleted=True))
+            await run_steps(check_chain_sizes(context.store, entry, deleted=True))
             if request.op == c.DELETE_CAS:
                 await context.settled(MessageType.CONFIG_ENTRY, request)
             self._require_write(entry, call)

@@ -18,7 +18,7 @@ from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import ConfigEntryRequest, IndexedGenericConfigEntries
 from proconsul.domain.messages import MessageType
 from proconsul.federation.replicator import CANNOT_STORE, NAMES_PER_LINE, Progress, Replicator
-from proconsul.runtime.slices import in_slices
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.config_entries.transition import Operation, content, key_of, plan
 from proconsul.state.errors import StateError
 from proconsul.util.errors import WireError
@@ -67,7 +67,7 @@ class ConfigEntryReplica:
         wanted: list[c.ConfigEntry] = [*rows.entries, *(entry for entry in kept if entry)]
         problems = await self._write_difference(wanted, progress)
         if problems:
-            local = (await in_slices(stored.all())).value
+            local = (await run_steps(stored.all(), internal=True)).value
             reachable = (e if _can_propose(e) else stored.find(e.kind, e.name) for e in wanted)
             if operations := await asyncio.to_thread(plan, local, list(filter(None, reachable))):
                 names = sorted({f"{entry.kind}/{entry.name}" for _, entry in operations})
@@ -85,10 +85,10 @@ class ConfigEntryReplica:
 
         The state refuses entries that do not fit to the others yet. They are tried again after the others.
         """
-        local = (await in_slices(self._context.store.config_entries.all())).value
-        gone, changed = await in_slices(difference(local, wanted))
+        local = (await run_steps(self._context.store.config_entries.all(), internal=True)).value
+        gone, changed = await run_steps(difference(local, wanted), internal=True)
         progress.begin(len(gone) + len(changed))
-        pending = await in_slices(_operations(gone, changed))
+        pending = await run_steps(_operations(gone, changed), internal=True)
         while True:
             refused = []
             for op, entry in pending:

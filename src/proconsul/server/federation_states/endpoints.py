@@ -18,6 +18,7 @@ from proconsul.federation.anti_entropy import FederationStateAntiEntropy, prune_
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.filtering import allowed_instances
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
@@ -35,7 +36,7 @@ class FederationStates:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store, context.scheduler)
+        self._reads = SharedReads(context.store)
 
     async def apply(self, request: f.FederationStateRequest, call: Call) -> bool:
         if not call.authorizer.operator_write():
@@ -51,7 +52,7 @@ class FederationStates:
             _ = state.updated_at_ns  # raises if servers could not read it from the log
         elif request.op != f.FEDERATION_DELETE:
             raise RequestError(f"Invalid federation state operation: {request.op}")
-        encoded = await self._context.scheduler.run(encode_joined(request))
+        encoded = await run_steps(encode_joined(request))
         result = await self._context.apply(MessageType.FEDERATION_STATE, request, encoded=encoded)
         return result if isinstance(result, bool) else False
 

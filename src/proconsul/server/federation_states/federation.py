@@ -21,8 +21,8 @@ from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.dialer import Destination
 from proconsul.runtime.loops import EventLoop
+from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.slices import in_slices
 from proconsul.util.address import host_port
 
 if TYPE_CHECKING:
@@ -158,12 +158,12 @@ class Federation:
     async def _follow_gateways(self, limiter: ConnectionLimiter) -> None:
         store = self._context.store
         while True:
-            local = await in_slices(store.catalog.service_dump(MESH_GATEWAY))
+            local = await run_steps(store.catalog.service_dump(MESH_GATEWAY), internal=True)
             states = store.federation.all()
             # The catalog is more recent than the federation state, which comes back from the primary. But
             # after a start, the catalog may still be empty.
             catalog = local.value if local.value else None
-            await in_slices(self.locator.update(states.value, catalog))
+            await run_steps(self.locator.update(states.value, catalog), internal=True)
             limiter.gateways = frozenset(
                 gateway.best_address(wan=False)[0] for gateway in local.value
             )

@@ -25,9 +25,9 @@ from proconsul.federation.replication import federation_state_replicator
 from proconsul.federation.replicator import ReplicationStatus
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.blocking import next_change
-from proconsul.runtime.loading import load
+from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.shared_result import SharedResult
-from proconsul.runtime.slices import in_slices
+from proconsul.runtime.workers import load
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
@@ -91,7 +91,7 @@ class FederationPort:
         deadline = asyncio.get_running_loop().time() + timeout_s
         while (left := deadline - asyncio.get_running_loop().time()) > 0:
             # This joins the gateways with their checks in steps. The catalog keeps the result for `seen`.
-            await in_slices(store.catalog.service_dump(MESH_GATEWAY))
+            await run_steps(store.catalog.service_dump(MESH_GATEWAY), internal=True)
             watches = (
                 store.federation.all().watch,
                 run_to_completion(store.catalog.service_dump(MESH_GATEWAY, readable=False)).watch,
@@ -101,7 +101,7 @@ class FederationPort:
             await next_change(watches, left)
 
     async def apply_locally(self, request: FederationStateRequest) -> None:
-        encoded = await in_slices(encode_joined(request))
+        encoded = await run_steps(encode_joined(request), internal=True)
         await self._context.apply(MessageType.FEDERATION_STATE, request, encoded=encoded)
 
     async def fetch_from_primary(self, min_index: int) -> IndexedFederationStates:

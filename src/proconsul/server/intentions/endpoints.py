@@ -24,7 +24,7 @@ from proconsul.domain.session import id_problem
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.intentions.entries import change_source
 from proconsul.server.intentions.replication import replicator, write_datacenter
@@ -44,8 +44,8 @@ class Intentions:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store, context.scheduler)
-        self._changing_entry = FairSlots(1)
+        self._reads = SharedReads(context.store)
+        self._changing_entry = FairSemaphore(1)
         """Two changes of one entry must not begin from the same version."""
 
     async def apply(self, request: ixn.IntentionRequest, call: Call) -> str:
@@ -57,7 +57,7 @@ class Intentions:
         intentions = self._context.store.intentions
         old = None
         if request.op != ixn.CREATE:
-            old = (await self._context.scheduler.run(intentions.find(intention.id))).value
+            old = (await run_steps(intentions.find(intention.id))).value
         if intention.permissions or (old and intentions.source_between(old)):
             async with self._changing_entry.slot():
                 return await self._apply_to_entry(request.op, intention, old, authorizer)
@@ -216,7 +216,7 @@ class Intentions:
         if not call.authorizer.service_read(to):
             raise PermissionDeniedError
         entry = m.IntentionMatchEntry(query.destination_namespace, to)
-        found = (await self._context.scheduler.run(self._context.store.intentions.all())).value
+        found = (await run_steps(self._context.store.intentions.all())).value
         for intention in found.matching(ixn.MATCH_DESTINATION, entry):
             decision = ixn.decides(intention, query.source_namespace, query.source_name)
             if decision is not None:

@@ -22,6 +22,7 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.intention import Intention, completed
 from proconsul.domain.intention_entries import source_of
 from proconsul.domain.messages import MessageType
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.reads import RequestError
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
@@ -124,8 +125,8 @@ async def change_source(
     op = c.UPSERT if sources else c.DELETE
     request = ConfigEntryRequest(op, context.datacenter, normalize(entry))
     if not delete:
-        await context.scheduler.run(validation_steps(request.entry))
-        await context.scheduler.run(check_fit(context.store, request.entry))
+        await run_steps(validation_steps(request.entry))
+        await run_steps(check_fit(context.store, request.entry))
     await context.settled(MessageType.SERVICE_INTENTIONS, request)
     if not delete:
         refuse_beside_consul(context)

@@ -23,7 +23,7 @@ from proconsul.domain.intention_entries import as_rows
 from proconsul.domain.messages import MessageType
 from proconsul.domain.txn import TxnOp, TxnRequest
 from proconsul.federation.replicator import CANNOT_STORE, Pace, Progress, Replicator
-from proconsul.runtime.slices import in_slices
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.replication import batches
 from proconsul.server.intentions.entries import commit_entry
 from proconsul.state.intentions import Stored
@@ -82,9 +82,9 @@ class IntentionReplica:
                 "none are copied: they have no ID, as in a primary that runs Consul 1.9 or later"
             )
         if wanted.entries and context.has_consul_servers():
-            wanted = Stored(await in_slices(as_rows(*wanted)), [])
-        local = (await in_slices(context.store.intentions.stored())).value
-        gone, changed = await in_slices(_difference(local.entries, wanted.entries))
+            wanted = Stored(await run_steps(as_rows(*wanted), internal=True), [])
+        local = (await run_steps(context.store.intentions.stored(), internal=True)).value
+        gone, changed = await run_steps(_difference(local.entries, wanted.entries), internal=True)
         await self._commit_entries(c.UPSERT, changed, progress)
         await self._commit_rows(local.rows, wanted.rows, progress)
         await self._commit_entries(c.DELETE, gone, progress)
@@ -113,10 +113,14 @@ class IntentionReplica:
         If another intention now has the services of a local one, the local one is deleted first, and written
         again later. Otherwise, two intentions could not exchange their services.
         """
-        gone, changed = await in_slices(_changed_rows(local, rows))
+        gone, changed = await run_steps(_changed_rows(local, rows), internal=True)
         progress.begin(len(gone) + len(changed))
-        ops = await in_slices(mapped(gone, lambda intention: (ixn.DELETE, intention)))
-        ops += await in_slices(mapped(changed, lambda intention: (ixn.UPDATE, intention)))
+        ops = await run_steps(
+            mapped(gone, lambda intention: (ixn.DELETE, intention)), internal=True
+        )
+        ops += await run_steps(
+            mapped(changed, lambda intention: (ixn.UPDATE, intention)), internal=True
+        )
         for batch in batches(ops, lambda op: len(encode(op[1]))):
             await progress.apply(partial(self._apply, batch), len(batch))
             progress.log_deleted([_name(row) for op, row in batch if op == ixn.DELETE])

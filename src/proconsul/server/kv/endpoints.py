@@ -32,7 +32,7 @@ class Kvs:
 
     def __init__(self, context: ServerContext, lock_delays: LockDelays) -> None:
         self._context, self._lock_delays = context, lock_delays
-        self._reads = SharedReads(context.store, context.scheduler)
+        self._reads = SharedReads(context.store)
 
     async def apply(self, request: kv.KVSRequest, call: Call) -> bool:
         key = request.dir_ent.key

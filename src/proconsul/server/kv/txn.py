@@ -39,6 +39,7 @@ from proconsul.domain.txn import (
 )
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.catalog.endpoints import check_node, refuse_surplus_gateway
 from proconsul.server.catalog.registration import prepared_service
 from proconsul.server.context import ServerContext
@@ -78,7 +79,7 @@ class Txn:
         if answer.errors:
             return TxnResponse(None, _numbered(answer.errors, prepared))
         allowed = _allowed(answer.results, call.authorizer, "is done, but ")
-        return TxnResponse(await self._context.scheduler.run(allowed))
+        return TxnResponse(await run_steps(allowed))
 
     async def _execute(
         self, request: TxnRequest, prepared: dict[int, TxnOp], encoded: dict[int, Raw]
@@ -119,7 +120,7 @@ class Txn:
                     yield
             return found
 
-        return await self._context.scheduler.run(steps())
+        return await run_steps(steps())
 
     def _prepared(
         self, ops: list[TxnOp | str], authorizer: Authorizer
@@ -197,7 +198,7 @@ class Txn:
         if errors:
             return TxnReadResponse(errors=_numbered(errors, prepared), **head)
         allowed = _allowed(results, call.authorizer)
-        return TxnReadResponse(results=await self._context.scheduler.run(allowed), **head)
+        return TxnReadResponse(results=await run_steps(allowed), **head)
 
     def endpoints(self) -> list[Endpoint]:
         """All of `Txn`."""

@@ -20,9 +20,8 @@ from proconsul.domain.operator import AutopilotConfig
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.raft.core.replication import SILENCE_S, next_heartbeats
 from proconsul.rpc.methods import RaftStats
-from proconsul.runtime.pace import TaskPace
+from proconsul.runtime.scheduler import run_steps, throttle
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.slices import in_slices
 from proconsul.server.catalog import reconcile
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
@@ -125,7 +124,6 @@ class Autopilot:
         """Returns the answers to `Status.RaftStats` that came in time, by server ID."""
         deadline = asyncio.get_running_loop().time() + HEALTH_S / 2
         found: dict[str, RaftStats] = {}
-        pace = TaskPace()  # a hundred calls may fail at the same moment
 
         async def ask(meta: ServerMeta) -> None:
             try:
@@ -136,7 +134,7 @@ class Autopilot:
         async with TaskScope("autopilot") as scope:
             tasks = []
             for meta in servers:
-                tasks.append(scope.spawn(meta.name, pace.run(ask(meta))))
+                tasks.append(scope.spawn(meta.name, throttle(ask(meta))))
                 await asyncio.sleep(0)  # each may have to connect, and there may be a hundred
             if tasks:
                 await asyncio.wait(tasks)
@@ -158,12 +156,13 @@ class Autopilot:
         members = self._gossip.lan.members()
         if ids is not None:
             wanted = {server_id.lower() for server_id in ids}
-            members = await in_slices(
-                chosen(members, lambda member: member.tags.get("id", "").lower() in wanted)
+            members = await run_steps(
+                chosen(members, lambda member: member.tags.get("id", "").lower() in wanted),
+                internal=True,
             )
-        servers = await in_slices(reconcile.servers_of(members))
-        staying = await in_slices(
-            chosen(servers, lambda row: row[0].status is not MemberStatus.LEFT)
+        servers = await run_steps(reconcile.servers_of(members), internal=True)
+        staying = await run_steps(
+            chosen(servers, lambda row: row[0].status is not MemberStatus.LEFT), internal=True
         )
         return {row[1].id: row for row in staying}
 
@@ -242,7 +241,9 @@ class Autopilot:
         """Returns the failed members in two lists: voters, and servers without a vote."""
         nonvoters = {peer.id for peer in peers if peer.suffrage is not Suffrage.VOTER}
         servers = (await self._members()).values()
-        failed = await in_slices(chosen(servers, lambda row: row[0].status is MemberStatus.FAILED))
+        failed = await run_steps(
+            chosen(servers, lambda row: row[0].status is MemberStatus.FAILED), internal=True
+        )
         return (
             [member for member, meta in failed if meta.id not in nonvoters],
             [member for member, meta in failed if meta.id in nonvoters],
@@ -253,7 +254,7 @@ class Autopilot:
 
         If all servers restart together, one of them may lead before it has found the others.
         """
-        unknown = await in_slices(_unknown(peers, self._gossip.lan.members()))
+        unknown = await run_steps(_unknown(peers, self._gossip.lan.members()), internal=True)
         now = asyncio.get_running_loop().time()
         self._stale_since = {p.id: self._stale_since.get(p.id, now) for p in unknown}
         return [p for p in unknown if now - self._stale_since[p.id] >= ROUND_S]

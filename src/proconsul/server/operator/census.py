@@ -16,7 +16,7 @@ from proconsul.gossip.core.serf import Member, MemberStatus, QueryParams
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint, UnknownMethod
-from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.shared_result import SharedResult, Spawn
 from proconsul.util.steps import Steps, mapped, ordered
 
@@ -31,8 +31,8 @@ AGENTS_PER_S = 50
 class CertificateCensus:
     """All callers share one round of queries. It continues if they hang up, so that its result is kept."""
 
-    def __init__(self, lan: GossipPool, scheduler: Scheduler, spawn: Spawn) -> None:
-        self._lan, self._scheduler = lan, scheduler
+    def __init__(self, lan: GossipPool, spawn: Spawn) -> None:
+        self._lan = lan
         self._agents = SharedResult("certificate-census", self._ask_all, spawn, KEPT_S_MIN)
 
     async def certificates(self, _request: DCSpecificRequest, call: Call) -> held.Census:
@@ -40,10 +40,10 @@ class CertificateCensus:
         if not call.authorizer.operator_read():
             raise PermissionDeniedError('the token needs operator = "read"')
         await asyncio.sleep(0)  # `Forwarder.try_call` gives up here, before anything is sent
-        return await self._scheduler.run(_visible(await self._agents.get(), call.authorizer))
+        return await run_steps(_visible(await self._agents.get(), call.authorizer))
 
     async def _ask_all(self) -> list[held.AgentCertificates]:
-        members, pages, expected = await self._scheduler.run(_expected(self._lan.members()))
+        members, pages, expected = await run_steps(_expected(self._lan.members()))
         self._agents.fresh_s = max(KEPT_S_MIN, len(members) / AGENTS_PER_S)
         clock = asyncio.get_running_loop().time
         deadline = clock() + ALL_PAGES_S
@@ -52,12 +52,10 @@ class CertificateCensus:
                 held.QUERY, bytes([number]), QueryParams(timeout_s=PAGE_S), enough=expected
             )
             expected = len(result.responses)
-            most = await self._scheduler.run(_add_pages(result.responses, pages))
+            most = await run_steps(_add_pages(result.responses, pages))
             if number + 1 >= most or clock() > deadline:
                 break
-        return await self._scheduler.run(
-            mapped(members, lambda name: _joined(name, pages.get(name)))
-        )
+        return await run_steps(mapped(members, lambda name: _joined(name, pages.get(name))))
 
     def endpoints(self, router: Router) -> list[Endpoint]:
         """The part of `Internal` that is about certificates."""

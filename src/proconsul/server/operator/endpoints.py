@@ -155,7 +155,7 @@ def operator(
         Endpoint(METHODS["Operator.ServerHealth"], Cost.POINT, operator.health),
         Endpoint(METHODS["Operator.Usage"], Cost.ROWS, operator.usage),
         *Status(views).endpoints(),
-        *CertificateCensus(gossip.lan, context.scheduler, context.spawn).endpoints(network.router),
+        *CertificateCensus(gossip.lan, context.spawn).endpoints(network.router),
         *GossipOps(context, gossip.lan, gossip.wan, network.router.datacenters).endpoints(),
     ]
     return Subsystem(endpoints, operator.prepare, leader_routines={"autopilot": autopilot.run})

@@ -14,7 +14,7 @@ from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS
 from proconsul.gossip.core.serf import Member
 from proconsul.gossip.pool import GossipPool
 from proconsul.raft.node import RaftNode
-from proconsul.runtime.slices import in_slices
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.catalog import reconcile
 from proconsul.server.config import ServerConfig
 from proconsul.state.store import Store
@@ -105,7 +105,9 @@ class RaftMembers:
             other = reconcile.server_of(member) if "bootstrap" in member.tags else None
             return other is not None and other.id != meta.id
 
-        rivals = await in_slices(chosen(self._lan.members() if meta.bootstrap else (), is_rival))
+        rivals = await run_steps(
+            chosen(self._lan.members() if meta.bootstrap else (), is_rival), internal=True
+        )
         if rivals:
             log.error(
                 "Two nodes are in bootstrap mode. Only one node should be in bootstrap mode, "
@@ -120,7 +122,7 @@ class RaftMembers:
         return host_port(self._config.rpc_advertise if is_self else meta.address)
 
     async def _alive(self, server_id: str) -> ServerMeta | None:
-        owner = await in_slices(reconcile.live_owner(server_id, self._lan.members()))
+        owner = await run_steps(reconcile.live_owner(server_id, self._lan.members()), internal=True)
         return reconcile.server_of(owner) if owner is not None else None
 
     async def _move(self, server_id: str, address: str | None, taken: set[str]) -> bool:
@@ -151,7 +153,8 @@ class RaftMembers:
         is_known = any(known.id == server_id for known in self._raft.configuration()[0].servers)
         if (
             is_known
-            and await in_slices(reconcile.live_owner(server_id, self._lan.members())) is None
+            and await run_steps(reconcile.live_owner(server_id, self._lan.members()), internal=True)
+            is None
         ):
             log.info("removing server by ID: id=%s", server_id)
             await self._raft.remove_server(server_id, self._deadline())

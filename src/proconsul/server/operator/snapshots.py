@@ -24,7 +24,7 @@ from proconsul.raft.node import RaftNode, RestoreUndecided
 from proconsul.raft.snapshots import Snapshot
 from proconsul.rpc.dialer import Dialer, HopError
 from proconsul.rpc.snapshot_stream import Answer, SnapshotRelay, serve
-from proconsul.runtime.loading import load
+from proconsul.runtime.workers import load
 from proconsul.server.intentions.entries import refuse_beside_consul
 from proconsul.state.errors import FsmError
 from proconsul.state.restore import config_entry_kinds

@@ -21,7 +21,7 @@ from proconsul.domain.query_template import compile_template
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.runtime.fair_slots import FairSlots
+from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.execution import Execution, QueryNotFoundError
 from proconsul.server.reads import RequestError, Sharing, meta, read, scan
@@ -39,8 +39,8 @@ class PreparedQueries:
 
     def __init__(self, context: ServerContext, execution: Execution) -> None:
         self._context, self._execution = context, execution
-        self._reads = SharedReads(context.store, context.scheduler)
-        self._limited = FairSlots(1)
+        self._reads = SharedReads(context.store)
+        self._limited = FairSemaphore(1)
         """Held while a query that counts towards the limits is stored, so that the next check includes it."""
 
     async def apply(self, request: q.PreparedQueryRequest, call: Call) -> str:
@@ -84,7 +84,7 @@ class PreparedQueries:
     async def _check_room(self, query: q.PreparedQuery) -> None:
         """Refuses a query without a name if its session, or all sessions, hold too many of them."""
         stored = self._context.store.queries.unnamed_bytes(without=query.id)
-        used, needed = await self._context.scheduler.run(stored), q.counted_bytes(query)
+        used, needed = await run_steps(stored), q.counted_bytes(query)
         for owner, size, size_max in (
             ("this session", used[uuid_key(query.session)], q.SESSION_BYTES_MAX),
             ("all sessions", used.total(), q.UNNAMED_BYTES_MAX),
@@ -109,8 +109,8 @@ class PreparedQueries:
     async def _check_template(self, query: q.PreparedQuery) -> None:
         """Refuses templates that no server accepts, and those that this server could not execute."""
         try:
-            template = await self._context.scheduler.run(compile_template(query))
-            await self._context.scheduler.run(template.render(query.name))
+            template = await run_steps(compile_template(query))
+            await run_steps(template.render(query.name))
         except DomainError as error:
             raise RequestError(f"failed compiling template: {error}") from error
 

@@ -18,6 +18,7 @@ from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.errors import QUERY_NOT_FOUND, DomainError
 from proconsul.domain.options import QueryOptions, QuerySource
 from proconsul.rpc.table import Call
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.filtering import allowed_instances, readable_services
 from proconsul.server.catalog.near import nearest_first
 from proconsul.server.context import ServerContext
@@ -51,10 +52,8 @@ class Execution:
     async def resolved(self, request: q.PreparedQueryExecuteRequest) -> q.PreparedQuery:
         """Returns the query for an ID or a name, with its template filled in. Raises `DomainError`."""
         await self._consistent(request)
-        queries, scheduler = self._context.store.queries, self._context.scheduler
-        found = await scheduler.run(
-            queries.resolve(request.query_id_or_name, request.agent.segment)
-        )
+        queries = self._context.store.queries
+        found = await run_steps(queries.resolve(request.query_id_or_name, request.agent.segment))
         if found is None:
             raise QueryNotFoundError
         return found
@@ -104,7 +103,7 @@ class Execution:
 
         return q.PreparedQueryExecuteResponse(
             service=query.service.service,
-            nodes=q.InAnyOrder(await context.scheduler.run(found())),
+            nodes=q.InAnyOrder(await run_steps(found())),
             dns=query.dns,
             datacenter=context.datacenter,
             **meta(context, 0),
@@ -122,7 +121,7 @@ class Execution:
         node = await self._near(source.node or query.service.near, source, request.agent)
         if not node or datacenter != self._context.datacenter:
             return rows
-        rows = await self._context.scheduler.run(
+        rows = await run_steps(
             nearest_first(self._context.store, node, rows, lambda row: row.node.node)
         )
         return node_first(node, rows)
@@ -138,7 +137,7 @@ class Execution:
                 " provided. No distance sorting will be done."
             )
             return ""
-        nodes = await self._context.scheduler.run(self._context.store.catalog.nodes())
+        nodes = await run_steps(self._context.store.catalog.nodes())
         return next((row.node for row in nodes.value if row.address == source.ip), "")
 
     async def _failed_over(

@@ -37,7 +37,7 @@ class Sessions:
     def __init__(self, context: ServerContext, timers: SessionTimers) -> None:
         self._context, self._timers = context, timers
         self._ttl_ns_min = int(context.config.session_ttl_min_s * 1e9)
-        self._reads = SharedReads(context.store, context.scheduler)
+        self._reads = SharedReads(context.store)
 
     async def apply(self, request: s.SessionRequest, call: Call) -> str:
         session = request.session

@@ -10,9 +10,8 @@ import logging
 
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import SESSION_DESTROY, Session, SessionRequest
-from proconsul.runtime.scheduler import Crowd
+from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.slices import in_slices
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration
@@ -34,8 +33,6 @@ class SessionTimers:
         self._context = context
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._scope: TaskScope | None = None
-        self._expiring = Crowd()
-        """After an election, all sessions that nobody renews expire at about the same time."""
 
     def __len__(self) -> int:
         return len(self._timers)
@@ -45,7 +42,7 @@ class SessionTimers:
         async with TaskScope("sessions") as scope:
             self._scope = scope
             try:
-                await in_slices(self._time_all())
+                await run_steps(self._time_all(), internal=True)
                 await asyncio.Event().wait()
             finally:
                 self._scope = None
@@ -90,7 +87,7 @@ class SessionTimers:
         request = SessionRequest(
             datacenter=self._context.datacenter, op=SESSION_DESTROY, session=Session(id=session_id)
         )
-        await self._expiring.turn()
+        await checkpoint()  # after an election, all sessions that nobody renews expire together
         for attempt in range(ATTEMPTS_MAX):
             try:
                 await self._context.apply(MessageType.SESSION, request)

@@ -31,8 +31,8 @@ from proconsul.domain.definitions import (
     DefinitionError,
     ServiceDefinition,
 )
+from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.slices import in_slices
 from proconsul.testing import virtual_time
 from proconsul.util.steps import run_to_completion
 
@@ -163,13 +163,13 @@ def test_a_change_concerns_only_the_aliases_of_its_service() -> None:
         await asyncio.sleep(1)
         registrations.heartbeat("service:s7", c.PASSING, "")
         lines = Lines("testing/virtual_time.py")
-        await lines.busiest_turn(_scheduler(50))
+        await lines.busiest_turn(_iterations(50))
         assert lines.count < 20_000
 
     _run(test)
 
 
-async def _scheduler(count: int) -> None:
+async def _iterations(count: int) -> None:
     for _ in range(count):
         await asyncio.sleep(0)
 
@@ -244,7 +244,7 @@ def test_the_event_loop_touches_no_file_of_a_registration(
             registrations.heartbeat("service:a", c.PASSING, "")
             await registrations.flushed()
             assert len(list((tmp_path / "checks" / "state").iterdir())) == 1
-            await in_slices(registrations.remove_service("a"))
+            await run_steps(registrations.remove_service("a"), internal=True)
             await registrations.flushed()
 
     _run(test, tmp_path)

@@ -20,7 +20,6 @@ from proconsul.domain.prepared_query import (
 )
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 
@@ -72,11 +71,6 @@ class FakeAgent:
         self.last_contact_ns = 0
         self.version: int | None = 1
         self.calls: list[tuple[str, Any]] = []
-
-    @property
-    def scheduler(self) -> Scheduler:
-        """Unless several questions share a loop, each has all the time that it needs."""
-        return Scheduler(slice_s=60.0) if self.shared_turns is None else self.shared_turns
 
     def state_version(self) -> int | None:
         return self.version

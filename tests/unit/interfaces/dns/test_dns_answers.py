@@ -19,7 +19,6 @@ from proconsul.interfaces.dns import answer_cache, parents, preparation, resolve
 from proconsul.interfaces.dns import server as dns_server
 from proconsul.interfaces.dns.instances import Instance, Shape, instances_of, rfc1464
 from proconsul.interfaces.dns.reverse import reverse_address
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.util.steps import Steps
 from proconsul.wire import dns
 

@@ -20,7 +20,8 @@ from proconsul.domain.errors import RETRY_ELSEWHERE, RETRY_LATER, DomainError
 from proconsul.interfaces.http.routes import routes
 from proconsul.net.http import Request
 from proconsul.rpc.table import Cost
-from proconsul.runtime.scheduler import ANONYMOUS, BUSY, BusyError, budget_s, client
+from proconsul.runtime.clients import ANONYMOUS, BUSY, BusyError, client
+from proconsul.runtime.scheduler import budget_s
 
 
 @pytest.mark.parametrize(

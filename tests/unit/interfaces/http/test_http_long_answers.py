@@ -36,7 +36,6 @@ from proconsul.interfaces.http.encodings import SharedEncodings
 from proconsul.interfaces.http.long_json import Rows, plain
 from proconsul.interfaces.http.responses import indented
 from proconsul.net.http import Response
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.util.steps import run_to_completion
 
 COUNT = 300
@@ -220,11 +219,11 @@ def test_a_large_answer_leaves_the_loop_free_while_it_is_made() -> None:
         found.entries = {f"{n:05}": DirEntry.of(f"{n:05}", b"x" * 100) for n in range(20_000)}
         api, _ = make(found)
         asking = asyncio.create_task(ask(api, "GET", "/v1/kv/?recurse"))
-        scheduler = 0
+        iterations = 0
         while not asking.done():
             await asyncio.sleep(0)
-            scheduler += 1
-        assert scheduler > 5
+            iterations += 1
+        assert iterations > 5
         assert len(asking.result().portions) > 20
 
     asyncio.run(run())
@@ -302,7 +301,7 @@ def test_few_rows_with_large_values_are_many_bytes() -> None:
 
 def test_what_is_kept_is_bounded_in_bytes() -> None:
     async def run() -> None:
-        encodings = SharedEncodings(Scheduler(), bytes_max=100_000)
+        encodings = SharedEncodings(bytes_max=100_000)
 
         async def ask_for(key: int, rows: int) -> None:
             many = ["x" * 98] * rows
@@ -328,7 +327,7 @@ def test_answers_that_cannot_be_compressed_in_time_are_sent_as_they_are(
     monkeypatch.setattr(encodings_module, "TO_ZIP_BYTES_MAX", 150_000)
 
     async def run() -> None:
-        encodings = SharedEncodings(Scheduler())
+        encodings = SharedEncodings()
         answers = [Response(200, bytes([number]) * 100_000) for number in range(5)]
         await asyncio.gather(*map(encodings.compress_large, answers))
         assert [len(answer.body) for answer in answers] == [0, 0, 100_000, 100_000, 100_000]
@@ -395,7 +394,7 @@ def test_long_questions_are_not_kept_with_their_answers() -> None:
 
 def test_the_rows_of_an_abandoned_answer_are_not_kept() -> None:
     async def run() -> None:
-        encodings, many = SharedEncodings(Scheduler(slice_s=0)), ["x"] * 1000
+        encodings, many = SharedEncodings(), ["x"] * 1000
         asking = asyncio.ensure_future(
             encodings.portions("key", 1, many, partial(long_json.long_json, Rows(many, list)), 1000)
         )

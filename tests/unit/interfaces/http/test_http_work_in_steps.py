@@ -21,7 +21,7 @@ from proconsul.agent.membership import Membership
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.interfaces.http.query import unescape
 from proconsul.interfaces.http.routes import routes
-from proconsul.runtime.scheduler import ANONYMOUS, client
+from proconsul.runtime.clients import ANONYMOUS, client
 
 ITEMS = 12_000
 LINES_MAX = ITEMS
@@ -34,7 +34,6 @@ SERVICE = "/v1/agent/service/register"
 def lines_of(method: str, target: str, body: Any = None, **headers: str) -> int:
     """Returns the lines of the busiest turn. The request is sent before, so that imports do not count."""
     lines, agent = Lines("util/nesting.py"), FakeAgent()  # that is a part of parsing
-    agent.scheduler = lines.scheduler
     agent.answers = defaultdict(PermissionDeniedError)
     api, _ = make(agent, acls_enabled=True)
     text = "" if body is None else json.dumps(body)
@@ -154,7 +153,6 @@ def test_invented_tokens_count_as_one_client_and_share_the_roots() -> None:
 @pytest.mark.parametrize("target", ["/v1/agent/metrics", "/v1/agent/metrics?format=prometheus"])
 def test_thousands_of_metrics_are_shown_in_steps(target: str) -> None:
     lines, agent = Lines(), FakeAgent()
-    agent.scheduler = lines.scheduler
     for number in range(3000):
         agent.metrics.sample("consul.timer", 1, (("service", str(number)),))
     api, _ = make(agent, prometheus_retention_s=60)
@@ -163,11 +161,8 @@ def test_thousands_of_metrics_are_shown_in_steps(target: str) -> None:
 
 def test_thousands_of_members_are_filtered_in_steps() -> None:
     lines, agent = Lines(), FakeAgent()
-    agent.scheduler = lines.scheduler
     members = asyncio.run(agent.members(False, "")) * ITEMS
-    core: Any = SimpleNamespace(
-        lan=SimpleNamespace(members=lambda: members), scheduler=agent.scheduler
-    )
+    core: Any = SimpleNamespace(lan=SimpleNamespace(members=lambda: members))
     agent.membership = Membership("dc1", core, agent)  # type: ignore[arg-type, assignment]
     api, target = make(agent)[0], "/v1/agent/members?filter=Port==1"
     assert get(api, target).body == b"[]"

@@ -15,14 +15,13 @@ from http_world import World, response, serve
 from proconsul.net.http import HttpServer, Request, Response
 from proconsul.net.http.protocol import LARGE_READ_S, TASK_S, HttpConnection
 from proconsul.net.http.server import AT_ONCE_S, TURN_S
-from proconsul.runtime.scheduler import UNTIMED
 from proconsul.testing.waiting import until
 
 GET = b"GET /%d HTTP/1.1\r\n\r\n"
 
 
 def test_the_loop_is_free_between_any_two_requests_that_came_together() -> None:
-    scheduler: list[int] = []
+    iterations: list[int] = []
 
     async def run() -> None:
         loop = asyncio.get_running_loop()
@@ -34,7 +33,7 @@ def test_the_loop_is_free_between_any_two_requests_that_came_together() -> None:
             loop.call_soon(next_turn)
 
         def handle(_request: Request) -> Response:
-            scheduler.append(turn)
+            iterations.append(turn)
             return Response(200)
 
         server = HttpServer(handle)
@@ -42,13 +41,13 @@ def test_the_loop_is_free_between_any_two_requests_that_came_together() -> None:
         connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
         next_turn()
         connection.data_received(b"".join(GET % number for number in range(200)))
-        assert len(scheduler) == 1  # an ordinary request is answered at once
-        await until(lambda: len(scheduler) == 200)
+        assert len(iterations) == 1  # an ordinary request is answered at once
+        await until(lambda: len(iterations) == 200)
         connection.connection_lost(None)
         await server.aclose(0)
 
     asyncio.run(run())
-    assert len(set(scheduler)) == 200
+    assert len(set(iterations)) == 200
 
 
 def test_many_connections_with_much_to_do_share_one_turn_of_the_loop() -> None:
@@ -89,7 +88,7 @@ def test_requests_that_come_at_once_do_not_keep_the_loop_for_all_of_them() -> No
 
     async def run() -> None:
         loop, turn = asyncio.get_running_loop(), 0
-        scheduler: list[int] = []
+        iterations: list[int] = []
 
         def next_turn() -> None:
             nonlocal turn
@@ -100,7 +99,7 @@ def test_requests_that_come_at_once_do_not_keep_the_loop_for_all_of_them() -> No
             busy_until = time.perf_counter() + request_s
             while time.perf_counter() < busy_until:
                 pass
-            scheduler.append(turn)
+            iterations.append(turn)
             return Response(200)
 
         server = HttpServer(slow)
@@ -109,10 +108,10 @@ def test_requests_that_come_at_once_do_not_keep_the_loop_for_all_of_them() -> No
             connection = HttpConnection(server)
             connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
             connection.data_received(GET % 1)
-        assert len(scheduler) <= most
-        await until(lambda: len(scheduler) == 40)
+        assert len(iterations) <= most
+        await until(lambda: len(iterations) == 40)
         await server.aclose(0)
-        assert max(scheduler.count(one) for one in scheduler) <= most + 1
+        assert max(iterations.count(one) for one in iterations) <= most + 1
 
     uvloop.run(run())
 
@@ -120,7 +119,7 @@ def test_requests_that_come_at_once_do_not_keep_the_loop_for_all_of_them() -> No
 def test_the_tasks_of_requests_that_come_at_once_begin_in_several_turns() -> None:
     async def run() -> None:
         loop, turn = asyncio.get_running_loop(), 0
-        scheduler: list[int] = []
+        iterations: list[int] = []
 
         def next_turn() -> None:
             nonlocal turn
@@ -128,7 +127,7 @@ def test_the_tasks_of_requests_that_come_at_once_begin_in_several_turns() -> Non
             loop.call_soon(next_turn)
 
         async def later(_request: Request) -> Response:
-            scheduler.append(turn)
+            iterations.append(turn)
             return Response(200)
 
         server = HttpServer(later)
@@ -139,9 +138,9 @@ def test_the_tasks_of_requests_that_come_at_once_begin_in_several_turns() -> Non
             connections.append(connection)
         for connection in connections:
             connection.data_received(GET % 1)
-        await until(lambda: len(scheduler) == 200)
+        await until(lambda: len(iterations) == 200)
         await server.aclose(0)
-        assert max(map(scheduler.count, scheduler)) <= UNTIMED + (AT_ONCE_S + TURN_S) / TASK_S
+        assert max(map(iterations.count, iterations)) <= UNTIMED + (AT_ONCE_S + TURN_S) / TASK_S
 
     connections: list[HttpConnection] = []
     uvloop.run(run())

@@ -21,7 +21,7 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import Scope
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.runtime.scheduler import Scheduler
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.source import StoreSource
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import ROLES
@@ -36,13 +36,12 @@ class World:
 
     def __init__(self) -> None:
         self.fsm, self._indexes = Fsm(), itertools.count(10)
-        self.scheduler = Scheduler(slice_s=1.5, clock=itertools.count().__next__)
         settings = AclSettings(enabled=True, default_policy="deny")
         unused: Any = None
         self.resolver = TokenResolver(
             settings,
             StoreSource(self.fsm.store, settings, int, is_primary=True),
-            Environment("dc1", "dc1", unused, unused, float, int, Metrics(), self.scheduler),
+            Environment("dc1", "dc1", unused, unused, float, int, Metrics()),
         )
 
     def apply(self, type_: MessageType, request: Any) -> None:
@@ -157,4 +156,4 @@ def test_the_scopes_are_the_outermost_readable_rules_below_the_prefix(seed: int)
 def test_rules_for_prefixes_without_keys_are_not_passed_in_one_step() -> None:
     world, scopes = World(), [Scope(f"{number:04}/", is_prefix=True) for number in range(5000)]
     listed = world.fsm.store.kv.entries("", scopes)
-    assert asyncio.run(Calls().most_in_a_turn(lambda: world.scheduler.run(listed))) < CALLS_MAX
+    assert asyncio.run(Calls().most_in_a_turn(lambda: run_steps(listed))) < CALLS_MAX

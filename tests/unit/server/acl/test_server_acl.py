@@ -16,7 +16,6 @@ from proconsul.domain.acl.rules import RulesError
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.server.acl.source import StoreSource
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
@@ -38,7 +37,7 @@ class World:
             Environment(
                 "dc1" if is_primary else "dc2", "dc1", self._call,
                 lambda _name, work: asyncio.get_running_loop().create_task(work),
-                lambda: self.now, self._unix_ns, Metrics(lambda: self.now), Scheduler(),
+                lambda: self.now, self._unix_ns, Metrics(lambda: self.now),
             ),
         )  # fmt: skip
 

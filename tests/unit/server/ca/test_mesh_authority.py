@@ -27,7 +27,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.spiffe import AgentId, ServiceId, SigningId
 from proconsul.pki.certificates import facts_of, key_pem_of, load_certificate
 from proconsul.pki.mesh_keys import generate
-from proconsul.runtime.scheduler import client
+from proconsul.runtime.clients import client
 from proconsul.server.ca.limits import RateLimitedError, SigningLimits
 from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError

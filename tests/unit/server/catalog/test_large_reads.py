@@ -86,7 +86,7 @@ def test_a_large_read_leaves_most_of_the_time_to_others(
     async def read() -> None:
         call = Call(EVERYBODY, None)
         answer = await server.table[method].handler(READS[method], call)
-        parts = await Encodings(server.scheduler).encoded(answer)
+        parts = await Encodings().encoded(answer)
         assert b"".join(parts) == encode(answer)
 
     async def evaluate() -> None:

@@ -17,7 +17,6 @@ from proconsul.domain.acl.types import ACLServiceIdentity
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.rpc.table import Call
-from proconsul.runtime.scheduler import Scheduler
 from proconsul.server.reads import RequestError
 from proconsul.util.steps import run_to_completion
 
@@ -310,7 +309,6 @@ def test_the_checks_of_a_registration_do_not_repeat_the_same_question(
 def test_a_check_that_db_gets_while_many_checks_of_web_are_prepared_stays_with_db(
     server: ServerInMemory,
 ) -> None:
-    server.scheduler = Scheduler(slice_s=1e-9)
     checks = [c.HealthCheck(check_id=f"c{number}", service_id="web-1") for number in range(1024)]
     of_web = registration(node="far", skip_node_update=True, checks=checks)
     of_db = registration(

@@ -19,6 +19,7 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import Session, SessionRequest
 from proconsul.rpc.table import Call, EndpointTable
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.queries.endpoints import prepared_queries
 from proconsul.server.queries.execution import QueryNotFoundError
 from proconsul.server.reads import RequestError
@@ -231,7 +232,7 @@ def test_a_query_that_changes_hands_while_a_template_is_checked_is_not_overwritt
     query_id = server.create(name="ok-x", template=template)
     stored = server.store.queries.get(query_id).value
     assert stored is not None
-    run = server.scheduler.run
+    run = run_steps
 
     async def slowly(steps: Any) -> Any:
         renamed = q.PreparedQueryRequest(op=q.UPDATE, query=replace(stored, name="db"))

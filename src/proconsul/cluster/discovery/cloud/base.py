@@ -14,7 +14,8 @@ from msgspec import Struct, field
 
 from proconsul.cluster.discovery.args import is_secret
 from proconsul.cluster.discovery.provider import DiscoveryError
-from proconsul.runtime.threads import AbandonableThreads, ThreadsBusyError
+from proconsul.runtime.clients import BusyError
+from proconsul.runtime.workers import WorkerPool
 
 REQUEST_S_MAX = 10.0
 """Time limit for a cloud's API to send the next byte."""
@@ -68,8 +69,8 @@ class CloudProvider(Struct, frozen=True):
     """The URL of the API and of its tokens, if not the public one."""
     environment: tuple[str, ...] = ()
     """Environment variables that may contain secrets."""
-    threads: AbandonableThreads = field(
-        default_factory=lambda: AbandonableThreads("discovery", CALLS_MAX)
+    threads: WorkerPool = field(
+        default_factory=lambda: WorkerPool("discovery", CALLS_MAX, calls_max=CALLS_MAX)
     )
 
     def help(self) -> str:
@@ -80,7 +81,7 @@ class CloudProvider(Struct, frozen=True):
         """Returns the addresses that match `args`. Raises `DiscoveryError`."""
         try:
             return await self.threads.run(lambda: self._look_up(args))
-        except ThreadsBusyError as error:
+        except BusyError as error:
             raise DiscoveryError(f"discover-{self.name}: {error}") from error
 
     def _look_up(self, args: Args) -> list[str]:

@@ -22,6 +22,7 @@ from proconsul.interfaces.http.errors import HttpError
 from proconsul.interfaces.http.long_json import Rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
+from proconsul.runtime.scheduler import run_steps
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import emptied
@@ -40,9 +41,7 @@ async def rights(api: HttpApi, req: ApiRequest) -> Response:
     tried = ACLAuthorizationRequest(req.first("resource"), req.first("name"), req.first("access"))
     allows = api.config.default_policy_allows
     try:
-        rules, trial = await api.agent.scheduler.run(
-            effective_rights(policies, tried, default_allow=allows)
-        )
+        rules, trial = await run_steps(effective_rights(policies, tried, default_allow=allows))
     except DomainError as error:
         raise refused(str(error)) from None
     view = {
@@ -54,7 +53,7 @@ async def rights(api: HttpApi, req: ApiRequest) -> Response:
         "Trial": trial,
     }
     response = await api.long_json(req, view)
-    await api.agent.scheduler.run(emptied(rules))
+    await run_steps(emptied(rules))
     return response
 
 
@@ -91,7 +90,7 @@ async def _policies(
     ids = [link.id for link in token.roles or ()]
     out = await rpc(f"ACL.Role{verb}", r.ACLRoleBatchGetRequest(role_ids=ids, **options))
     roles = out.roles or ()
-    ids = await api.agent.scheduler.run(identities.linked_policies(token, roles))
+    ids = await run_steps(identities.linked_policies(token, roles))
     out = await rpc(f"ACL.Policy{verb}", r.ACLPolicyBatchGetRequest(policy_ids=ids, **options))
     valid = identities.valid_policies(token, roles, out.policies or (), options["datacenter"])
-    return await api.agent.scheduler.run(valid)
+    return await run_steps(valid)

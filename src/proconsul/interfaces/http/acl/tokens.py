@@ -31,6 +31,7 @@ from proconsul.interfaces.http.long_json import Rows, each
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
+from proconsul.runtime.scheduler import run_steps
 from proconsul.util.steps import Steps, chosen
 
 
@@ -47,9 +48,7 @@ async def tokens(api: HttpApi, req: ApiRequest) -> Response:
     out: r.ACLTokenListResponse = await asked(api, "ACL.TokenList", request)
     found = out.tokens or []
     if service := req.first("servicename"):  # servers of Consul 1.8 do not know this filter
-        found = await api.agent.scheduler.run(
-            chosen(found, lambda token: _is_of_service(token, service))
-        )
+        found = await run_steps(chosen(found, lambda token: _is_of_service(token, service)))
     return await api.long_json(req, Rows(found, each(views.token_stub)), api.meta(out))
 
 

@@ -26,6 +26,7 @@ from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.long_json import Rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
+from proconsul.runtime.scheduler import run_steps
 
 
 async def calls(api: HttpApi, req: ApiRequest) -> Response:
@@ -38,7 +39,7 @@ async def calls(api: HttpApi, req: ApiRequest) -> Response:
         )
     async with api.estates.slot():
         estate = await _estate(api, req, authorizer, with_servers=False)
-        report = await api.agent.scheduler.run(all_calls(estate, req.first("service")))
+        report = await run_steps(all_calls(estate, req.first("service")))
     return await _answer(api, req, report)
 
 
@@ -55,7 +56,7 @@ async def what_if(api: HttpApi, req: ApiRequest) -> Response:
     async with api.estates.slot():
         estate = await _estate(api, req, authorizer, with_servers=True)
         try:
-            report = await api.agent.scheduler.run(predicted(estate, loss))
+            report = await run_steps(predicted(estate, loss))
         except UnknownPartError as error:
             raise bad_request(f"Bad request: {error}") from None
     return await _answer(api, req, report)
@@ -71,14 +72,14 @@ async def certificates(api: HttpApi, req: ApiRequest) -> Response:
         inquiry.note_missing_rule(api.config.datacenter, 'acl = "read" to list tokens')
     primary = api.agent.settings.identity.primary_datacenter
     steps = expiring.report(found, primary, inquiry.gaps, datetime.now(UTC))
-    return await _answer(api, req, await api.agent.scheduler.run(steps))
+    return await _answer(api, req, await run_steps(steps))
 
 
 async def _estate(
     api: HttpApi, req: ApiRequest, authorizer: Authorizer, *, with_servers: bool
 ) -> Estate:
     inquiry = Inquiry(api.agent.rpc, api.token(req))
-    datacenters = await collect(inquiry, api.agent.scheduler, with_servers=with_servers)
+    datacenters = await collect(inquiry, with_servers=with_servers)
     # The servers were asked only about the empty prefix, which does not show rules that deny a name.
     if not authorizer.reads_whole_catalog() and all(gap.cause != "denied" for gap in inquiry.gaps):
         inquiry.note_missing_rule(

@@ -10,7 +10,7 @@ from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
-from proconsul.runtime.loading import load
+from proconsul.runtime.workers import load
 
 if TYPE_CHECKING:
     from proconsul.diagnostics.explanation.facts import Call, Facts
@@ -33,7 +33,7 @@ async def why(api: HttpApi, req: ApiRequest) -> Response:
         raise bad_request(f"Bad request: a name has more than {NAME_CHARS_MAX} characters")
     token = api.token(req)
     facts = await facts_of(api, token)
-    return api.json(req, await explain(facts(call), token, api.agent.rpc, api.agent.scheduler))
+    return api.json(req, await explain(facts(call), token, api.agent.rpc))
 
 
 async def facts_of(api: HttpApi, token: str) -> Callable[[Call], Facts]:

@@ -9,7 +9,7 @@ from proconsul.interfaces.http.long_json import Rows
 from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
-from proconsul.runtime.loading import load
+from proconsul.runtime.workers import load
 
 
 async def matrix(api: HttpApi, req: ApiRequest) -> Response:
@@ -52,7 +52,7 @@ async def path(api: HttpApi, req: ApiRequest) -> Response:
         raise bad_request(f"Bad request: name two ends with ?from= and ?to=; {error}") from None
     token = api.token(req) if source.service and to.service else await _operator_token(api, req)
     questions = Questions(api.agent.rpc, token, api.config.datacenter)
-    test = PathTest(source, to, questions, await facts_of(api, token), api.agent.scheduler)
+    test = PathTest(source, to, questions, await facts_of(api, token))
     return api.json(req, await test.run())
 
 

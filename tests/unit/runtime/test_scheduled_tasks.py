@@ -10,20 +10,21 @@ from typing import Any
 
 import pytest
 
-from proconsul.runtime.pace import CARRIED_S, READY_S, WAITED_S, TaskPace
-from proconsul.runtime.scheduler import client
+from proconsul.runtime.clients import client
+from proconsul.runtime.scheduler import SLICE_S, running_scheduler, throttle
 from proconsul.telemetry import profiling
 
 STEP_S = 0.001
-STEPS_MAX = (READY_S + WAITED_S + CARRIED_S) / STEP_S + 1
+STEPS_MAX = 2 * SLICE_S / STEP_S + 1
 
 
 class Tasks:
-    """Paced tasks whose steps advance a clock, and note their client and their turn of the loop."""
+    """Throttled tasks whose steps advance a clock, and note their client and their turn of the loop."""
 
     def __init__(self) -> None:
         self.now, self.turn = 0.0, 0
-        self.pace, self.gate = TaskPace(lambda: self.now), asyncio.Event()
+        running_scheduler().clock = lambda: self.now
+        self.gate = asyncio.Event()
         self.steps: list[tuple[str, int]] = []
         self._count_turn()
 
@@ -43,7 +44,7 @@ class Tasks:
 
     def start(self, count: int, name: str = "a", step_s: float = STEP_S) -> list[asyncio.Task[str]]:
         client.set(name)
-        return [asyncio.create_task(self.pace.run(self._work(name, step_s))) for _ in range(count)]
+        return [asyncio.create_task(throttle(self._work(name, step_s))) for _ in range(count)]
 
     async def until_steps(self, count: int) -> None:
         while len(self.steps) < count:  # noqa: ASYNC110 - it counts turns
@@ -75,7 +76,7 @@ def test_a_host_does_not_wait_behind_another_one_although_both_are_one_client() 
         tasks = Tasks()
         tasks.gate.set()
         hosts = ["greedy"] * 100 + ["modest"]
-        await asyncio.gather(*(tasks.pace.run(tasks._work(host, STEP_S), host) for host in hosts))
+        await asyncio.gather(*(throttle(tasks._work(host, STEP_S), host) for host in hosts))
         assert [name for name, _ in tasks.steps].index("modest") < 20
 
     asyncio.run(run())
@@ -135,7 +136,7 @@ def test_an_error_reaches_a_waiting_task_and_leaves_no_cycle() -> None:
 
     async def run() -> Any:
         tasks, future = Tasks(), asyncio.get_running_loop().create_future()
-        waiting = asyncio.create_task(tasks.pace.run(waits(future)))
+        waiting = asyncio.create_task(throttle(waits(future)))
         await asyncio.sleep(0)
         tasks.gate.set()
         others = tasks.start(10)
@@ -150,7 +151,7 @@ def test_an_error_reaches_a_waiting_task_and_leaves_no_cycle() -> None:
         gc.enable()
 
 
-def test_a_list_of_tasks_shows_where_a_paced_task_waits() -> None:
+def test_a_list_of_tasks_shows_where_a_throttled_task_waits() -> None:
     async def run() -> None:
         tasks = Tasks()
         (task,) = tasks.start(1)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 
-from proconsul.runtime.fair_slots import FairSlots
-from proconsul.runtime.scheduler import client
+from proconsul.runtime.clients import client
+from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.testing import virtual_time
 
 
 def test_a_client_with_many_requests_delays_another_by_one_round() -> None:
-    slots, served = FairSlots(2), list[str]()
+    slots, served = FairSemaphore(2), list[str]()
 
     async def request(name: str) -> None:
         client.set(name)

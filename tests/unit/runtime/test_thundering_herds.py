@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
-import sys
 import time
 from collections import Counter
 from typing import Any
@@ -15,7 +14,6 @@ import pytest
 
 from proconsul.agent.cache import Cache, CacheOptions
 from proconsul.agent.cache_types import HEALTH_SERVICES
-from proconsul.agent.self_view import program_stats
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.catalog import IndexedCheckServiceNodes
 from proconsul.domain.options import ServiceSpecificRequest
@@ -117,16 +115,3 @@ def test_cache_entries_are_refreshed_a_few_at_a_time() -> None:
             return await gate.most_in_a_turn()
 
     assert asyncio.run(scenario()) <= 10
-
-
-@pytest.mark.skipif(sys.version_info >= (3, 14), reason="Python lists its tasks in C")
-def test_tasks_are_counted_without_listing_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario() -> int:
-        async with TaskScope("test") as scope:
-            for _ in range(TASKS):
-                _ = scope.spawn("waiting", asyncio.Event().wait())
-            await asyncio.sleep(0)
-            monkeypatch.setattr(asyncio, "all_tasks", None)
-            return int(program_stats()["runtime"]["goroutines"])
-
-    assert asyncio.run(scenario()) > TASKS

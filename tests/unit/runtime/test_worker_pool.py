@@ -7,27 +7,28 @@ import threading
 
 import pytest
 
-from proconsul.runtime.threads import AbandonableThreads, ThreadsBusyError
+from proconsul.runtime.clients import BusyError, client
+from proconsul.runtime.workers import WorkerPool, compute
 
 
 def test_results_and_errors_come_back() -> None:
     async def main() -> None:
-        threads = AbandonableThreads("test", 1)
+        threads = WorkerPool("test", 1)
         assert await threads.run(lambda: 42) == 42
         with pytest.raises(ZeroDivisionError):
             await threads.run(lambda: 1 // 0)
-        assert await threads.run(lambda: 43) == 43, "the place was given back"
+        assert await threads.run(lambda: 43) == 43
 
     asyncio.run(main())
 
 
 def test_an_abandoned_call_counts_until_it_returns() -> None:
     async def main() -> None:
-        threads = AbandonableThreads("test", 1)
+        threads = WorkerPool("test", calls_max=1)
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.01):
                 await threads.run(release.wait)
-        with pytest.raises(ThreadsBusyError, match="1 earlier call"):
+        with pytest.raises(BusyError, match="1 earlier call"):
             await threads.run(lambda: 1)
         release.set()
         async with asyncio.timeout(10):
@@ -35,7 +36,7 @@ def test_an_abandoned_call_counts_until_it_returns() -> None:
                 try:
                     assert await threads.run(lambda: 2) == 2
                     return
-                except ThreadsBusyError:
+                except BusyError:
                     await asyncio.sleep(0.01)
 
     release = threading.Event()
@@ -46,7 +47,7 @@ def test_the_loop_ends_without_its_threads() -> None:
     async def main() -> None:
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.01):
-                await AbandonableThreads("abandoned", 1).run(release.wait)
+                await WorkerPool("abandoned", 1).run(release.wait)
 
     release = threading.Event()
     asyncio.run(main())
@@ -54,3 +55,24 @@ def test_the_loop_ends_without_its_threads() -> None:
     release.set()
     thread.join(10)
     assert not thread.is_alive()
+
+
+def test_a_client_that_abandons_its_computations_does_not_occupy_all_threads() -> None:
+    def hang() -> None:
+        started.append(True)
+        release.wait()
+
+    async def main() -> None:
+        client.set("greedy")
+        for _ in range(5):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(compute(hang), 0.02)
+        client.set("other")
+        assert await compute(abs, -1) == 1
+        release.set()
+        client.set("greedy")
+        await compute(abs, -1)
+        assert len(started) <= 1
+
+    started, release = list[bool](), threading.Event()
+    asyncio.run(main())

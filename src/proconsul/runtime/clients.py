@@ -1,0 +1,38 @@
+"""Identifies the client of the current request, so that time and memory can be shared fairly."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from contextvars import ContextVar
+from typing import TypeVar
+
+from proconsul.util.defaults import ANONYMOUS_SECRET
+from proconsul.util.errors import ProconsulError
+
+T = TypeVar("T")
+
+client: ContextVar[Hashable] = ContextVar("client", default="")
+"""The client of the current request. It is set where requests arrive, and inherited by their tasks."""
+ANONYMOUS = ("", "")
+"""All callers without a token, if ACLs are enabled. Together, they count as one client."""
+BUSY = "the agent is busy with other requests, try again later"
+
+
+class BusyError(ProconsulError):
+    """A queue or a budget is full. The caller may try again later."""
+
+
+def caller(address: str, token: str, *, acls: bool) -> Hashable:
+    """Returns the `client` of a request.
+
+    Without ACLs, any string is accepted as a token, so that it does not identify the caller.
+    """
+    if not acls:
+        return (address,)
+    return (address, token) if token and token != ANONYMOUS_SECRET else ANONYMOUS
+
+
+def set_if_changed(variable: ContextVar[T], value: T) -> None:
+    """Sets a variable. That copies the context, and most requests on a connection have the same values."""
+    if variable.get() != value:
+        variable.set(value)
