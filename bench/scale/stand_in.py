@@ -8,7 +8,6 @@ from proconsul.gossip.core.memberlist import OpenStream, Output, SendPacket, Wri
 from proconsul.gossip.core.memberlist.types import packed
 from proconsul.gossip.core.serf import SerfConfig
 from proconsul.util.address import Address
-from proconsul.util.steps import run_to_completion
 from proconsul.wire import memberlist, serf
 from proconsul.wire.memberlist_packet import unwrap_packet
 from proconsul.wire.memberlist_stream import encode_push_pull
@@ -28,7 +27,7 @@ def encoded_table(members: Sequence[SerfConfig]) -> bytes:
             memberlist.NodeRow(member.node_name, packed(host), port, tags, 1, alive, versions)
         )
     state = serf.PushPull(2, {row.name: 1 for row in rows}, [], 1, [], 1)
-    return encode_push_pull(False, rows, run_to_completion(encode_state(state)))
+    return encode_push_pull(False, rows, encode_state(state))
 
 
 class StandIn:

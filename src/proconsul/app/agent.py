@@ -41,7 +41,7 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry import logs
 from proconsul.telemetry.host_metrics import HostMetrics
 from proconsul.telemetry.metrics import Metrics
-from proconsul.telemetry.runtime_metrics import RuntimeMetrics, collect_while_busy
+from proconsul.telemetry.runtime_metrics import RuntimeMetrics
 from proconsul.util.errors import ConfigError, ProconsulError
 
 if TYPE_CHECKING:
@@ -122,7 +122,7 @@ class _Process:
             self._start_loops(agent)
             self._write_pid()
             log.info("agent: Consul agent running! node=%s", config.node_name)
-            memory.settle()
+            memory.freeze_after_start()
             await self._until_end(agent)
         finally:
             await self._aclose(agent)
@@ -202,7 +202,6 @@ class _Process:
     def _start_loops(self, agent: Agent) -> None:
         config, scope = self._config, self._scope
         _ = scope.supervise("runtime-metrics", RuntimeMetrics(self._metrics).run)
-        _ = scope.supervise("garbage-collection", collect_while_busy)
         if config.telemetry.enable_host_metrics:
             _ = scope.supervise("host-metrics", HostMetrics(self._metrics, config.data_dir).run)
         if config.auto_reload_config:

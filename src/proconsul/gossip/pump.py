@@ -25,7 +25,7 @@ from proconsul.gossip.streams import GossipStream
 from proconsul.gossip.transport import GossipTransport
 from proconsul.net.stream import Stream, StreamError
 from proconsul.runtime.clients import BusyError, client
-from proconsul.runtime.scheduler import checkpoint, queue_steps, running_scheduler, start_steps
+from proconsul.runtime.scheduler import queue_steps, running_scheduler, start_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.unsent import Unsent
 from proconsul.telemetry.metrics import Labels, Metrics
@@ -237,7 +237,7 @@ class Pump:
                 self.serf.stream_eof(sid, self._loop.time())
                 self.run()
 
-        stream = self._streams[sid] = GossipStream(data, eof, checkpoint)
+        stream = self._streams[sid] = GossipStream(data, eof)
         return stream
 
     def _stream_failed(self, sid: int, reason: str) -> None:

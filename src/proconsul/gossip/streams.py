@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
 from proconsul.net.stream import Stream, StreamError
+from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.scope import TaskScope
 
 READ_BYTES = 64 * 1024
@@ -17,14 +18,8 @@ PENDING_BYTES_MAX = 64 * 1024 * 1024
 class GossipStream:
     """The bytes that the machine wants to write, and whether it has closed the stream."""
 
-    def __init__(
-        self,
-        on_data: Callable[[bytes], None],
-        on_eof: Callable[[], None],
-        turn: Callable[[], Awaitable[None]],
-    ) -> None:
-        """`turn()` is awaited before each `on_data`, since many streams may have bytes at once."""
-        self._on_data, self._on_eof, self._turn = on_data, on_eof, turn
+    def __init__(self, on_data: Callable[[bytes], None], on_eof: Callable[[], None]) -> None:
+        self._on_data, self._on_eof = on_data, on_eof
         self._pending: deque[bytes] = deque()
         self._pending_bytes = 0
         self._wake = asyncio.Event()
@@ -54,7 +49,7 @@ class GossipStream:
     async def _read(self, stream: Stream) -> StreamError | None:
         try:
             while data := await stream.read(READ_BYTES):
-                await self._turn()
+                await checkpoint()
                 if self._closing:
                     return None
                 self._on_data(data)

@@ -37,7 +37,7 @@ class EventLoop:
     @property
     def is_here(self) -> bool:
         """True if this loop runs the caller."""
-        return asyncio._get_running_loop() is self._loop  # noqa: SLF001 - returns None outside of a loop
+        return _is_running_here(self._loop)
 
     def post(self, call: Callable[..., object], *arguments: object) -> None:
         """Calls `call(*arguments)` on that loop, after all earlier posts.
@@ -90,7 +90,7 @@ class EventLoop:
                 return ended.result().result()
             finally:
                 # The task keeps its error, whose traceback refers to this frame. That cycle would keep
-                # all data of the failed work until the daily garbage collection.
+                # all data of the failed work until the next garbage collection.
                 tasks.clear()
                 del ended
         if not tasks:
@@ -152,10 +152,17 @@ def settle(
 ) -> None:
     """Sets the result or error of a future that belongs to any loop, unless the future is done."""
     loop = future.get_loop()
-    if asyncio._get_running_loop() is loop:  # noqa: SLF001 - like `EventLoop.is_here`
+    if _is_running_here(loop):
         _settle(future, result, error)
     else:
         EventLoop(loop).post(_settle, future, result, error)
+
+
+def _is_running_here(loop: asyncio.AbstractEventLoop) -> bool:
+    try:
+        return asyncio.get_running_loop() is loop
+    except RuntimeError:
+        return False
 
 
 def _settle(future: asyncio.Future[Any], result: object, error: BaseException | None) -> None:

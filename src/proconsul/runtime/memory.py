@@ -3,9 +3,6 @@
 After large bodies and snapshots, the heap has free areas. Using them again after they were returned causes
 page faults, so they are returned only once they add up to `TRIM_BYTES_MIN`. `mallinfo2` reports their size
 (glibc 2.33). With other C libraries, this module does nothing.
-
-Returning 300 MB takes 40 ms. During that time, `free` would hold the interpreter's lock and `malloc_trim`
-would hold the heap's lock. Large areas are therefore returned by a thread that holds neither.
 """
 
 from __future__ import annotations
@@ -13,19 +10,13 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import gc
-import mmap
 from collections.abc import Callable
 from typing import Protocol
 
 TRIM_BYTES_MIN = 16 << 20
 """How much must have become free since the last time."""
-BLOCK_BYTES = (2 << 20, 128 << 10)
-"""Free areas of at least these sizes are returned without holding the heap."""
-MAPPED_BYTES_MIN = 32 << 20
-"""Allocations of this size get pages of their own. glibc raises its limit to this value over time, but not
-once `keep_freed` has set another parameter."""
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
-"""Parameters of mallopt(3)."""
+_M_ARENA_MAX = -8
+"""A parameter of mallopt(3)."""
 
 
 class Heap(Protocol):
@@ -36,7 +27,7 @@ class Heap(Protocol):
         ...
 
     def trim(self) -> None:
-        """Returns free memory to the system. This may take seconds, so call it on a thread."""
+        """Returns free memory to the system. This takes 40 ms for 300 MB, and releases the GIL."""
         ...
 
 
@@ -59,42 +50,22 @@ class GlibcHeap:
         library.mallinfo2.restype = _MallInfo2
         self._trim: Callable[[int], int] = library.malloc_trim
         library.malloc_trim.argtypes = [ctypes.c_size_t]
-        library.malloc.restype, library.malloc.argtypes = ctypes.c_void_p, [ctypes.c_size_t]
-        library.free.restype, library.free.argtypes = None, [ctypes.c_void_p]
-        library.madvise.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int]
-        library.sbrk.restype, library.sbrk.argtypes = ctypes.c_void_p, [ctypes.c_ssize_t]
         self._library = library
 
     def share(self) -> None:
-        """Makes all threads that start from now on use one heap, which `trim` can reach from any of them."""
+        """Makes all threads that start from now on use one heap, which needs less memory than one for
+        each."""
         self._library.mallopt(_M_ARENA_MAX, 1)
-
-    def keep_freed(self) -> None:
-        """Leaves the return of memory to `trim`."""
-        self._library.mallopt(_M_TRIM_THRESHOLD, -1)
-        self._library.mallopt(_M_MMAP_THRESHOLD, MAPPED_BYTES_MIN)
 
     def free_bytes(self) -> int:
         return int(self._info().fordblks)
 
     def trim(self) -> None:
-        """Allocates the free areas in blocks and discards their pages. `malloc_trim` does the rest."""
-        library, blocks = self._library, list[int]()
-        end = library.sbrk(0)
-        for size in BLOCK_BYTES:
-            while (block := library.malloc(size)) is not None:
-                blocks.append(block)
-                first_page = block + -block % mmap.PAGESIZE
-                library.madvise(first_page, size - mmap.PAGESIZE, mmap.MADV_DONTNEED)
-                if block + size > end:  # the heap had to grow, so no area of this size is left
-                    break
-        for block in blocks:
-            library.free(block)
         self._trim(0)
 
 
 class Trimmer:
-    """Trims the heap when it is worth it. Call `look` every few seconds. Without `heap`, it does nothing."""
+    """Trims the heap when it is worth it. Without `heap`, it does nothing."""
 
     def __init__(self, heap: Heap | None, resident_bytes: Callable[[], int]) -> None:
         """`resident_bytes` returns the memory of the process without mapped files."""
@@ -103,9 +74,9 @@ class Trimmer:
         """The free bytes after the last trim, or fewer if some were used again."""
         self._resident_mark = resident_bytes()
         """The lowest resident memory since the last trim. If returned areas are used and freed between two
-        looks, only the resident memory grows."""
+        checks, only the resident memory grows."""
 
-    async def look(self) -> bool:
+    async def trim_if_needed(self) -> bool:
         """Trims on a thread if much memory has become free. Returns True if it did."""
         if self._heap is None:
             return False
@@ -119,13 +90,12 @@ class Trimmer:
         return True
 
 
-def settle() -> None:
+def freeze_after_start() -> None:
     """Gives free memory back to the system, and excludes all present objects from garbage collections."""
     gc.freeze()
     gc.enable()
     if (heap := system_heap()) is not None:
         heap.trim()
-        heap.keep_freed()  # not earlier, because LMDB's large buffers would get pages that are in use
 
 
 def system_heap() -> GlibcHeap | None:

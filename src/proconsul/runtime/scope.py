@@ -21,13 +21,8 @@ RESTART_DELAY_S_MAX = 5.0
 
 
 def task_count() -> int:
-    """Returns the number of tasks in this process, including finished ones that are not freed yet.
-
-    `asyncio.all_tasks` takes a microsecond or more for each task, so the size of Python's own set is used.
-    Its name depends on the version. Since 3.14, that set is not used any more.
-    """
-    members = vars(asyncio.tasks)
-    return len(members.get("_all_tasks") or members.get("_scheduled_tasks") or asyncio.all_tasks())
+    """Returns the number of unfinished tasks on the running loop."""
+    return len(asyncio.all_tasks())
 
 
 class TaskScope:

@@ -20,7 +20,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from proconsul.telemetry import counted
 from proconsul.telemetry.metric_names import MetricNames
-from proconsul.util.steps import Steps, mapped, ordered, run_to_completion
+from proconsul.util.steps import Steps, run_to_completion
 
 T = TypeVar("T")
 Labels: TypeAlias = counted.Labels
@@ -253,11 +253,9 @@ class Metrics:
         is_gauge: bool = False,
     ) -> Steps[list[T]]:
         """Shows the series that the settings allow, sorted by name and labels."""
-        keys = yield from mapped(
-            list(series), lambda key: (key, ()) if isinstance(key, str) else key
-        )
+        keys = sorted((key, ()) if isinstance(key, str) else key for key in list(series))
         rows = []
-        for name, labels in (yield from ordered(keys)):
+        for name, labels in keys:
             if (shown := self.names.of(name, is_gauge=is_gauge)) is not None:
                 rows.append(show(shown, labels, series[(name, labels) if labels else name]))
             yield

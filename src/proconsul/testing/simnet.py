@@ -74,9 +74,8 @@ class RecordingDelegate:
         taken, self.broadcasts = self.broadcasts, []
         return taken
 
-    def local_state(self, join: bool) -> Steps[bytes]:
+    def local_state(self, join: bool) -> bytes:
         """Returns `state`."""
-        yield from ()
         return self.state
 
     def merge_remote_state(self, data: bytes, join: bool) -> Steps[None]:

@@ -1,18 +1,17 @@
-"""Encodes and decodes Serf's state in a push/pull (`messagePushPull` in Serf 0.9.4), in steps.
+"""Encodes and decodes Serf's state in a push/pull (`messagePushPull` in Serf 0.9.4).
 
-The state has a name for every member, and a peer may send megabytes of anything. It is therefore read one
-number or text at a time. As in Go, unknown keys are ignored, and missing ones have zero values.
+The state has a name for every member, and a peer may send megabytes of anything. It is therefore read in
+batches of values. As in Go, unknown keys are ignored, and missing ones have zero values.
 """
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import Any, Literal
 
 import msgpack
 
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Effort, Steps, TooCostlyError
+from proconsul.util.steps import Steps
 from proconsul.wire.msgpack import as_bytes, as_text, as_uint, pack
 from proconsul.wire.serf import (
     MESSAGE_BYTES_MAX,
@@ -22,36 +21,33 @@ from proconsul.wire.serf import (
     RecentEvents,
 )
 
-_NAMES_PER_STEP = 2000
-"""How many members' status times are encoded in one step."""
-_VALUE_UNITS, _BYTES_PER_UNIT = 4, 32
-"""The `Effort` of reading a value, and of its bytes."""
-_UNITS_MAX = 4_000_000
-"""The limit for one state, which is enough for 200,000 members."""
+_VALUE_BYTES = 128
+"""Reading a value costs about as much as reading this many of its bytes."""
+_BATCH_BYTES, _COST_BYTES_MAX = 128_000, 128_000_000
+"""The cost of one batch, and the limit for one state, which is enough for 200,000 members."""
 _AHEAD_BYTES = MESSAGE_BYTES_MAX + 16
 """The unpacker is fed this far ahead, so that it always has the whole next text."""
 _MALFORMED = (msgpack.UnpackException, ValueError, TypeError, OverflowError)
 
 
-def encode_state(state: PushPull) -> Steps[bytes]:
+def encode_state(state: PushPull) -> bytes:
     """Returns the type byte and the message."""
-    packer, effort = msgpack.Packer(buf_size=16), Effort(_UNITS_MAX)
-    parts = [bytes((MessageType.PUSH_PULL, 0x86)), pack("EventLTime"), pack(state.event_ltime)]
-    parts += pack("Events"), packer.pack_array_header(len(state.events))
-    for moment in state.events:
-        events = [{"Name": name, "Payload": payload} for name, payload in moment.events]
-        parts.append(pack({"Events": events, "LTime": moment.ltime}))
-        if effort.spend(_VALUE_UNITS * (2 + len(events))):
-            yield
-    parts += pack("LTime"), pack(state.ltime), pack("LeftMembers"), pack(state.left_members)
-    parts += pack("QueryLTime"), pack(state.query_ltime)
-    parts += pack("StatusLTimes"), packer.pack_map_header(len(state.status_ltimes))
-    times = iter(state.status_ltimes.items())
-    while batch := dict(islice(times, _NAMES_PER_STEP)):
-        parts.append(pack(batch)[len(packer.pack_map_header(len(batch))) :])
-        if len(batch) == _NAMES_PER_STEP:
-            yield
-    return b"".join(parts)
+    events = [
+        {
+            "Events": [{"Name": name, "Payload": payload} for name, payload in recent.events],
+            "LTime": recent.ltime,
+        }
+        for recent in state.events
+    ]
+    message = {
+        "EventLTime": state.event_ltime,
+        "Events": events,
+        "LTime": state.ltime,
+        "LeftMembers": state.left_members,
+        "QueryLTime": state.query_ltime,
+        "StatusLTimes": state.status_ltimes,
+    }
+    return bytes((MessageType.PUSH_PULL,)) + pack(message)
 
 
 def decode_state(data: bytes) -> Steps[PushPull]:
@@ -62,15 +58,13 @@ def decode_state(data: bytes) -> Steps[PushPull]:
         raise WireError(f"serf message of {len(data)} bytes exceeds {STATE_BYTES_MAX}")
     try:
         return (yield from _state(_Items(memoryview(data)[1:])))
-    except TooCostlyError:
-        raise WireError("remote serf state has too many items") from None
     except _MALFORMED as error:
         raise WireError(f"malformed serf state: {error or type(error).__name__}") from error
 
 
 def _state(items: _Items) -> Steps[PushPull]:
     clocks = dict.fromkeys((b"LTime", b"EventLTime", b"QueryLTime"), 0)
-    times, left, moments = dict[str, int](), list[str](), list[RecentEvents]()
+    times, left, history = dict[str, int](), list[str](), list[RecentEvents]()
     for _ in range((yield from items.count("map"))):
         match (yield from items.next()):
             case b"StatusLTimes":
@@ -82,18 +76,18 @@ def _state(items: _Items) -> Steps[PushPull]:
                     left.append(as_text((yield from items.next())))
             case b"Events":
                 for _ in range((yield from items.count("array"))):
-                    if (moment := (yield from _moment(items))).events:
-                        moments.append(moment)
+                    if (recent := (yield from _recent_events(items))).events:
+                        history.append(recent)
             case bytes() as key if key in clocks:
                 clocks[key] = as_uint((yield from items.next()))
             case _:
                 yield from items.skip()
     return PushPull(
-        clocks[b"LTime"], times, left, clocks[b"EventLTime"], moments, clocks[b"QueryLTime"]
+        clocks[b"LTime"], times, left, clocks[b"EventLTime"], history, clocks[b"QueryLTime"]
     )
 
 
-def _moment(items: _Items) -> Steps[RecentEvents]:
+def _recent_events(items: _Items) -> Steps[RecentEvents]:
     """Reads the events of one Lamport time."""
     ltime, events = 0, list[tuple[str, bytes]]()
     for _ in range((yield from items.count("map"))):
@@ -125,8 +119,8 @@ class _Items:
     """Reads the values of a message one after the other. Raises the errors of the unpacker."""
 
     def __init__(self, data: memoryview) -> None:
-        self._data, self._effort = data, Effort(_UNITS_MAX)
-        self._fed = self._at = 0
+        self._data = data
+        self._fed = self._at = self._cost = 0
         self._unpacker = msgpack.Unpacker(
             raw=True,
             read_size=min(len(data) + 1, _AHEAD_BYTES),
@@ -171,7 +165,10 @@ class _Items:
         last, self._at = self._at, self._unpacker.tell()
         if self._fed - self._at < _AHEAD_BYTES and self._fed < len(self._data):
             self._feed()
-        return self._effort.spend(_VALUE_UNITS + (self._at - last) // _BYTES_PER_UNIT)
+        before, self._cost = self._cost, self._cost + _VALUE_BYTES + self._at - last
+        if self._cost > _COST_BYTES_MAX:
+            raise WireError("remote serf state has too many items")
+        return self._cost // _BATCH_BYTES > before // _BATCH_BYTES
 
     def _feed(self) -> None:
         self._unpacker.feed(self._data[self._fed : self._fed + _AHEAD_BYTES])

@@ -8,6 +8,7 @@ import random
 from itertools import pairwise
 
 import pytest
+from scheduling import use_clock
 from test_gossip_pool import World, eventually, run
 
 from proconsul.gossip import relay
@@ -16,6 +17,7 @@ from proconsul.gossip.core.serf import MemberEventKind as Kind
 from proconsul.gossip.relay import EventRelay, PoolEvent
 from proconsul.net.stream import memory_pair
 from proconsul.runtime.clients import client
+from proconsul.runtime.scheduler import SLICE_S
 from proconsul.testing.virtual_time import VirtualTimeLoop
 from proconsul.wire import serf as wire
 from proconsul.wire.memberlist_packet import make_compound
@@ -80,6 +82,7 @@ def test_a_sender_of_many_datagrams_delays_only_itself() -> None:
     async def scenario(world: World) -> None:
         pool = await world.pool("a")
         pump, ticks = pool._pump, iter(range(10**9))
+        use_clock(lambda: next(ticks) * SLICE_S / 5)
         assert pump is not None
         for number in range(20):
             pump.packet(packet(f"flood{number}", 20), ("10.0.0.66", 1))

@@ -17,6 +17,7 @@ import uvloop
 from proconsul.net import dns_server
 from proconsul.net.dns_exchange import exchange
 from proconsul.net.dns_server import DnsListener
+from proconsul.runtime.scheduler import SLICE_S
 from proconsul.testing.waiting import until
 
 QUESTION = b"\x12\x34" + bytes(10) + b"question"
@@ -102,7 +103,7 @@ def test_questions_of_many_streams_share_the_time_of_a_turn() -> None:
             data = (len(QUESTION).to_bytes(2, "big") + QUESTION) * 2
             listener.read_buffer[: len(data)] = data
             stream.buffer_updated(len(data))
-        assert answered <= UNTIMED + dns_server.STREAMS_S / 0.001
+        assert answered <= 2 * SLICE_S / 0.001
         await until(lambda: answered == 60)
         for stream in streams:
             stream.connection_lost(None)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
-import subprocess
-import sys
 
 import pytest
 
@@ -33,7 +31,7 @@ def test_it_trims_when_much_has_become_free_and_not_again() -> None:
         seen = []
         for free in (8, 20, 30, 30, 40, 2, 20, 17, 60):
             heap.free = free * MB
-            seen.append(await trimmer.look())
+            seen.append(await trimmer.trim_if_needed())
         assert seen == [False, False, True, False, False, False, True, False, True]
         assert heap.trims == 3
 
@@ -45,40 +43,16 @@ def test_it_trims_when_returned_memory_was_used_and_freed_between_two_looks() ->
     heap, resident = FakeHeap(), [50 * MB]
     heap.free = 300 * MB
     trimmer = Trimmer(heap, lambda: resident[0])
-    assert not asyncio.run(trimmer.look())
+    assert not asyncio.run(trimmer.trim_if_needed())
     resident[0] = 350 * MB
-    assert asyncio.run(trimmer.look())
-    assert not asyncio.run(trimmer.look())
-
-
-_OTHER_THREAD_FREES = """
-import threading
-from proconsul.runtime.memory import GlibcHeap
-from proconsul.telemetry.runtime_metrics import resident_bytes
-
-heap = GlibcHeap()
-heap.share()
-heap.keep_freed()
-heap._trim = lambda _: 0
-thread = threading.Thread(target=lambda: [b"x" * (300_000 + n) for n in range(300)])
-thread.start()
-thread.join()
-before = resident_bytes()
-heap.trim()
-print(before - resident_bytes())
-"""
-
-
-@pytest.mark.skipif(system_heap() is None, reason="the C library is not glibc 2.33 or newer")
-def test_trim_returns_large_areas_without_malloc_trim() -> None:
-    returned = subprocess.check_output([sys.executable, "-c", _OTHER_THREAD_FREES])
-    assert int(returned) > 75 * MB
+    assert asyncio.run(trimmer.trim_if_needed())
+    assert not asyncio.run(trimmer.trim_if_needed())
 
 
 def test_without_glibc_nothing_happens(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ctypes, "CDLL", lambda name: object())
     assert system_heap() is None
-    assert asyncio.run(Trimmer(None, lambda: 0).look()) is False
+    assert asyncio.run(Trimmer(None, lambda: 0).trim_if_needed()) is False
 
 
 def test_what_is_freed_below_something_in_use_is_given_back() -> None:
@@ -95,7 +69,7 @@ def test_what_is_freed_below_something_in_use_is_given_back() -> None:
     full = resident_bytes()
     for block in blocks[:-1]:
         library.free(block)
-    assert asyncio.run(trimmer.look()) is True
+    assert asyncio.run(trimmer.trim_if_needed()) is True
     left = resident_bytes()
     library.free(blocks[-1])
     assert full is not None

@@ -102,7 +102,7 @@ def test_a_state_with_many_names_is_decoded_in_steps():
     names = [f"n{number}" for number in range(50_000)]
     moments = [wire.RecentEvents(at, (("e", b""),) * 500) for at in range(50)]
     state = wire.PushPull(1, dict.fromkeys(names, 1), names, 1, moments, 1)
-    steps, count = decode_state(run_to_completion(encode_state(state))), 0
+    steps, count = decode_state(encode_state(state)), 0
     while (found := next(steps, state)) is None:
         count += 1
     assert found is state
@@ -119,7 +119,7 @@ def test_golden_push_pull_with_its_mostly_nil_event_buffer():
         events=[wire.RecentEvents(1, (("deploy", b"now"),))],
         query_ltime=7,
     )
-    assert _decode_state(run_to_completion(encode_state(state))) == state
+    assert _decode_state(encode_state(state)) == state
 
 
 def test_role_is_the_whole_meta_before_protocol_3():

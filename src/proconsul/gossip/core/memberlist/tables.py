@@ -39,7 +39,7 @@ class Tables:
             encoded += batch
             if len(batch) == _ENCODED_AT_ONCE:
                 yield
-        return join_push_pull(join, encoded, (yield from self._delegate.local_state(join)))
+        return join_push_pull(join, encoded, self._delegate.local_state(join))
 
     def merged(self, message: PushPull, join: bool, *, asked: bool) -> Steps[str | None]:
         """Merges a peer's table. `asked` is True if we requested it. Returns why it is refused, or None."""

@@ -157,8 +157,8 @@ class Delegate(Protocol):
         """Returns user messages to add to a packet. Each costs its length and `overhead`, at most `limit`."""
         ...
 
-    def local_state(self, join: bool) -> Steps[bytes]:
-        """Returns the owner's state for a push/pull, in steps."""
+    def local_state(self, join: bool) -> bytes:
+        """Returns the owner's state for a push/pull."""
         ...
 
     def merge_remote_state(self, data: bytes, join: bool) -> Steps[None]:

@@ -84,7 +84,7 @@ class SerfDelegate:
             messages += taken
         return messages
 
-    def local_state(self, join: bool) -> Steps[bytes]:
+    def local_state(self, join: bool) -> bytes:
         """Returns clocks, status times, nodes that left, and recent events."""
         serf = self._serf
         return encode_state(
