@@ -155,7 +155,8 @@ def test_peers_that_do_not_read_our_state_lose_their_streams_beyond_a_limit(
             peers.append(peer)
             served.append(asyncio.create_task(pump.accept(ours)))
             await peer.write(encode_push_pull(False, [], b""))
-            await asyncio.sleep(0.5)
+            await peer.read(1)  # the state has been encoded
+        await asyncio.wait(served[:7], timeout=30)
         assert [task.done() for task in served] == [True] * 7 + [False] * 3
 
     run(scenario)
