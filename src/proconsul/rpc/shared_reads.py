@@ -44,7 +44,9 @@ class Reading(Generic[T]):
 
     __slots__ = ("_joint", "_query", "_store", "_version", "rows")
 
-    def __init__(self, store: Store, query: Callable[[], Steps[QueryResult[T]]]) -> None:
+    def __init__(
+        self, store: Store, query: Callable[[], QueryResult[T] | Steps[QueryResult[T]]]
+    ) -> None:
         self._store, self._query = store, query
         self.rows = 0
         """The number of rows in the answer; 0 until it is there."""
@@ -62,7 +64,9 @@ class Reading(Generic[T]):
 
     def _evaluated(self) -> Steps[QueryResult[T]]:
         self._version = self._store.version
-        answer = yield from self._query()
+        answer = self._query()
+        if isinstance(answer, Generator):
+            answer = yield from answer
         self.rows = _rows_of(answer.value)
         return answer
 
@@ -83,7 +87,7 @@ class SharedReads:
         method: str,
         request: QueryOptions,
         authorizer: Authorizer,
-        evaluate: Callable[[], Steps[QueryResult[T]]],
+        evaluate: Callable[[], QueryResult[T] | Steps[QueryResult[T]]],
     ) -> Reading[T]:
         """Returns the evaluation for this method, request and authorizer, and begins it if necessary."""
         version = self._store.version

@@ -88,10 +88,10 @@ async def scan(
     context: ServerContext,
     options: QueryOptions,
     sharing: Sharing | None,
-    query: Callable[[], Steps[QueryResult[dict[str, Any]]]],
+    query: Callable[[], QueryResult[dict[str, Any]] | Steps[QueryResult[dict[str, Any]]]],
     response: type[M],
 ) -> M:
-    """Answers a query over many rows, in steps. `query` returns the fields of the response.
+    """Answers a query over many rows. `query` returns the fields of the response, directly or in steps.
 
     Without `sharing`, each request has an evaluation of its own.
     """
