@@ -111,25 +111,25 @@ def _answer(store: Store, path: str) -> tuple[int, object]:
     catalog = store.catalog
     name = path.rsplit("/", 1)[1]
     many: dict[str, Any] = {
-        "catalog/nodes": lambda: (run_to_completion(catalog.nodes()), views.nodes),
+        "catalog/nodes": lambda: (catalog.nodes(), views.nodes),
         "catalog/service": lambda: (
             run_to_completion(catalog.service_nodes(name)),
             each(views.service_node),
         ),
-        "health/node": lambda: (run_to_completion(catalog.node_checks(name)), views.checks),
-        "health/checks": lambda: (run_to_completion(catalog.service_checks(name)), views.checks),
-        "health/state": lambda: (run_to_completion(catalog.checks_in_state(name)), views.checks),
+        "health/node": lambda: (catalog.node_checks(name), views.checks),
+        "health/checks": lambda: (catalog.service_checks(name), views.checks),
+        "health/state": lambda: (catalog.checks_in_state(name), views.checks),
         "health/service": lambda: (
             run_to_completion(catalog.check_service_nodes(name)),
             views.check_service_nodes,
         ),
         "internal/federation-states": lambda: (store.federation.all(), _each(_federation_state)),
-        "internal/ui": lambda: (run_to_completion(catalog.node_dump()), _each(_node_with_all)),
+        "internal/ui": lambda: (catalog.node_dump(), _each(_node_with_all)),
         "kv/?recurse": lambda: (run_to_completion(store.kv.entries("")), entries_view),
         "kv/?keys": lambda: (run_to_completion(store.kv.keys("")), list),
         "catalog/services": lambda: (run_to_completion(catalog.services()), dict),
         "coordinate/nodes": lambda: (
-            run_to_completion(store.coordinates.all()),
+            store.coordinates.all(),
             _each(views.node_coordinate),
         ),
         "coordinate/node": lambda: (
@@ -170,7 +170,7 @@ def _each(view: Callable[[Any], object]) -> Callable[[Iterable[Any]], list[objec
 
 
 def _node_answer(store: Store, name: str, *, listed: bool) -> tuple[int, object]:
-    index, found, _ = run_to_completion(store.catalog.node_services(name))
+    index, found, _ = store.catalog.node_services(name)
     if found is None:
         return index, {"Node": None, "Services": None} if listed else None
     by_id = {key: views.service(one) for key, one in sorted((found.services or {}).items())}

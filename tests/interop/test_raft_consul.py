@@ -15,7 +15,7 @@ import time
 import urllib.error
 import urllib.request
 import uuid
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -32,7 +32,6 @@ from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.raft.transport import Transport
 from proconsul.testing.ports import free_ports
-from proconsul.util.steps import Steps
 
 CONSUL = Path(
     os.environ.get(
@@ -111,10 +110,7 @@ class Recorder:
         self.commands: list[bytes] = []
         self.restored = b""
 
-    def apply_steps(
-        self, index: int, data: bytes, extensions: bytes = b"", term: int = 0
-    ) -> Steps[object]:
-        yield from ()
+    def apply(self, index: int, data: bytes, extensions: bytes = b"", term: int = 0) -> object:
         self.commands.append(data)
         return None
 
@@ -125,13 +121,11 @@ class Recorder:
     def snapshot(self) -> Iterator[bytes]:
         return iter([self.restored])
 
-    def restore(self, reader: BinaryIO) -> Generator[None, None, Replace]:
+    def restore(self, reader: BinaryIO) -> Replace:
         restored = reader.read()
-        yield
 
-        def replace() -> Iterator[None]:
+        def replace() -> None:
             self.restored = restored
-            return iter(())
 
         return replace
 

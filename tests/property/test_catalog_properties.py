@@ -21,12 +21,14 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.session import Session
-from proconsul.state import catalog, kv, sessions
+from proconsul.state import kv, sessions
+from proconsul.state.catalog.checks import delete_check, ensure_check
+from proconsul.state.catalog.nodes import delete_node, ensure_node
+from proconsul.state.catalog.services import delete_services, ensure_service
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.store import Store
 from proconsul.state.tables import EXTINCTION, Tables
 from proconsul.state.transaction import Transaction
-from proconsul.util.steps import run_to_completion
 
 _SETTINGS = settings(max_examples=150, deadline=None)
 
@@ -56,12 +58,12 @@ def _store(world: list[tuple[str, NodeService, str]]) -> Store:
         def fill(
             tx: Transaction, node: str = node, service: NodeService = service, check: str = check
         ) -> None:
-            run_to_completion(catalog.ensure_node(tx, Node(node=node, address="10.0.0.9")))
-            run_to_completion(catalog.ensure_service(tx, node, service))
+            ensure_node(tx, Node(node=node, address="10.0.0.9"))
+            ensure_service(tx, node, service)
             if check:
                 of = service.id if check == "service" else ""
                 row = HealthCheck(node=node, check_id=f"c{of}", service_id=of, status="passing")
-                run_to_completion(catalog.ensure_check(tx, row))
+                ensure_check(tx, row)
                 sessions.create(tx, Session(id=f"s{tx.index}", node=node, checks=[f"c{of}"]))
 
         store.write(at, fill)
@@ -80,10 +82,10 @@ def _contents(tables: Tables) -> dict[str, Any]:
 
 def _delete_one_by_one(tx: Transaction) -> None:
     for service in list(tx.t.services.get("n", {}).values()):
-        run_to_completion(catalog.delete_service(tx, "n", service.id))
+        delete_services(tx, "n", [service.id])
     for check in list(tx.t.checks.get("n", {}).values()):
-        run_to_completion(catalog.delete_check(tx, "n", check.check_id))
-    run_to_completion(catalog.delete_node(tx, "n"))
+        delete_check(tx, "n", check.check_id)
+    delete_node(tx, "n")
 
 
 @_SETTINGS
@@ -93,7 +95,7 @@ def test_a_node_goes_with_all_that_it_has(world: list[tuple[str, NodeService, st
     assert _contents(at_once.tables) == _contents(untouched.tables)
 
     def fail(tx: Transaction) -> None:
-        run_to_completion(catalog.delete_node(tx, "n"))
+        delete_node(tx, "n")
         raise InterruptedError
 
     with pytest.raises(InterruptedError):
@@ -103,7 +105,7 @@ def test_a_node_goes_with_all_that_it_has(world: list[tuple[str, NodeService, st
     touched = [
         store.write(100, lambda tx, delete=delete: (delete(tx), tx.touched)[1])  # type: ignore[misc]
         for store, delete in (
-            (at_once, lambda tx: run_to_completion(catalog.delete_node(tx, "n"))),
+            (at_once, lambda tx: delete_node(tx, "n")),
             (one_by_one, _delete_one_by_one),
         )
     ]
@@ -129,7 +131,7 @@ def test_a_session_gives_back_all_its_locks(behavior: str, locks: list[tuple[str
         made = Store()
 
         def fill(tx: Transaction) -> None:
-            run_to_completion(catalog.ensure_node(tx, Node(node="n", address="10.0.0.9")))
+            ensure_node(tx, Node(node="n", address="10.0.0.9"))
             for name in ("s1", "s2"):
                 sessions.insert(tx, Session(id=name, node="n", behavior=behavior))
 
@@ -137,9 +139,7 @@ def test_a_session_gives_back_all_its_locks(behavior: str, locks: list[tuple[str
         for at, (key, session) in enumerate(locks, start=3):
             write = kv.lock if session else kv.set_entry
             made.write(at, partial(_swapped, write, DirEntry(key=key, session=session)))
-        assert run_to_completion(
-            made.kv.entries("a")
-        ).index  # the newest index of every chunk is known
+        assert made.kv.entries("a").index  # the newest index of every chunk is known
         return made
 
     def one_by_one(tx: Transaction) -> None:
@@ -150,21 +150,21 @@ def test_a_session_gives_back_all_its_locks(behavior: str, locks: list[tuple[str
             row = tx.t.kvs.get(key)
             assert row is not None
             kv.set_entry(tx, replace(row, session=""), update_session=True)
-        run_to_completion(sessions.destroy(tx, ["s1"]))
+        sessions.destroy(tx, ["s1"])
 
     def fail(tx: Transaction) -> None:
-        run_to_completion(sessions.destroy(tx, ["s1"]))
+        sessions.destroy(tx, ["s1"])
         raise InterruptedError
 
     at_once, expected, untouched = store(), store(), store()
     with pytest.raises(InterruptedError):
         at_once.write(98, fail)
     assert _contents(at_once.tables) == _contents(untouched.tables)
-    at_once.write(99, lambda tx: run_to_completion(sessions.destroy(tx, ["s1"])))
+    at_once.write(99, lambda tx: sessions.destroy(tx, ["s1"]))
     expected.write(99, one_by_one)
     assert _contents(at_once.tables) == _contents(expected.tables)
     for prefix in ("a", "b", "a/", "/"):
-        found, wanted = (run_to_completion(one.kv.entries(prefix)) for one in (at_once, expected))
+        found, wanted = (one.kv.entries(prefix) for one in (at_once, expected))
         assert (found.index, found.value) == (wanted.index, wanted.value)
 
 

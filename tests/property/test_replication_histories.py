@@ -141,7 +141,7 @@ class History:
     async def protocols(self) -> None:
         """Removes the links between services, changes their protocol, and writes the links again."""
         stored, protocol = self.pair.primary.store.config_entries, self.rng.choice(PROTOCOLS)
-        links = [entry for kind in LINKING for entry in run_to_completion(stored.all(kind)).value]
+        links = [entry for kind in LINKING for entry in stored.all(kind).value]
         for entry in links:
             keeps = entry.kind != "service-splitter" and self.rng.random() < 0.5
             blank = from_map({"Kind": entry.kind, "Name": entry.name})
@@ -154,7 +154,7 @@ class History:
 
     async def intention(self) -> None:
         rng, primary = self.rng, self.pair.primary
-        rows = run_to_completion(primary.store.intentions.stored()).value.rows
+        rows = primary.store.intentions.stored().value.rows
         op = rng.choice((ixn.CREATE, ixn.CREATE, ixn.UPDATE, ixn.DELETE)) if rows else ixn.CREATE
         row = ixn.Intention(
             id="" if op == ixn.CREATE else rng.choice(sorted(rows, key=lambda row: row.sides)).id,

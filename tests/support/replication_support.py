@@ -108,7 +108,7 @@ class Datacenter(ServerInMemory):
         """Returns the contents of all replicated rows, by kind and key."""
         store, tables = self.store, self.store.tables
         rows: dict[Any, Any] = {key: content(row) for key, row in tables.config_entries.items()}
-        for row in run_to_completion(store.intentions.stored()).value.rows:
+        for row in store.intentions.stored().value.rows:
             rows["intention", row.id] = row.source_name, row.destination_name, row.action
         for policy in run_to_completion(store.acl.all(POLICIES)).value:
             rows["policy", policy.id] = policy.name, policy.description, policy.rules

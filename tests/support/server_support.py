@@ -19,7 +19,6 @@ from proconsul.server.config import ServerConfig
 from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.ports import free_port
-from proconsul.util.steps import run_to_completion
 
 LOOPBACK = "127.0.0.1"
 
@@ -84,7 +83,4 @@ async def running(*cores: Server | Client) -> AsyncIterator[None]:
 
 def statuses(server: Server, node: str) -> dict[str, str]:
     """Check id to status of one node, from the server's state."""
-    return {
-        k.check_id: k.status
-        for k in run_to_completion(server.store.catalog.node_checks(node)).value
-    }
+    return {k.check_id: k.status for k in server.store.catalog.node_checks(node).value}

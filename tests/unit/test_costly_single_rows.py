@@ -21,7 +21,7 @@ from proconsul.domain.golang.json import to_json
 from proconsul.domain.row_bytes import check_bytes
 from proconsul.interfaces.http import views
 from proconsul.server.reads import RequestError
-from proconsul.state import catalog
+from proconsul.state.catalog.nodes import ensure_registration
 from proconsul.state.store import Store
 from proconsul.util.steps import run_to_completion
 from proconsul.wire.pprof import Frame, profile_steps
@@ -94,7 +94,7 @@ def test_agents_count_these_names_when_they_divide_checks_among_requests() -> No
 def test_checks_that_copy_much_from_their_service_take_more_steps(fields: dict[str, Any]) -> None:
     checks = [c.HealthCheck(node="ok-node", check_id=str(n), service_id="web") for n in range(400)]
     request = registration(service=replace(WEB, kind="", **fields), checks=checks)
-    steps = Store().write_steps(1, lambda tx: catalog.ensure_registration(tx, request))
+    steps = Store().write(1, lambda tx: ensure_registration(tx, request))
     assert sum(1 for _ in steps) > 400 // 4
 
 

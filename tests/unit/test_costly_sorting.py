@@ -22,7 +22,7 @@ from proconsul.interfaces.http import ui
 from proconsul.interfaces.http.long_json import Rows, free_form_tree, long_json
 from proconsul.server.acl.checks import node_identities, service_identities
 from proconsul.server.reads import RequestError
-from proconsul.state import catalog
+from proconsul.state.catalog.nodes import ensure_registration
 from proconsul.state.store import Store
 from proconsul.util import steps
 from proconsul.util.distinct import DistinctTexts
@@ -68,7 +68,7 @@ def _most_bytes(work: Steps[Any]) -> int:
 
 def _register(store: Store, service: c.NodeService) -> None:
     request, index = registration(service=service), store.last_index() + 1
-    run_to_completion(store.write_steps(index, lambda tx: catalog.ensure_registration(tx, request)))
+    store.write(index, lambda tx: ensure_registration(tx, request))
 
 
 @pytest.mark.parametrize("count", [1024, 5000])

@@ -18,7 +18,9 @@ from proconsul.domain.kv import KV_GET_TREE, DirEntry
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.txn import TxnCheckOp, TxnKVOp, TxnOp, TxnReadRequest, TxnServiceOp
 from proconsul.server.reads import RequestError
-from proconsul.state import catalog, gateways, txn
+from proconsul.state import gateways, txn
+from proconsul.state.catalog.nodes import delete_node, ensure_registration
+from proconsul.state.catalog.services import delete_services
 from proconsul.state.store import Store
 from proconsul.state.transaction import Transaction
 from proconsul.util.steps import SORTED_AT_ONCE, Steps, ordered, run_to_completion
@@ -37,7 +39,7 @@ def _counted(steps: Steps[Any]) -> tuple[int, Any]:
 
 def _register(store: Store, **fields: Any) -> None:
     request, index = registration(**fields), store.last_index() + 1
-    run_to_completion(store.write_steps(index, lambda tx: catalog.ensure_registration(tx, request)))
+    store.write(index, lambda tx: ensure_registration(tx, request))
 
 
 def _web(number: int, **fields: Any) -> c.NodeService:
@@ -144,7 +146,7 @@ def test_a_transaction_with_a_few_large_services_is_interrupted() -> None:
     addresses = {str(at): c.ServiceAddress(address=f"host-{at}") for at in range(1024)}
     services = [_web(n, tagged_addresses=addresses) for n in range(4)]
     ops = [TxnOp(service=TxnServiceOp(verb="set", node="ok-node", service=row)) for row in services]
-    steps, outcome = _counted(store.write_steps(9, lambda tx: txn.apply(tx, ops)))
+    steps, outcome = _counted(store.write(9, lambda tx: txn.apply(tx, ops)))
     assert len(outcome.results) == 4
     assert steps >= 4
 
@@ -158,7 +160,7 @@ def test_instances_with_long_tags_are_removed_one_by_one(verb: str) -> None:
     ops = [
         TxnOp(service=TxnServiceOp(verb=verb, node="ok-node", service=_web(n))) for n in range(20)
     ]
-    work = catalog.delete_node(tx, "ok-node") if verb == "delete the node" else txn.apply(tx, ops)
+    work = delete_node(tx, "ok-node") if verb == "delete the node" else txn.apply(tx, ops)
     assert _counted(work)[0] >= 20
     assert not store.tables.service_tags
 
@@ -167,9 +169,9 @@ def test_a_service_behind_many_listeners_is_removed_in_steps() -> None:
     store, every = Store(), [kinds.IngressService(name="*")]
     listeners = [kinds.IngressListener(port=port, services=every) for port in range(1, 1001)]
     entry = kinds.IngressGatewayConfigEntry(name="gateway", listeners=listeners)
-    run_to_completion(store.write_steps(1, lambda tx: gateways.entry_written(tx, None, entry, 1)))
+    store.write(1, lambda tx: gateways.entry_written(tx, None, entry, 1))
     _register(store, service=_web(0))
-    steps, _ = _counted(catalog.delete_service(Transaction(store.tables, 9), "ok-node", "web-0"))
+    steps, _ = _counted(delete_services(Transaction(store.tables, 9), "ok-node", ["web-0"]))
     assert "web" not in store.tables.gateway_names
     assert steps >= 10
 

@@ -7,18 +7,15 @@ new members. Call it on a worker thread before a `RaftNode` is started, because 
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from proconsul.raft.core.membership import check, of_entry
 from proconsul.raft.core.types import Output, RaftError, SnapshotMeta
 from proconsul.raft.errors import EntryNotApplied
 from proconsul.raft.loading import load
-from proconsul.util.steps import run_to_completion
 from proconsul.wire.raft import Configuration, LogType
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
-
     from proconsul.raft.applier import Fsm
     from proconsul.raft.core.log import Log
     from proconsul.raft.snapshots import FileSnapshotStore
@@ -57,15 +54,14 @@ def recover(
     snapshot, _, raft_log = load(store, snapshots)
     if snapshot is not None:
         with snapshots.open(snapshot) as reader:
-            for _ in _result(fsm.restore(reader))():
-                pass
+            fsm.restore(reader)()
     index, term = raft_log.snapshot_index, raft_log.snapshot_term
     for index in _behind(raft_log):
         entry = raft_log.get(index)
         term = entry.term
         if entry.type is LogType.COMMAND:
             try:
-                run_to_completion(fsm.apply_steps(index, entry.data, entry.extensions, entry.term))
+                fsm.apply(index, entry.data, entry.extensions, entry.term)
             except Exception as error:
                 raise EntryNotApplied(index, error) from error
     sink = snapshots.create(SnapshotMeta(index, term, configuration, 1))
@@ -87,11 +83,3 @@ def _behind(raft_log: Log) -> range:
     if raft_log.last_index and raft_log.discard_needed():
         return range(0)
     return range(raft_log.snapshot_index + 1, raft_log.last_index + 1)
-
-
-def _result(steps: Generator[None, None, Any]) -> Any:
-    while True:
-        try:
-            next(steps)
-        except StopIteration as done:
-            return done.value

@@ -1,7 +1,7 @@
 """Runs the replicated state machine on the event loop that reads its state.
 
-Committed entries arrive from Raft's loop in batches (`applier.Applier`) and are applied in order. Many
-entries, and the steps of a long one, are applied in slices, and the loop does other work in between.
+Committed entries arrive from Raft's loop in batches (`applier.Applier`) and are applied in order. Each
+entry is applied synchronously, and the loop does other work between entries.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, BinaryIO, Protocol
 
 from msgspec import Struct
@@ -20,7 +20,6 @@ from proconsul.raft.errors import EntryNotApplied
 from proconsul.runtime.loops import settle
 from proconsul.runtime.scheduler import SLICE_S
 from proconsul.runtime.workers import compute
-from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire.raft import Configuration, LogType
 
 if TYPE_CHECKING:
@@ -29,24 +28,18 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.raft")
 
-_END = object()
 _PIECE_BYTES = 256 << 10
 """How much of a snapshot is encoded at once, at most. With small rows, `SLICE_S` ends a piece earlier."""
 
-Replace = Callable[[], Iterator[None]]
-"""Puts a restored state in place. Returns the steps that free the old one, which should be run one at a
-time."""
+Replace = Callable[[], None]
+"""Puts a restored state in place."""
 
 
 class Fsm(Protocol):
     """The replicated state machine."""
 
-    def apply_steps(
-        self, index: int, data: bytes, extensions: bytes = b"", term: int = 0
-    ) -> Steps[object]:
-        """Applies one command in steps. Its result is returned to the caller of `RaftNode.apply`.
-
-        Neither another command nor a snapshot begins between the steps.
+    def apply(self, index: int, data: bytes, extensions: bytes = b"", term: int = 0) -> object:
+        """Applies one command. Its result is returned to the caller of `RaftNode.apply`.
 
         `extensions` and `term` are those of the log entry. Leaders of newer Consul versions split large
         commands, and the extensions say which part an entry is.
@@ -63,8 +56,8 @@ class Fsm(Protocol):
         """
         ...
 
-    def restore(self, reader: BinaryIO) -> Generator[None, None, Replace]:
-        """Reads a snapshot in steps. They run on worker threads, so they must not use the present state.
+    def restore(self, reader: BinaryIO) -> Replace:
+        """Reads a snapshot. This runs on a worker thread, so it must not use the present state.
 
         Returns the function that puts it in place. After an exception, the state is unchanged.
         """
@@ -95,10 +88,6 @@ class StateMachine:
     def __init__(self, fsm: Fsm, on_failure: Callable[[Exception], None], metrics: Metrics) -> None:
         self._fsm, self._on_failure, self._metrics = fsm, on_failure, metrics
         self._waiting: deque[Committed | Restored | Diverged] = deque()
-        self._applying: Steps[object] | None = None
-        """The remaining steps of the first waiting entry, once it has begun."""
-        self._freezing: list[asyncio.Future[FrozenState]] = []
-        """Snapshots that wait until that entry is applied."""
         self._scheduled = False
         self._failure: Exception | None = None
         self.on_progress: Callable[[], None] | None = None
@@ -125,8 +114,6 @@ class StateMachine:
             if isinstance(work, Committed) and work.future is not None:
                 settle(work.future, error=error)
         self._waiting.clear()
-        while self._freezing:
-            settle(self._freezing.pop(), error=error)
 
     def _run(self) -> None:
         self._scheduled = False
@@ -138,14 +125,13 @@ class StateMachine:
                 work = waiting[0]  # removed only when it is done, so that its caller gets a failure
                 if isinstance(work, Restored):
                     self._restore(work)
-                    waiting.popleft()
                 elif isinstance(work, Diverged):
                     self.rebuilding = (work, self._fsm.rebuild())
                     self.index = self.term = 0
-                    waiting.popleft()
-                elif self._apply(work, loop):
+                else:
+                    self._apply(work, loop)
                     applied += 1
-                    waiting.popleft()
+                waiting.popleft()
                 if self.rebuilding is not None:
                     self._publish_if_rebuilt(*self.rebuilding)
                 # This applies even if nothing waits, because `take` may be called again in this turn.
@@ -167,23 +153,14 @@ class StateMachine:
             self.on_progress = None
             progress()
 
-    def _apply(self, committed: Committed, loop: asyncio.AbstractEventLoop) -> bool:
-        """Does one step of an entry. Returns True if that was its last."""
+    def _apply(self, committed: Committed, loop: asyncio.AbstractEventLoop) -> None:
         entry, future = committed.entry, committed.future
         result: object = None
         if entry.type is LogType.COMMAND:
-            if self._applying is None:
-                self._applying = self._fsm.apply_steps(
-                    entry.index, entry.data, entry.extensions, entry.term
-                )
             try:
-                next(self._applying)
-            except StopIteration as done:
-                result, self._applying = done.value, None
+                result = self._fsm.apply(entry.index, entry.data, entry.extensions, entry.term)
             except Exception as error:
                 raise EntryNotApplied(entry.index, error) from error
-            else:
-                return False
         elif (configuration := of_entry(entry)) is not None:
             self._configuration, self._configuration_index = configuration, entry.index
         self.index, self.term = entry.index, entry.term
@@ -193,9 +170,6 @@ class StateMachine:
                 future.set_result(result)
             else:
                 settle(future, result)
-        while self._freezing:
-            self._freeze(self._freezing.pop())
-        return True
 
     def _publish_if_rebuilt(self, abandoned: Diverged, publish: Callable[[], None]) -> None:
         """Shows the rebuilt state once it has everything that was committed before the failed restore."""
@@ -204,7 +178,7 @@ class StateMachine:
             publish()
 
     def _restore(self, restored: Restored) -> None:
-        _draw(restored.replace())
+        restored.replace()
         meta = restored.meta
         self.index, self.term = meta.index, meta.term
         self._configuration = meta.configuration
@@ -214,24 +188,14 @@ class StateMachine:
         """Reads a snapshot while the event loop continues. The state changes only with `Restored`."""
         clock = asyncio.get_running_loop().time
         started = clock()
-        replace = await compute(run_to_completion, self._fsm.restore(reader))
+        replace = await compute(self._fsm.restore, reader)
         self._metrics.sample("consul.raft.fsm.restore", (clock() - started) * 1000)
         return replace
 
     async def frozen(self) -> FrozenState:
-        """Returns the present state, to be written as a snapshot. A long entry is finished first."""
-        state: asyncio.Future[FrozenState] = asyncio.get_running_loop().create_future()
-        if self._applying is None:
-            self._freeze(state)
-        elif self._failure is None:
-            self._freezing.append(state)
-        else:
-            raise self._failure
-        return await state
-
-    def _freeze(self, state: asyncio.Future[FrozenState]) -> None:
+        """Returns the present state, to be written as a snapshot."""
         meta = SnapshotMeta(self.index, self.term, self._configuration, self._configuration_index)
-        settle(state, FrozenState(meta, self._fsm.snapshot()))
+        return FrozenState(meta, self._fsm.snapshot())
 
 
 class FrozenState:
@@ -254,9 +218,3 @@ class FrozenState:
                 break
         self._took_s = clock() - started
         return bytes(piece)
-
-
-def _draw(steps: Iterator[None]) -> None:
-    """Runs one step now, and the next one in the next turn of the loop."""
-    if next(steps, _END) is not _END:
-        asyncio.get_running_loop().call_soon(_draw, steps)

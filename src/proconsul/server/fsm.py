@@ -5,14 +5,13 @@ from __future__ import annotations
 import gc
 import os
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from typing import BinaryIO
 
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.steps import Steps
 
 RESTORE_CHUNK = 256 << 10
 _TIMERS: dict[int, str] = {
@@ -43,12 +42,10 @@ class RaftFsm:
         """The state. It is the same object for as long as the server lives."""
         return self._fsm.store
 
-    def apply_steps(
-        self, index: int, data: bytes, extensions: bytes = b"", term: int = 0
-    ) -> Steps[object]:
+    def apply(self, index: int, data: bytes, extensions: bytes = b"", term: int = 0) -> object:
         """Applies a committed entry and returns its result. Measures how long this takes."""
         started = time.perf_counter()
-        result = yield from self._fsm.apply_steps(index, data, extensions, term)
+        result = self._fsm.apply(index, data, extensions, term)
         timer = _TIMERS.get(data[0] & ~IGNORE_UNKNOWN_TYPE_FLAG) if data else None
         if timer is not None and self._metrics is not None:
             self._metrics.sample(timer, (time.perf_counter() - started) * 1000)
@@ -62,8 +59,8 @@ class RaftFsm:
         """Continues with an empty state. Returns a function that shows it to readers."""
         return self._fsm.rebuild()
 
-    def restore(self, reader: BinaryIO) -> Generator[None, None, Callable[[], Iterator[None]]]:
-        """Reads a snapshot in steps. Returns a function that replaces the state by it."""
+    def restore(self, reader: BinaryIO) -> Callable[[], None]:
+        """Reads a snapshot. Returns a function that replaces the state by it."""
         size = reader.seek(0, os.SEEK_END)
         reader.seek(0)
 
@@ -76,7 +73,7 @@ class RaftFsm:
         large = size >= FREEZE_BYTES_MIN
         if large:
             gc.collect()
-        replace = yield from self._fsm.restore_steps(pieces())
+        replace = self._fsm.load(pieces())
         if large:
             gc.freeze()
         return replace

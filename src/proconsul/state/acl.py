@@ -24,7 +24,6 @@ from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, 
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time
 
 Named = TypeVar("Named", t.ACLPolicy, t.ACLRole)
@@ -32,19 +31,15 @@ Named = TypeVar("Named", t.ACLPolicy, t.ACLRole)
 BOOTSTRAP = "acl-token-bootstrap"
 """Index of the last bootstrap."""
 _BUILTIN = "builtin global-management policy is not permitted"
-_ROW_EFFORT = 16
-"""The microseconds that checking a token, policy or role costs in addition to its changes."""
 
 
 # --- tokens
 
 
-def _set_tokens(tx: Transaction, body: bytes) -> Steps[None]:
+def _set_tokens(tx: Transaction, body: bytes) -> None:
     request, unknown = decode_whole(body, r.ACLTokenBatchSetRequest)
     for token, rest in each_with_unknown(request.tokens, unknown, b"Tokens"):
         _set_token(tx, token, request, rest)
-        if tx.is_due(_ROW_EFFORT):
-            yield
 
 
 def _set_token(
@@ -132,11 +127,9 @@ def _set_first_token(
     tx.bump(BOOTSTRAP)
 
 
-def _delete_tokens(tx: Transaction, body: bytes) -> Steps[None]:
+def _delete_tokens(tx: Transaction, body: bytes) -> None:
     for accessor in decode(body, r.ACLTokenBatchDeleteRequest).token_ids or ():
         _delete_token(tx, TOKENS.named(tx.t, uuid_key(accessor)))
-        if tx.is_due(2):
-            yield
 
 
 def _delete_token(tx: Transaction, token: t.ACLToken | None) -> None:
@@ -170,7 +163,7 @@ def _legacy(tx: Transaction, body: bytes) -> ACL | str | bool | None:
 # --- policies and roles
 
 
-def _set_policies(tx: Transaction, body: bytes) -> Steps[None]:
+def _set_policies(tx: Transaction, body: bytes) -> None:
     request, unknown = decode_whole(body, r.ACLPolicyBatchSetRequest)
     for policy, rest in each_with_unknown(request.policies, unknown, b"Policies"):
         _need(POLICIES, ID=policy.id, Name=policy.name)
@@ -182,21 +175,17 @@ def _set_policies(tx: Transaction, body: bytes) -> Steps[None]:
                 raise StateError(f"Changing the Datacenters of the {_BUILTIN}")
         _check_name(tx, POLICIES, policy)
         POLICIES.put(tx, policy, rest)
-        if tx.is_due(_ROW_EFFORT):
-            yield
 
 
-def _delete_policies(tx: Transaction, body: bytes) -> Steps[None]:
+def _delete_policies(tx: Transaction, body: bytes) -> None:
     for policy_id in decode(body, r.ACLPolicyBatchDeleteRequest).policy_ids or ():
         key = uuid_key(policy_id)
         if key == t.POLICY_MANAGEMENT_ID and key in POLICIES.rows(tx.t):
             raise StateError(f"Deletion of the {_BUILTIN}")
         POLICIES.delete(tx, key)
-        if tx.is_due():
-            yield
 
 
-def _set_roles(tx: Transaction, body: bytes) -> Steps[None]:
+def _set_roles(tx: Transaction, body: bytes) -> None:
     request, unknown = decode_whole(body, r.ACLRoleBatchSetRequest)
     for role, rest in each_with_unknown(request.roles, unknown, b"Roles"):
         _need(ROLES, ID=role.id, Name=role.name)
@@ -206,15 +195,11 @@ def _set_roles(tx: Transaction, body: bytes) -> Steps[None]:
         )
         _check_identities(role, "Role")
         ROLES.put(tx, replace(role, policies=policies), rest)
-        if tx.is_due(_ROW_EFFORT):
-            yield
 
 
-def _delete_roles(tx: Transaction, body: bytes) -> Steps[None]:
+def _delete_roles(tx: Transaction, body: bytes) -> None:
     for role_id in decode(body, r.ACLRoleBatchDeleteRequest).role_ids or ():
         ROLES.delete(tx, uuid_key(role_id))
-        if tx.is_due():
-            yield
 
 
 def _linked(
@@ -291,7 +276,7 @@ def _set_methods(tx: Transaction, body: bytes) -> None:
         AUTH_METHODS.put(tx, method, rest)
 
 
-def _delete_methods(tx: Transaction, body: bytes) -> Steps[None]:
+def _delete_methods(tx: Transaction, body: bytes) -> None:
     """Delete auth methods with their binding rules, and their tokens of the locality that they give."""
     for name in decode(body, r.ACLAuthMethodBatchDeleteRequest).auth_method_names or ():
         method = AUTH_METHODS.rows(tx.t).get(go_lower(name))
@@ -304,8 +289,6 @@ def _delete_methods(tx: Transaction, body: bytes) -> Steps[None]:
         for token in list(TOKENS.rows(tx.t).values()):
             if token.auth_method == method.name and token.local is is_local:
                 TOKENS.delete(tx, token.secret_id)
-            if tx.is_due(1):
-                yield
         AUTH_METHODS.delete(tx, go_lower(name))
 
 
@@ -315,8 +298,6 @@ COMMANDS: dict[int, Callable[[Transaction, bytes], Any]] = {
     MessageType.ACL_BINDING_RULE_SET: _set_rules,
     MessageType.ACL_BINDING_RULE_DELETE: _delete_rules,
     MessageType.ACL_AUTH_METHOD_SET: _set_methods,
-}
-COMMANDS_IN_STEPS: dict[int, Callable[[Transaction, bytes], Steps[None]]] = {
     MessageType.ACL_TOKEN_SET: _set_tokens,
     MessageType.ACL_TOKEN_DELETE: _delete_tokens,
     MessageType.ACL_POLICY_SET: _set_policies,
@@ -325,4 +306,3 @@ COMMANDS_IN_STEPS: dict[int, Callable[[Transaction, bytes], Steps[None]]] = {
     MessageType.ACL_ROLE_DELETE: _delete_roles,
     MessageType.ACL_AUTH_METHOD_DELETE: _delete_methods,
 }
-"""Replication writes and deletes thousands of rows with one command."""

@@ -12,7 +12,6 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from proconsul.domain.acl.identities import link_count
 from proconsul.domain.acl.types import ACLLink, ACLRole, ACLToken
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import id_problem
@@ -23,8 +22,7 @@ from proconsul.state.table import POLICIES, ROLES, TOKENS, Row, Table
 from proconsul.state.tables import Tables
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen_by_cost, ordered
-from proconsul.util.untracked import untracked
+from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, mapped
 
 T = TypeVar("T")
 
@@ -39,7 +37,7 @@ class AclQueries:
     UUID.
     """
 
-    __slots__ = ("_ends", "_ends_version", "_refresh", "_tables", "_watches")
+    __slots__ = ("_expiring", "_expiring_version", "_refresh", "_tables", "_watches")
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
         self._tables, self._watches = tables, watches
@@ -48,9 +46,9 @@ class AclQueries:
             ROLES.record: self._refreshed_role,
         }
         """By table: brings the links of a row up to date."""
-        self._ends: dict[bool, list[tuple[int, ACLToken]]] = {True: [], False: []}
-        """By locality: when tokens expire, and the tokens, in this order."""
-        self._ends_version = (-1, 0)
+        self._expiring: list[tuple[int, ACLToken]] = []
+        """The tokens that expire, sorted by that time."""
+        self._expiring_version = (-1, 0)
 
     def changes(self) -> Watch:
         """Reports a change of anything that decides what a token may do."""
@@ -82,7 +80,7 @@ class AclQueries:
                     answer.value.append(row)
             if count % ROWS_PER_STEP == 0:
                 yield
-        return answer._replace(value=(yield from self.refreshed(table, answer.value)))
+        return answer._replace(value=(yield from mapped(answer.value, self.refresher(table))))
 
     def by_name(self, table: Table[Row], name: str) -> QueryResult[Row | None]:
         return self._answer(table, self._fresh(table, table.named(self._tables(), go_lower(name))))
@@ -100,10 +98,8 @@ class AclQueries:
     ) -> Steps[QueryResult[list[Row]]]:
         """All rows that are `wanted`, by their keys: ids, names of methods, secrets of tokens."""
         answer = self._answer(table, list(table.rows(self._tables()).values()))
-        cost: Callable[[Any], int] = link_count if table.record in self._refresh else lambda _: 0
-        found = yield from chosen_by_cost(answer.value, wanted, cost)
-        found = yield from ordered(found, key=table.key)
-        return answer._replace(value=(yield from self.refreshed(table, found)))
+        found = sorted((yield from chosen(answer.value, wanted)), key=table.key)
+        return answer._replace(value=(yield from mapped(found, self.refresher(table))))
 
     def _answer(self, table: Table[Any], value: T) -> QueryResult[T]:
         names = (table.index, *_LINKED.get(table.index, ()))
@@ -145,59 +141,37 @@ class AclQueries:
                 and method in ("", token.auth_method)
             )
 
-        return (yield from self.all(TOKENS, wanted))
+        return self.all(TOKENS, wanted)
 
-    def tokens_to_upgrade(self, limit: int) -> Steps[QueryResult[list[ACLToken]]]:
+    def tokens_to_upgrade(self, limit: int) -> QueryResult[list[ACLToken]]:
         """Tokens of before Consul 1.4, which have no accessor yet."""
         t = self._tables()
         if len(TOKENS.rows(t)) == len(t.names.get(TOKENS.record, ())):  # all have an accessor
             return self._answer(TOKENS, [])
-        found = yield from self.all(TOKENS, lambda token: not token.accessor_id)
-        return found._replace(value=found.value[:limit])
+        found = sorted(
+            (row for row in TOKENS.rows(t).values() if not row.accessor_id), key=TOKENS.key
+        )
+        return self._answer(TOKENS, [self._refreshed_token(row) for row in found[:limit]])
 
-    def expired_tokens(self, *, local: bool, now_ns: int, limit: int) -> Steps[list[ACLToken]]:
+    def expired_tokens(self, *, local: bool, now_ns: int, limit: int) -> list[ACLToken]:
         """Tokens of one locality that have expired, the first ones first."""
-        yield from self._find_ends()
-        ends = self._ends[local]
-        return [token for _, token in ends[: min(limit, bisect_left(ends, now_ns, key=_moment))]]
-
-    def _find_ends(self) -> Steps[None]:
-        """Updates `_ends` if a token has changed. This runs every second, so it must be cheap otherwise."""
-        # Compared by numbers: a reference to the tables would keep them alive after a restore.
+        # This runs every second, so the table is scanned only after a change.
         version = (self._watches.generation, self._tables().index.get(TOKENS.index, 0))
-        if self._ends_version == version:
-            return
-        ends: dict[bool, list[tuple[int, ACLToken]]] = {True: [], False: []}
-        for count, token in enumerate(list(TOKENS.rows(self._tables()).values()), start=1):
-            if (moment := token.expires_ns) is not None:
-                ends[token.local].append((moment, token))
-            if count % ROWS_PER_STEP == 0:
-                yield
-        for local in (True, False):
-            ends[local] = yield from ordered(ends[local], key=_moment)
-        self._ends, self._ends_version = ends, version
+        if self._expiring_version != version:
+            tokens = TOKENS.rows(self._tables()).values()
+            expiring = ((at_ns, row) for row in tokens if (at_ns := row.expires_ns) is not None)
+            self._expiring, self._expiring_version = sorted(expiring, key=itemgetter(0)), version
+        expired = self._expiring[: bisect_left(self._expiring, now_ns, key=itemgetter(0))]
+        return [token for _, token in expired if token.local is local][:limit]
 
     # -- links -----------------------------------------------------------------------------
 
-    def refreshed(self, table: Table[Row], rows: list[Any]) -> Steps[list[Row]]:
-        """Returns the rows with their links brought up to date."""
-        refresh = self._refresh.get(table.record)
-        if refresh is None:
-            return rows
-        fresh: list[Any] = untracked([])
-        count = 0
-        for row in rows:
-            fresh.append(refresh(row))
-            count += 1 + link_count(row)
-            if count >= 2 * ROWS_PER_STEP:
-                count = 0
-                yield
-        return fresh
+    def refresher(self, table: Table[Row]) -> Callable[[Row], Row]:
+        """Returns a function that brings the links of a row up to date."""
+        return self._refresh.get(table.record, lambda row: row)
 
     def _fresh(self, table: Table[Row], row: Row | None) -> Row | None:
-        """The row with its links brought up to date."""
-        refresh = self._refresh.get(table.record)
-        return row if row is None or refresh is None else refresh(row)
+        return None if row is None else self.refresher(table)(row)
 
     def _refreshed_token(self, token: ACLToken) -> ACLToken:
         policies = self._linked(token.policies, POLICIES)
@@ -221,9 +195,6 @@ class AclQueries:
             if (target := rows.get(uuid_key(link.id))) is not None
         ]
         return links if found == links else found
-
-
-_moment = itemgetter(0)
 
 
 def leads_to(links: list[ACLLink] | None, row_id: str) -> bool:

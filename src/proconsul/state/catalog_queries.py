@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable
-from functools import partial, reduce
+from functools import reduce
 from itertools import chain
 
 from proconsul.domain.catalog import (
     ANY_STATE,
+    MESH_GATEWAY,
     TERMINATING_GATEWAY,
+    TYPICAL,
     CheckServiceNode,
     HealthCheck,
     Node,
@@ -18,18 +19,17 @@ from proconsul.domain.catalog import (
     NodeServices,
     ServiceNode,
 )
-from proconsul.state.catalog import get_check, get_service, kind_index, own_addresses, service_index
+from proconsul.state.catalog.indexes import kind_index, service_index
+from proconsul.state.catalog.services import own_addresses
 from proconsul.state.catalog_results import (
     by_node,
     has_meta,
+    has_tags,
     in_order,
     instances_of,
     node_info,
-    present,
     service_node,
-    tags_cost,
-    with_meta,
-    with_tags,
+    tags_by_service,
 )
 from proconsul.state.service_lookup import ServiceLookup
 from proconsul.state.tables import (
@@ -41,25 +41,16 @@ from proconsul.state.tables import (
     Tables,
 )
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
-from proconsul.util.distinct import DistinctTexts
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import (
-    ROWS_PER_STEP,
-    SORTED_AT_ONCE,
-    UNITS_PER_ROW,
     Steps,
     chosen,
-    mapped,
-    ordered,
+    run_to_completion,
 )
-from proconsul.util.untracked import untracked
 
 _UUID_PREFIX_LENGTH_MIN = 2
 _MERGED_WATCHES_MAX = 64
 """A query about more services than this watches the whole catalog."""
-
-TAGS_PER_ROW = 8
-"""Tags that cost as much as an instance. A service's instances can have a million together."""
 
 
 def _any_name(_name: str) -> bool:
@@ -69,7 +60,7 @@ def _any_name(_name: str) -> bool:
 class CatalogQueries:
     """Reads of nodes, services and checks. Every list is sorted by node, then by service or check ID.
 
-    Long results are computed in steps, and all of them show the state at the first step.
+    Scans of instances work in batches, and show the state at the first step.
     """
 
     __slots__ = ("_lookup", "_tables", "_watches")
@@ -106,16 +97,12 @@ class CatalogQueries:
 
     def nodes(
         self, meta: dict[str, str] | None = None, *, readable: bool = True
-    ) -> Steps[QueryResult[list[Node]]]:
+    ) -> QueryResult[list[Node]]:
         """All nodes whose metadata contains `meta`; if they are not `readable`, only their index."""
         t = self._tables()
         index, watch = self._seen((NODES,), NODES)
-        rows = untracked(list(t.nodes.values())) if readable else []
-        if meta:
-            rows = yield from chosen(rows, lambda row: has_meta(row.meta, meta))
-        return QueryResult(
-            index, (yield from ordered(rows, key=lambda row: go_lower(row.node))), watch
-        )
+        rows = in_order(t.nodes) if readable else []
+        return QueryResult(index, [row for row in rows if has_meta(row.meta, meta)], watch)
 
     def node(self, name: str) -> QueryResult[Node | None]:
         index, watch = self._seen((NODES,), ("node", go_lower(name)))
@@ -130,18 +117,18 @@ class CatalogQueries:
 
     def node_services(
         self, name_or_id: str, readable: Callable[[str], bool] = _any_name
-    ) -> Steps[QueryResult[NodeServices | None]]:
+    ) -> QueryResult[NodeServices | None]:
         """A node, by name or by an unambiguous prefix of its ID, and its services.
 
         A node that is not `readable` is answered as if it did not exist, also with the same index.
         """
-        key = go_lower(name_or_id)
+        t, key = self._tables(), go_lower(name_or_id)
         missing = Watch(self._watches, (("node", key), NODES))
         may_be_id = len(key) >= _UUID_PREFIX_LENGTH_MIN and not key.strip("0123456789abcdef-")
-        by_id = may_be_id and key not in self._tables().nodes
+        by_id = may_be_id and key not in t.nodes
         if by_id:
-            key = yield from self._with_id_prefix(key)
-        t = self._tables()
+            matches = [node for node_id, node in t.node_ids.items() if node_id.startswith(key)]
+            key = matches[0] if len(matches) == 1 else ""
         node = t.nodes.get(key)
         if node is None or not readable(node.node):
             # Any change of a node may take an ID away, or make its prefix ambiguous.
@@ -149,17 +136,8 @@ class CatalogQueries:
             return QueryResult(index or 1, None, missing)
         watched = NODES if by_id else ("node", key)
         index, watch = self._seen((NODES, SERVICES), watched, ("node-services", key))
-        services = yield from in_order(t.services.get(key, {}))
+        services = in_order(t.services.get(key, {}))
         return QueryResult(index, NodeServices(node, {row.id: row for row in services}), watch)
-
-    def _with_id_prefix(self, prefix: str) -> Steps[str]:
-        """Returns the key of the only node whose ID begins with `prefix`; "" if there is none."""
-        ids, found = list(self._tables().node_ids), list[str]()
-        for start in range(0, len(ids), SORTED_AT_ONCE):
-            batch = ids[start : start + SORTED_AT_ONCE]
-            found += [node_id for node_id in batch if node_id.startswith(prefix)]
-            yield
-        return self._tables().node_ids.get(found[0], "") if len(found) == 1 else ""
 
     # --- one row as it is now, for those who decide on a write
 
@@ -169,7 +147,7 @@ class CatalogQueries:
 
     def instance(self, node: str, service_id: str) -> NodeService | None:
         """A service of a node; both names in any case of letters, as writes find them."""
-        return get_service(self._tables(), node, service_id)
+        return self._tables().service(node, service_id)
 
     def count_of_kind(self, kind: str) -> int:
         """The number of instances of a kind, such as mesh gateways."""
@@ -205,7 +183,7 @@ class CatalogQueries:
 
     def check(self, node: str, check_id: str) -> HealthCheck | None:
         """A check of a node; both names in any case of letters."""
-        return get_check(self._tables(), node, check_id)
+        return self._tables().check(node, check_id)
 
     # --- services
 
@@ -219,26 +197,9 @@ class CatalogQueries:
         t = self._tables()
         tables = (NODES, SERVICES) if node_meta else (SERVICES,)
         index, watch = self._seen(tables, *tables)
-        unique = defaultdict[str, DistinctTexts](DistinctTexts)
-        rows_of = t.node_views.moment().get
-        seen = 0
-        keys = untracked(list(t.services)) if readable else []
-        for key in (yield from with_meta(keys, rows_of, node_meta)):
-            _, instances, *_ = present(rows_of(key))
-            for service in list(instances.values()):
-                tags = service.tags or ()
-                unique[service.service].add(tags)
-                seen += 1 + len(tags) // TAGS_PER_ROW
-                if seen >= ROWS_PER_STEP:
-                    seen = 0
-                    yield
-        found: dict[str, list[str]] = {}
-        for name in (yield from ordered(list(unique))):
-            found[name] = yield from unique.pop(name).take_sorted()
-            seen += 1 + tags_cost(found[name][:SORTED_AT_ONCE]) // UNITS_PER_ROW
-            if seen >= ROWS_PER_STEP:
-                seen = 0
-                yield
+        keys = [key for key in t.services if readable and has_meta(t.nodes[key].meta, node_meta)]
+        rows = [row for key in keys for row in t.services[key].values()]
+        found = yield from tags_by_service((row.service, row.tags) for row in rows)
         return QueryResult(index, found, watch)
 
     def service_nodes(
@@ -256,29 +217,27 @@ class CatalogQueries:
         Those whose service is not `readable` count for the index only.
         """
 
-        def make(rows: NodeRows, keys: list[str]) -> Steps[list[ServiceNode]]:
+        def make(rows: NodeRows, keys: list[str]) -> list[ServiceNode]:
             node, services, *_ = rows
             if not has_meta(node.meta, node_meta):
                 return []
             found = [services[key] for key in keys]
             if address:
-                found = yield from chosen(found, lambda row: address in own_addresses(row))
-            if len(found) > ROWS_PER_STEP:
-                return (yield from mapped(found, partial(service_node, node)))
+                found = [row for row in found if address in own_addresses(row)]
             return [service_node(node, service) for service in found]
 
         t = self._tables()
-        tags, rows_of = frozenset(map(go_lower, tags)), t.node_views.moment().get
+        tags = frozenset(map(go_lower, tags))
         if address and not name:
             tags, node_meta = frozenset(), None
             index, watch = self._seen((NODES, SERVICES), NODES, SERVICES)
-            groups = [untracked(list(t.service_addresses.get(address, ())))]
+            groups = [list(t.service_addresses.get(address, ()))]
         else:
             groups, names = self._lookup.instances(t, name, connect, readable, tags)
             index, watch = self._lookup.seen(name, names, connect, checks=False)
-        rows = yield from by_node(groups, rows_of, make)
+        rows = yield from by_node(t, groups, make)
         if tags:
-            rows = yield from with_tags(rows, lambda row: row.service_tags, tags)
+            rows = yield from chosen(rows, lambda row: has_tags(row.service_tags, tags))
         return QueryResult(index, rows, watch)
 
     def check_service_nodes(
@@ -296,12 +255,12 @@ class CatalogQueries:
         """
 
         t = self._tables()
-        tags, rows_of = frozenset(map(go_lower, tags)), t.node_views.moment().get
+        tags = frozenset(map(go_lower, tags))
         groups, names = self._lookup.instances(t, name, connect, readable, tags)
         index, watch = self._lookup.seen(name, names, connect, checks=True)
-        rows = yield from by_node(groups, rows_of, instances_of)
+        rows = yield from by_node(t, groups, instances_of)
         if tags:
-            rows = yield from with_tags(rows, lambda row: row.service.tags, tags)
+            rows = yield from chosen(rows, lambda row: has_tags(row.service.tags, tags))
         return QueryResult(index, rows, watch)
 
     def service_dump(
@@ -316,22 +275,16 @@ class CatalogQueries:
             index, watch = self._seen((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
         else:
             index, watch = self._seen((kind_index(kind),), ("kind", kind))
-        rows_of = t.node_views.moment().get
-        if kind:
-            keys = untracked(list(t.service_kinds.get(kind, ()))) if readable else []
-            return QueryResult(index, (yield from by_node([keys], rows_of, instances_of)), watch)
-        rows: list[CheckServiceNode] = untracked([])
-        for key in untracked(list(t.node_keys)) if readable else ():
-            of_node = present(rows_of(key))
-            if len(of_node[1]) > ROWS_PER_STEP:
-                ids = yield from ordered(list(of_node[1]))
-                rows += yield from instances_of(present(rows_of(key)), ids)
-            else:
-                rows += yield from instances_of(of_node, sorted(of_node[1]))
-            yield
-        if kind is not None:
-            rows = yield from chosen(rows, lambda row: not row.service.kind)
+        groups = [t.service_kinds.get(kind, {})] if kind else t.service_names.values()
+        keys = [key for group in groups for key in group] if readable else []
+        rows = yield from by_node(t, [keys], instances_of)
+        if kind == TYPICAL:
+            rows = [row for row in rows if not row.service.kind]
         return QueryResult(index, rows, watch)
+
+    def mesh_gateways(self) -> QueryResult[list[CheckServiceNode]]:
+        """Returns the mesh gateways synchronously, since a datacenter has few."""
+        return run_to_completion(self.service_dump(MESH_GATEWAY))
 
     def mesh_dump(self, *, readable: bool) -> Steps[QueryResult[list[CheckServiceNode]]]:
         """Returns the instances that accept calls from the mesh, if they are `readable`."""
@@ -339,7 +292,7 @@ class CatalogQueries:
         index, watch = self._seen((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
         gateways = t.service_kinds.get(TERMINATING_GATEWAY, ())
         keys = [*chain.from_iterable(t.connect_names.values()), *gateways] if readable else []
-        rows = yield from by_node([keys], t.node_views.moment().get, instances_of)
+        rows = yield from by_node(t, [keys], instances_of)
         return QueryResult(index, rows, watch)
 
     def last_change(self, service: str) -> int:
@@ -350,85 +303,63 @@ class CatalogQueries:
 
     # --- checks
 
-    def node_checks(
-        self, node: str, *, readable: bool = True
-    ) -> Steps[QueryResult[list[HealthCheck]]]:
+    def node_checks(self, node: str, *, readable: bool = True) -> QueryResult[list[HealthCheck]]:
         """The checks of a node and of its services; if they are not `readable`, only their index."""
         index, watch = self._seen((CHECKS,), ("node-checks", go_lower(node)))
         checks = self._tables().checks.get(go_lower(node), {}) if readable else {}
-        return QueryResult(index, (yield from in_order(checks)), watch)
+        return QueryResult(index, in_order(checks), watch)
 
-    def nodes_with_check(self, check_id: str) -> Steps[list[str]]:
+    def nodes_with_check(self, check_id: str) -> list[str]:
         """The names of the nodes that have such a check of their own or of a service."""
-        nodes = list(self._tables().nodes.values())
-        found = yield from chosen(nodes, lambda row: self.check(row.node, check_id) is not None)
-        return [row.node for row in found]
+        t, wanted = self._tables(), go_lower(check_id)
+        return [t.nodes[key].node for key, checks in t.checks.items() if wanted in checks]
 
     def service_checks(
         self, name: str, node_meta: dict[str, str] | None = None, *, readable: bool = True
-    ) -> Steps[QueryResult[list[HealthCheck]]]:
+    ) -> QueryResult[list[HealthCheck]]:
         """The checks of all instances of a service; if they are not `readable`, only their index."""
         t = self._tables()
         index, watch = self._seen((CHECKS,), ("check-service", go_lower(name)))
         if node_meta:
             index, watch = self._seen((NODES, CHECKS), ("check-service", go_lower(name)), NODES)
-        if not readable:
-            return QueryResult(index, [], watch)
-        rows_of = t.node_views.moment().get
-        keys = yield from ordered(untracked(list(t.check_services.get(go_lower(name), ()))))
-        rows: list[HealthCheck] = untracked([])
-        for count, (node_key, at) in enumerate(keys, start=1):
-            node, _, checks, _ = present(rows_of(node_key))
-            if has_meta(node.meta, node_meta):
-                rows.append(checks[at])
-            if count % ROWS_PER_STEP == 0:
-                yield
+        keys = sorted(t.check_services.get(go_lower(name), ())) if readable else []
+        rows = [
+            t.checks[node][key] for node, key in keys if has_meta(t.nodes[node].meta, node_meta)
+        ]
         return QueryResult(index, rows, watch)
 
     def checks_in_state(
         self, state: str, node_meta: dict[str, str] | None = None, *, readable: bool = True
-    ) -> Steps[QueryResult[list[HealthCheck]]]:
+    ) -> QueryResult[list[HealthCheck]]:
         """All checks of one status, or of any; if they are not `readable`, only their index."""
         t = self._tables()
         tables = (NODES, CHECKS) if node_meta else (CHECKS,)
         index, watch = self._seen(tables, *tables)
-        rows_of = t.node_views.moment().get
-        rows: list[HealthCheck] = untracked([])
-        seen = 0
-        keys = untracked(list(t.node_keys)) if readable else []
-        for key in (yield from with_meta(keys, rows_of, node_meta)):
-            _, _, checks, _ = present(rows_of(key))
-            seen += 1 + len(checks)
-            found = (yield from in_order(checks)) if len(checks) > 1 else checks.values()
-            rows += found if state == ANY_STATE else [row for row in found if row.status == state]
-            if seen >= ROWS_PER_STEP:
-                seen = 0
-                yield
+        keys = [key for key in t.checks if readable and has_meta(t.nodes[key].meta, node_meta)]
+        rows = [row for key in sorted(keys) for row in in_order(t.checks[key])]
+        if state != ANY_STATE:
+            rows = [row for row in rows if row.status == state]
         return QueryResult(index, rows, watch)
 
     # --- dumps
 
     def node_dump(
         self, name: str | None = None, *, readable: bool = True
-    ) -> Steps[QueryResult[list[NodeInfo]]]:
+    ) -> QueryResult[list[NodeInfo]]:
         """All nodes with everything on them, or one; if they are not `readable`, only their index."""
         t = self._tables()
         tables = (NODES, SERVICES, CHECKS)
         if name is None:
-            keys = untracked(list(t.node_keys))
+            keys = list(t.node_keys)
             index, watch = self._seen(tables, *tables)
         else:
             key = go_lower(name)
             keys = [key] if key in t.nodes else []
             watched = (("node", key), ("node-services", key), ("node-checks", key))
             index, watch = self._seen(tables, *watched)
-        rows_of = t.node_views.moment().get
-        rows: list[NodeInfo] = untracked([])
-        seen = 0
-        for key in keys if readable else ():
-            rows.append((yield from node_info(present(rows_of(key)))))
-            seen += 1 + len(rows[-1].services or ()) + len(rows[-1].checks or ())
-            if seen >= ROWS_PER_STEP:
-                seen = 0
-                yield
+        rows = [
+            node_info(t.nodes[key], t.services.get(key, {}), t.checks.get(key, {}))
+            for key in keys
+            if readable
+        ]
         return QueryResult(index, rows, watch)

@@ -1,13 +1,12 @@
-"""Chooses, sorts and joins the rows of nodes for `catalog_queries`, in steps.
+"""Chooses, sorts and joins the rows of nodes for the queries of the catalog.
 
 These functions know nothing of indexes and watches.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable
-from itertools import groupby
-from operator import itemgetter
 from typing import TypeVar
 
 from proconsul.domain.catalog import (
@@ -19,17 +18,13 @@ from proconsul.domain.catalog import (
     ServiceNode,
     Weights,
 )
-from proconsul.state.tables import InstanceKey, NodeRows
+from proconsul.state.tables import InstanceKey, NodeRows, Tables
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import (
     ROWS_PER_STEP,
-    SORTED_AT_ONCE,
     Steps,
-    chosen_by_cost,
     mapped,
-    ordered,
 )
-from proconsul.util.untracked import untracked
 
 T = TypeVar("T")
 
@@ -46,100 +41,73 @@ def tags_cost(tags: list[str] | None) -> int:
     return 2 * len(tags) + sum(map(len, tags)) // 8 if tags else 0
 
 
-def with_tags(
-    rows: list[T], tags_of: Callable[[T], list[str] | None], wanted: frozenset[str]
-) -> Steps[list[T]]:
-    """Returns the rows that have all `wanted` tags, which are in lower case."""
-    return chosen_by_cost(
-        rows,
-        lambda row: wanted.issubset(map(go_lower, tags_of(row) or ())),
-        lambda row: tags_cost(tags_of(row)),
-    )
+def has_tags(tags: list[str] | None, wanted: frozenset[str]) -> bool:
+    """Returns True if `tags` include all `wanted` ones, which are in lower case."""
+    return wanted.issubset(map(go_lower, tags or ()))
 
 
-def present(rows: NodeRows | None) -> NodeRows:
-    """Returns the rows of a node that existed when the query began."""
-    if rows is None:
-        raise AssertionError("a node of this moment is missing")
-    return rows
+def tags_by_service(
+    instances: Iterable[tuple[str, list[str] | None]],
+) -> Steps[dict[str, list[str]]]:
+    """Returns the union of the tags for each name among (name, tags). Names and tags are sorted."""
+    unique = defaultdict[str, set[str]](set)
+    for count, (name, tags) in enumerate(instances, start=1):
+        unique[name].update(tags or ())
+        if count % ROWS_PER_STEP == 0:
+            yield
+    return dict((yield from mapped(sorted(unique), lambda name: (name, sorted(unique[name])))))
 
 
-def with_meta(
-    keys: list[str], rows_of: Callable[[str], NodeRows | None], wanted: dict[str, str] | None
-) -> Steps[list[str]]:
-    """Returns the keys of the nodes whose metadata contains `wanted`."""
-    if not wanted:
-        return keys
-    return (
-        yield from chosen_by_cost(
-            keys,
-            lambda key: has_meta(present(rows_of(key))[0].meta, wanted),
-            lambda _key: 2 * len(wanted),
-        )
-    )
+def in_order(rows: dict[str, T]) -> list[T]:
+    """Returns the rows in the order of their keys."""
+    return [rows[key] for key in sorted(rows)]
 
 
-def in_order(rows: dict[str, T]) -> Steps[list[T]]:
-    """Returns the rows of one node, as they are at the first step, in the order of their keys."""
-    if len(rows) <= ROWS_PER_STEP:  # sorting this few keys is fast even if they are long
-        return [rows[key] for key in sorted(rows)]
-    rows = dict(rows)
-    return (yield from mapped((yield from ordered(list(rows))), rows.__getitem__))
-
-
-def node_info(rows: NodeRows) -> Steps[NodeInfo]:
-    """Returns a node with its services and checks, as they are at the first step."""
-    node, services, checks, _ = rows
-    if len(services) > ROWS_PER_STEP:
-        checks = dict(checks)  # they may change while the services are sorted
+def node_info(
+    node: Node, services: dict[str, NodeService], checks: dict[str, HealthCheck]
+) -> NodeInfo:
+    """Returns a node with its services and checks."""
     return NodeInfo(
         node.id,
         node.node,
         node.address,
         node.tagged_addresses,
         node.meta,
-        (yield from in_order(services)) or None,
-        (yield from in_order(checks)) or None,
+        in_order(services) or None,
+        in_order(checks) or None,
     )
 
 
-def instances_of(rows: NodeRows, keys: list[str]) -> Steps[list[CheckServiceNode]]:
+def instances_of(rows: NodeRows, keys: list[str]) -> list[CheckServiceNode]:
     """Returns instances of one node, each with the node's checks followed by its own."""
-    node, services, checks, made = rows
-    missing = {key: services[key] for key in keys if key not in made}
-    if missing:
+    node, services, checks, cached = rows
+    if missing := [key for key in keys if key not in cached]:
         by_service: dict[str, list[HealthCheck]] = {"": []}
-        for count, check in enumerate((yield from in_order(checks)), start=1):
+        for check in in_order(checks):
             by_service.setdefault(go_lower(check.service_id), []).append(check)
-            if count % ROWS_PER_STEP == 0:
-                yield
-        for count, (key, service) in enumerate(missing.items(), start=1):
-            own = by_service[""] + by_service.get(key, [])
-            made[key] = CheckServiceNode(node, service, own or None)
-            if count % ROWS_PER_STEP == 0 or len(own) > SORTED_AT_ONCE:
-                yield
-    return [made[key] for key in keys]
+        for key in missing:
+            joined = by_service[""] + by_service[key] if key in by_service else by_service[""]
+            cached[key] = CheckServiceNode(node, services[key], joined or None)
+    return [cached[key] for key in keys]
 
 
 def by_node(
-    groups: Iterable[list[InstanceKey]],
-    rows_of: Callable[[str], NodeRows | None],
-    make: Callable[[NodeRows, list[str]], Steps[list[T]]],
+    t: Tables, groups: list[list[InstanceKey]], make: Callable[[NodeRows, list[str]], list[T]]
 ) -> Steps[list[T]]:
-    """Calls `make` for each node with the keys of its instances, and joins the results, group by group.
+    """Calls `make` for each node with the IDs of its instances, and joins the results, group by group.
 
-    `make` must take what it needs from the rows in its first step, because they may change afterwards.
+    The rows come from a read snapshot, which is taken at the first step.
     """
-    found: list[T] = untracked([])
+    snapshot, found, count = t.node_views.moment(), list[T](), 0
     for group in groups:
-        keys = yield from ordered(group)
-        made = 0
-        for node_key, of_node in groupby(keys, key=itemgetter(0)):
-            services = [key for _, key in of_node]
-            found += yield from make(present(rows_of(node_key)), services)
-            made += len(services)
-            if made >= ROWS_PER_STEP:
-                made = 0
+        ids_by_node = defaultdict[str, list[str]](list)
+        for node, service_id in group:
+            ids_by_node[node].append(service_id)
+        for node in sorted(ids_by_node):
+            ids = sorted(ids_by_node[node])
+            found += make(snapshot[node], ids)
+            if (count := count + len(ids)) >= ROWS_PER_STEP:
+                count = 0
                 yield
     return found
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from msgspec import Raw
 
-from proconsul.domain.base import NIL, GoStruct, encode, raw_bytes, view_of
-from proconsul.domain.decode_steps import RECORD_PIECE_BYTES, decode_record
+from proconsul.domain.base import NIL, GoStruct, bytes_of, encode, raw_bytes
+from proconsul.domain.decode_steps import decode_record
 from proconsul.state.errors import FsmError
-from proconsul.util.steps import Steps
+from proconsul.util.steps import run_to_completion
 from proconsul.wire.varint import read_varint
 
 _CHUNKS_MAX = 4096
@@ -37,7 +37,7 @@ class Chunker:
     __slots__ = ("_ops", "_term")
 
     def __init__(self) -> None:
-        self._ops: dict[int, list[bytes | memoryview | None]] = {}
+        self._ops: dict[int, list[bytes | None]] = {}
         self._term = 0
 
     def add(self, data: bytes, extensions: bytes, term: int) -> bytes | None:
@@ -73,21 +73,15 @@ class Chunker:
             )
         )
 
-    def load(self, body: memoryview) -> Steps[None]:
+    def load(self, body: memoryview) -> None:
         """Take over what `dump`, or Consul, wrote."""
-        state = yield from decode_record(body, ChunkState)
+        state = run_to_completion(decode_record(body, ChunkState))
         self._ops.clear()
         for op, chunks in (state.chunk_map or {}).items():
             if len(chunks) > _CHUNKS_MAX:
                 raise FsmError(f"{len(chunks)} chunks in a snapshot's operation")
-            self._ops[op] = [_data_of(chunk) if chunk else None for chunk in chunks]
+            self._ops[op] = [bytes_of(chunk.raw_data) if chunk else None for chunk in chunks]
             self._term = max([self._term, *(chunk.term for chunk in chunks if chunk)])
-
-
-def _data_of(chunk: _Chunk) -> bytes | memoryview:
-    """Copies only small data. A large copy takes long, and so does freeing very many views."""
-    view = view_of(chunk.raw_data)
-    return view if len(view) > RECORD_PIECE_BYTES else bytes(view)
 
 
 def _parse(extensions: bytes) -> tuple[int, int, int]:

@@ -26,7 +26,7 @@ from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps, chosen, ordered
+from proconsul.util.steps import run_to_completion
 from proconsul.wire import msgpack
 
 T = TypeVar("T")
@@ -35,7 +35,7 @@ E = TypeVar("E", bound=c.ConfigEntry)
 _RECORD = MessageType.CONFIG_ENTRY
 
 
-def apply(tx: Transaction, body: bytes) -> Steps[bool | None]:
+def apply(tx: Transaction, body: bytes) -> bool | None:
     """Writes or deletes an entry. Returns True if it was written, and None for a deletion."""
     op, kind, struct = open_request(body)
     if kind not in c.ENTRY_TYPES:
@@ -46,12 +46,12 @@ def apply(tx: Transaction, body: bytes) -> Steps[bool | None]:
     match op:
         case c.DELETE:
             if existing is not None:
-                yield from _delete(tx, kind, entry.name)
+                _delete(tx, kind, entry.name)
             return None
         case c.UPSERT_CAS if entry.modify_index != (existing.modify_index if existing else 0):
             return False
         case c.UPSERT | c.UPSERT_CAS:
-            yield from _write(tx, existing, entry, unknown)
+            _write(tx, existing, entry, unknown)
             return True
         case _:
             raise StateError(f"invalid config entry operation type: {op}")
@@ -59,19 +59,19 @@ def apply(tx: Transaction, body: bytes) -> Steps[bool | None]:
 
 def _write(
     tx: Transaction, existing: c.ConfigEntry | None, entry: c.ConfigEntry, unknown: Unknown
-) -> Steps[None]:
-    yield from config_graph.check(tx.t, c.kind_of(entry), entry.name, entry)
+) -> None:
+    config_graph.check(tx.t, c.kind_of(entry), entry.name, entry)
     require_key(entry.name, "config entry")
-    yield from gateways.entry_written(tx, existing, entry, tx.index)
+    gateways.entry_written(tx, existing, entry, tx.index)
     created = tx.index if existing is None else existing.create_index
     _insert(tx, replace(entry, create_index=created, modify_index=tx.index), unknown)
     tx.bump(_index_of(c.kind_of(entry)))
     tx.touch(_index_of(c.kind_of(entry)))
 
 
-def _delete(tx: Transaction, kind: str, name: str) -> Steps[None]:
-    yield from config_graph.check(tx.t, kind, name, None)
-    yield from gateways.entry_deleted(tx, kind, name)
+def _delete(tx: Transaction, kind: str, name: str) -> None:
+    config_graph.check(tx.t, kind, name, None)
+    gateways.entry_deleted(tx, kind, name)
     _clear(tx, entry_key(kind, name))
     tx.remove(tx.t.config_entries, entry_key(kind, name))
     tx.bump(_index_of(kind))
@@ -102,18 +102,18 @@ def _clear(tx: Transaction, key: tuple[str, str]) -> None:
         tx.remove(tx.t.unknown, (_RECORD, key))
 
 
-def restore(tx: Transaction, body: memoryview) -> Steps[None]:
+def restore(tx: Transaction, body: memoryview) -> None:
     """Inserts the entry of a snapshot's record.
 
     Entries of kinds that only later versions have are kept for the next snapshot, but nobody can read them.
     """
-    kind, struct = yield from open_record(body)
+    kind, struct = run_to_completion(open_record(body))
     if kind not in c.ENTRY_TYPES:
-        key = entry_key(kind, (yield from decode_record(struct, c.AnyConfigEntry)).name)
+        key = entry_key(kind, run_to_completion(decode_record(struct, c.AnyConfigEntry)).name)
         tx.put(tx.t.unknown, (_RECORD, key), msgpack.unpack_large(struct))
         return
-    entry, unknown = yield from decode_whole_record(struct, c.ENTRY_TYPES[kind])
-    yield from gateways.entry_written(tx, None, entry, entry.modify_index)
+    entry, unknown = run_to_completion(decode_whole_record(struct, c.ENTRY_TYPES[kind]))
+    gateways.entry_written(tx, None, entry, entry.modify_index)
     _insert(tx, entry, unknown)
 
 
@@ -138,13 +138,12 @@ class ConfigEntryQueries:
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
         self._tables, self._watches = tables, watches
 
-    def all(self, kind: str = "") -> Steps[QueryResult[list[c.ConfigEntry]]]:
+    def all(self, kind: str = "") -> QueryResult[list[c.ConfigEntry]]:
         """Returns the entries of one kind, or of all kinds that Consul 1.8 knows, sorted by kind and name."""
-        answer = self._answer(kind, list[c.ConfigEntry]())
         kinds = {kind} if kind else c.ENTRY_TYPES.keys() - {c.SERVICE_INTENTIONS}
-        rows = dict(self._tables().config_entries)
-        keys = yield from ordered((yield from chosen(rows, lambda key: key[0] in kinds)))
-        return answer._replace(value=[rows[key] for key in keys])
+        rows = self._tables().config_entries
+        keys = sorted(key for key in rows if key[0] in kinds)
+        return self._answer(kind, [rows[key] for key in keys])
 
     def get(self, kind: str, name: str) -> QueryResult[c.ConfigEntry | None]:
         """Returns one entry. The case of letters in its name does not matter."""
@@ -154,20 +153,17 @@ class ConfigEntryQueries:
         """Does the same as `get` without an index and a watch, which cost more than the lookup."""
         return self._tables().config_entries.get(entry_key(kind, name))
 
-    def leading_to(self, service: str) -> Steps[list[str]]:
+    def leading_to(self, service: str) -> list[str]:
         """Returns the service and all services whose discovery chains reach it, in lower case."""
         callers: dict[str, list[str]] = {}
-        for name in list(self._tables().config_references):
-            keys = self._tables().config_references.get(name, ())
+        for name, keys in self._tables().config_references.items():
             callers.setdefault(go_lower(name), []).extend(caller for _, caller in keys)
-            yield
         found = [go_lower(service)]
         seen = set(found)
         for name in found:  # it grows meanwhile
             new = sorted(set(callers.get(name, ())) - seen)
             found += new
             seen.update(new)
-            yield
         return found
 
     def of_type(self, type_: type[E], name: str) -> QueryResult[E | None]:

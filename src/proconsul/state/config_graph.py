@@ -16,7 +16,7 @@ from proconsul.domain.discovery_chain.types import RESOLVER, ChainEntries
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables, entry_key
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps, chosen, ordered
+from proconsul.util.steps import run_to_completion
 
 _OF_CHAINS = (
     c.ServiceRouterConfigEntry,
@@ -27,7 +27,7 @@ _DATACENTER = "dc1"
 """Consul compiles the chains for this name, whatever the datacenter is called."""
 
 
-def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> Steps[None]:
+def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> None:
     """Raises `StateError` with Consul's text if the entry (None: its deletion) must be refused."""
     if kind == c.SERVICE_INTENTIONS or (kind == c.PROXY_DEFAULTS and name != c.PROXY_CONFIG_GLOBAL):
         return
@@ -41,17 +41,15 @@ def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) 
         return tables.config_entries.get(entry_key(wanted, of))
 
     entries = ChainEntries.of(lookup)
-    services, gateways = yield from _concerned(tables, kind, name, proposed)
+    services, gateways = _concerned(tables, kind, name, proposed)
     chains = {}
-    for service in (yield from ordered(list(services), key=lambda other: (other != name, other))):
+    for service in sorted(services, key=lambda other: (other != name, other)):
         try:
-            chains[service] = yield from compiled(service, _as_consul_loads(service, entries))
+            chains[service] = compiled(service, _as_consul_loads(service, entries))
         except ChainError as error:
             raise StateError(str(error)) from error
-        yield
     for gateway in gateways:
         _check_listeners(gateway, chains, is_proposed=kind == c.INGRESS_GATEWAY)
-        yield
 
 
 def _as_consul_loads(service: str, entries: ChainEntries) -> ChainEntries:
@@ -82,7 +80,7 @@ def _check_other_gateway(tables: Tables, kind: str, name: str) -> None:
 
 def _concerned(
     tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None
-) -> Steps[tuple[set[str], list[c.IngressGatewayConfigEntry]]]:
+) -> tuple[set[str], list[c.IngressGatewayConfigEntry]]:
     """The services whose chains, and the ingress gateways whose listeners, a change may break."""
     if isinstance(proposed, c.IngressGatewayConfigEntry):
         return related_services(proposed), [proposed]
@@ -92,21 +90,19 @@ def _concerned(
     else:
         others = [entries[key] for key in tables.config_references.get(name, ())]
         services.add(name)
-    chains = yield from chosen(others, lambda entry: isinstance(entry, _OF_CHAINS))
-    services.update(entry.name for entry in chains)
+    services.update(entry.name for entry in others if isinstance(entry, _OF_CHAINS))
     gateways = [entry for entry in others if isinstance(entry, c.IngressGatewayConfigEntry)]
     for gateway in gateways:
         services |= related_services(gateway)
-        yield
     return services, gateways
 
 
-def compiled(service: str, entries: ChainEntries) -> Steps[tuple[str, str]]:
+def compiled(service: str, entries: ChainEntries) -> tuple[str, str]:
     """The protocol of a service's chain, and the type of its first node. Raises `ChainError`."""
     if not service:
         raise StateError("serviceName is required")
     graph = Graph(service, _DATACENTER, entries)
-    start = yield from graph.assemble()
+    start = run_to_completion(graph.assemble())
     return graph.protocol, start.type
 
 

@@ -11,7 +11,6 @@ from proconsul.state.tables import COORDINATES, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, ordered
 
 
 def is_valid(coordinate: Coordinate | None) -> bool:
@@ -50,14 +49,12 @@ class CoordinateQueries:
         self._tables = tables
         self._watches = watches
 
-    def all(self, *, readable: bool = True) -> Steps[QueryResult[list[NodeCoordinate]]]:
+    def all(self, *, readable: bool = True) -> QueryResult[list[NodeCoordinate]]:
         """All, by node and segment; if they are not `readable`, only their index."""
         t = self._tables()
         index, watch = max(t.max_index(COORDINATES), 1), Watch(self._watches, (COORDINATES,))
-        found = (
-            list(chain.from_iterable(map(dict.values, t.coordinates.values()))) if readable else []
-        )
-        rows = yield from ordered(found, key=lambda row: (go_lower(row.node), row.segment))
+        found = chain.from_iterable(map(dict.values, t.coordinates.values())) if readable else ()
+        rows = sorted(found, key=lambda row: (go_lower(row.node), row.segment))
         return QueryResult(index, rows, watch)
 
     def set_of(self, node: str) -> dict[str, Coordinate]:

@@ -29,13 +29,19 @@ class ReadSnapshot(Generic[V]):
 
     def get(self, key: str) -> V | None:
         """Returns the row of `key`, or None if there was none. It is valid until the end of this step."""
-        self._merge()
+        if self.later is not None:
+            self._merge()
         at: ReadSnapshot[V] | None = self
         while at is not None:
             if key in at.before:
                 return at.before[key]
             at = at.later
         return self._look(key)
+
+    def __getitem__(self, key: str) -> V:
+        if (row := self.get(key)) is None:
+            raise KeyError(key)
+        return row
 
     def _merge(self) -> None:
         """Takes over the rows of later moments that are complete, so that lookups stay short."""
@@ -48,11 +54,11 @@ class ReadSnapshot(Generic[V]):
 class Views(Generic[V]):
     """The readers of one table. A reader that is dropped is forgotten."""
 
-    __slots__ = ("_copy", "_look", "_newest", "_pinned")
+    __slots__ = ("_copy", "_look", "_newest")
 
-    def __init__(self, copy: Get[V], look: Get[V], pinned: ReadSnapshot[V] | None = None) -> None:
-        """`copy` returns a row that stays as it is, and `look` one that is valid until the table changes."""
-        self._copy, self._look, self._pinned = copy, look, pinned
+    def __init__(self, look: Get[V], copy: Callable[[V], V]) -> None:
+        """`look` returns a row that is valid until the table changes, and `copy` makes it independent."""
+        self._look, self._copy = look, copy
         self._newest: weakref.ref[ReadSnapshot[V]] | None = None
 
     def __bool__(self) -> bool:
@@ -60,8 +66,6 @@ class Views(Generic[V]):
 
     def moment(self) -> ReadSnapshot[V]:
         """Returns the rows as they are now. All callers before the next change share the result."""
-        if self._pinned is not None:
-            return self._pinned
         newest = None if self._newest is None else self._newest()
         if newest is not None and not newest.before:
             return newest
@@ -71,12 +75,9 @@ class Views(Generic[V]):
         self._newest = weakref.ref(moment)
         return moment
 
-    def pinned(self) -> Views[V]:
-        """Returns views that give the present moment to all later readers."""
-        return Views(self._copy, self._look, self.moment())
-
     def keep(self, key: str) -> None:
         """Must be called before the row of `key` is inserted, replaced or removed."""
         newest = None if self._newest is None else self._newest()
         if newest is not None and key not in newest.before:
-            newest.before[key] = self._copy(key)
+            row = self._look(key)
+            newest.before[key] = None if row is None else self._copy(row)

@@ -19,7 +19,7 @@ from proconsul.state.config_entries import ConfigEntryQueries
 from proconsul.state.tables import GATEWAY_SERVICES, Tables
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, chosen, ordered
+from proconsul.util.steps import Steps
 
 
 class GatewayQueries:
@@ -65,8 +65,7 @@ class GatewayQueries:
         watch = Watch(self._watches, (GATEWAY_SERVICES,))
         entries = self._protocol(name)  # all entries have the same index and watch
         stored, rows, uses_entries = dict(t.gateway_services), [], False
-        keys = yield from chosen(stored, lambda key: key[0] == name and key[1] != WILDCARD)
-        for key in (yield from ordered(keys)):
+        for key in sorted(key for key in stored if key[0] == name and key[1] != WILDCARD):
             row = stored[key]
             is_wildcard = row.gateway_kind == INGRESS_GATEWAY and row.from_wildcard
             uses_entries |= is_wildcard

@@ -19,37 +19,29 @@ from proconsul.domain.gateways import GatewayService, services_behind
 from proconsul.state.tables import GATEWAY_SERVICES, InstanceKey
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, ordered
 
 _KINDS = (INGRESS_GATEWAY, TERMINATING_GATEWAY)
 """The kinds of config entries from which this table is derived."""
-_ROW_EFFORT = 4
-"""The microseconds that making a row costs in addition to its changes."""
 
 
 def entry_written(
     tx: Transaction, existing: ConfigEntry | None, entry: ConfigEntry, index: int
-) -> Steps[None]:
+) -> None:
     """Must be called before a config entry is written. The gateway's services get `index`."""
     if kind_of(entry) not in _KINDS:
         return
     if existing is not None and _links(existing) == _links(entry):
         return
-    yield from _drop(tx, entry.name)
-    for row in services_behind(entry):
+    _drop(tx, entry.name)
+    rows, gateway = list(services_behind(entry)), go_lower(entry.name)
+    has_wildcard = any(row.service.name == WILDCARD for row in rows)
+    names = sorted(_typical_names(tx)) if has_wildcard else []
+    for row in rows:
         if row.service.name == WILDCARD:
-            for name in (yield from ordered(list((yield from _typical_names(tx))))):
-                if (
-                    go_lower(row.gateway.name),
-                    go_lower(name),
-                    row.port,
-                ) not in tx.t.gateway_services:
+            for name in names:
+                if (gateway, go_lower(name), row.port) not in tx.t.gateway_services:
                     _put(tx, _from_wildcard(row, name), index)
-                if tx.is_due(_ROW_EFFORT):
-                    yield
         _put(tx, row, index)
-        if tx.is_due(_ROW_EFFORT):
-            yield
     _changed(tx, index)
 
 
@@ -58,14 +50,14 @@ def _links(entry: ConfigEntry) -> object:
     return getattr(entry, "listeners" if kind_of(entry) == INGRESS_GATEWAY else "services")
 
 
-def entry_deleted(tx: Transaction, kind: str, name: str) -> Steps[None]:
+def entry_deleted(tx: Transaction, kind: str, name: str) -> None:
     """Must be called before a config entry is deleted."""
     if kind in _KINDS:
-        yield from _drop(tx, name)
+        _drop(tx, name)
         _changed(tx, tx.index)
 
 
-def service_written(tx: Transaction, service: NodeService) -> Steps[None]:
+def service_written(tx: Transaction, service: NodeService) -> None:
     """Must be called before an instance is written. Gateways with a wildcard lead to its service as well.
 
     As in Consul, this replaces what the gateway's entry says about the service by name.
@@ -77,21 +69,17 @@ def service_written(tx: Transaction, service: NodeService) -> Steps[None]:
         row = _from_wildcard(tx.t.gateway_services[key], service.service)
         if _put(tx, row, tx.index):
             _changed(tx, tx.index)
-        if tx.is_due(_ROW_EFFORT):
-            yield
 
 
-def service_vanished(tx: Transaction, name: str) -> Steps[None]:
+def service_vanished(tx: Transaction, name: str) -> None:
     """Must be called when a service has lost its last instance. Wildcards no longer lead there."""
     for key in sorted(tx.t.gateway_names.get(go_lower(name), ())):
         if tx.t.gateway_services[key].from_wildcard:
             _remove(tx, key)
             _changed(tx, tx.index)
-        if tx.is_due(1):
-            yield
 
 
-def _typical_names(tx: Transaction) -> Steps[set[str]]:
+def _typical_names(tx: Transaction) -> set[str]:
     """Returns the names of all services that are not proxies, as their first instance spells them."""
     services, names = tx.t.services, set[str]()
 
@@ -105,8 +93,6 @@ def _typical_names(tx: Transaction) -> Steps[set[str]]:
                 names.add(instances[first])
         elif any(map(is_typical, instances)):  # usually decided by the first instance
             names |= spellings
-        if tx.is_due(1 + len(instances) // 16):
-            yield
     return names - {CONSUL_SERVICE}
 
 
@@ -128,12 +114,10 @@ def _put(tx: Transaction, row: GatewayService, index: int) -> bool:
     return True
 
 
-def _drop(tx: Transaction, gateway: str) -> Steps[None]:
+def _drop(tx: Transaction, gateway: str) -> None:
     name = go_lower(gateway)
-    for key in (yield from tx.chosen(tx.t.gateway_services, lambda key: key[0] == name)):
+    for key in [key for key in tx.t.gateway_services if key[0] == name]:
         _remove(tx, key)
-        if tx.is_due():
-            yield
 
 
 def _remove(tx: Transaction, key: tuple[str, str, int]) -> None:

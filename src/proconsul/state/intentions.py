@@ -19,7 +19,7 @@ from proconsul.state.tables import INTENTION_ENTRIES, Tables, entry_key
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps
 
 T = TypeVar("T")
 
@@ -77,7 +77,7 @@ class IntentionQueries:
         version = (generation, self._tables().max_index(*_INDEXES))
         if self._ranked_version == version:
             return answer
-        rows, entries = (yield from self.stored()).value
+        rows, entries = self.stored().value
         converted, sources = {}, []
         for entry in entries:
             key = (generation, entry.name, entry.modify_index)
@@ -91,15 +91,13 @@ class IntentionQueries:
         self._ranked_version = version
         return answer._replace(value=self._ranked)
 
-    def stored(self) -> Steps[QueryResult[Stored]]:
-        """Returns the rows and the entries of this moment."""
-        tables = self._tables()
-        answer = self._answer(Stored(list(INTENTIONS.rows(tables).values()), []))
-        entries = yield from chosen(
-            list(tables.config_entries.values()), lambda entry: entry.kind == SERVICE_INTENTIONS
-        )
-        answer.value.entries.extend(cast("list[ServiceIntentionsConfigEntry]", entries))
-        return answer
+    def stored(self) -> QueryResult[Stored]:
+        """Returns both forms as they are stored."""
+        t = self._tables()
+        entries = [
+            e for e in t.config_entries.values() if isinstance(e, ServiceIntentionsConfigEntry)
+        ]
+        return self._answer(Stored(list(INTENTIONS.rows(t).values()), entries))
 
     def had_entries(self) -> bool:
         """Returns True if a `service-intentions` entry was ever written."""

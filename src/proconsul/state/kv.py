@@ -22,7 +22,6 @@ from proconsul.state.tables import KVS, TOMBSTONES, Tables, successor
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry, kv_key, kv_prefix_key
 from proconsul.util.steps import ROWS_PER_STEP, Steps
-from proconsul.util.untracked import untracked
 
 SCOPES_WATCHED_MAX = 64
 """How many scopes a query watches one by one. With more of them, it watches the whole prefix."""
@@ -32,10 +31,6 @@ COMMITS_COMPARED_MAX = 256
 """After so many commits, a list is made again: to compare their keys with its prefix would take longer."""
 TOUCHED_MAX = 64
 """Up to this many keys of a deleted tree are reported to the watches one by one, a larger tree as a whole."""
-_ROWS_PER_LIST_STEP = 16 * ROWS_PER_STEP
-"""Listing only collects the rows, so a step may have more of them than usual."""
-_CUT_EFFORT = 100
-"""The microseconds that cutting a tree out of the table costs."""
 
 _Part = SortedRows[DirEntry] | dict[str, DirEntry]
 
@@ -127,7 +122,7 @@ def delete_cas(tx: Transaction, key: str, modify_index: int) -> bool:
     return True
 
 
-def delete_tree(tx: Transaction, prefix: str) -> Steps[None]:
+def delete_tree(tx: Transaction, prefix: str) -> None:
     """Delete all keys with `prefix`, leaving one tombstone (none for the whole store)."""
     tree = tx.remove_tree(tx.t.kvs, prefix)
     if not tree:
@@ -141,12 +136,8 @@ def delete_tree(tx: Transaction, prefix: str) -> Steps[None]:
     else:
         tx.raise_local(TOMBSTONES)
     tx.bump(KVS)
-    if tx.is_due(_CUT_EFFORT):
-        yield
     for key, session in tx.remove_tree(tx.t.locks, prefix).items():
         tx.ungroup(tx.t.session_keys, session, key)
-        if tx.is_due():
-            yield
 
 
 def add_tombstone(tx: Transaction, key: str, index: int) -> None:
@@ -157,13 +148,10 @@ def add_tombstone(tx: Transaction, key: str, index: int) -> None:
         tx.bump(TOMBSTONES, index)
 
 
-def reap_tombstones(tx: Transaction, index: int) -> Steps[None]:
+def reap_tombstones(tx: Transaction, index: int) -> None:
     """Forget the tombstones up to `index`."""
-    due = yield from tx.chosen(tx.t.tombstones.items(), lambda item: item[1] <= index)
-    for key, _ in due:
+    for key in [key for key, deleted in tx.t.tombstones.items() if deleted <= index]:
         tx.remove_sorted(tx.t.tombstones, key)
-        if tx.is_due(1):
-            yield
 
 
 def lock(tx: Transaction, entry: DirEntry) -> DirEntry | None:
@@ -184,7 +172,7 @@ def lock(tx: Transaction, entry: DirEntry) -> DirEntry | None:
     return set_entry(tx, replace(entry, lock_index=lock_index), update_session=True)
 
 
-def end_locks(tx: Transaction, session: str, *, deletes: bool) -> Steps[Collection[str]]:
+def end_locks(tx: Transaction, session: str, *, deletes: bool) -> Collection[str]:
     """Releases the locks of a session that ends, or `deletes` the locked keys. Returns the keys."""
     keys = tx.t.session_keys.get(session)
     if keys is None:
@@ -195,8 +183,6 @@ def end_locks(tx: Transaction, session: str, *, deletes: bool) -> Steps[Collecti
             delete(tx, key)
         elif (row := tx.t.kvs.get(key)) is not None:
             insert(tx, replace(row, session="", modify_index=tx.index))
-        if tx.is_due(4):
-            yield
     tx.bump(KVS)
     return keys
 
@@ -239,11 +225,7 @@ class KvQueries:
         Other rows do not count for the index, because it would reveal when they change.
         """
         index, parts, watch = yield from self._selected(prefix, scopes)
-        left = chain.from_iterable(part.values() for part in parts)
-        rows: list[DirEntry] = untracked([])
-        while batch := list(islice(left, _ROWS_PER_LIST_STEP)):
-            rows += batch
-            yield
+        rows = list(chain.from_iterable(part.values() for part in parts))
         return QueryResult(index, rows, watch)
 
     def keys(
@@ -258,7 +240,7 @@ class KvQueries:
         Keys in none of the `scopes` do not count for the index; others that are not `readable` do.
         """
         index, parts, watch = yield from self._selected(prefix, scopes)
-        keys, found = chain.from_iterable(parts), untracked(list[str]())
+        keys, found = chain.from_iterable(parts), list[str]()
 
         def cut(key: str) -> str:
             at = key.find(separator, len(prefix))
@@ -292,9 +274,7 @@ class KvQueries:
             index = max(index, _index_in(kvs, tombstones, scope))
             cut_at = max(cut_at, _tree_delete_index(kvs, tombstones, scope))
             if scope.is_prefix:
-                # Empty parts are left out, because readers pause only after rows.
-                if part := kvs.part(scope.name):
-                    parts.append(part)
+                parts.append(kvs.part(scope.name))
             elif (row := kvs.get(scope.name)) is not None:
                 parts.append({scope.name: row})
         return QueryResult(max(index, cut_at) if index else index_of_all or 1, parts, watch)

@@ -25,7 +25,7 @@ from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
+from proconsul.util.steps import Steps, run_to_completion
 
 T = TypeVar("T")
 
@@ -36,13 +36,13 @@ class QueryError(DomainError):
     """The requested query cannot be resolved. The text is Consul's."""
 
 
-def apply(tx: Transaction, body: bytes) -> Steps[None]:
+def apply(tx: Transaction, body: bytes) -> None:
     """Creates, updates or deletes a query."""
     request, unknown = decode_whole(body, q.PreparedQueryRequest)
     query = request.query or PreparedQuery()
     match request.op:
         case q.CREATE | q.UPDATE:
-            yield from _check(tx.t, query)
+            _check(tx.t, query)
             QUERIES.put(tx, query, unknown.get(b"Query"))
         case q.DELETE:
             QUERIES.delete(tx, uuid_key(query.id))
@@ -50,15 +50,11 @@ def apply(tx: Transaction, body: bytes) -> Steps[None]:
             raise StateError(f"Invalid PreparedQuery operation '{other}'")
 
 
-def _check(tables: Tables, query: PreparedQuery) -> Steps[None]:
+def _check(tables: Tables, query: PreparedQuery) -> None:
     """Refuses what Consul's servers refuse. Templates that only we cannot render are stored nevertheless."""
     if not query.id:
         raise StateError("Missing Query ID")
-    own, name, rows = (
-        uuid_key(query.id),
-        go_lower(query.name),
-        QUERIES.rows(tables),
-    )
+    own, name, rows = uuid_key(query.id), go_lower(query.name), QUERIES.rows(tables)
     named = QUERIES.named(tables, name)
     if named is not None and uuid_key(named.id) != own:
         raise StateError(f"name '{query.name}' aliases an existing query name")
@@ -73,7 +69,7 @@ def _check(tables: Tables, query: PreparedQuery) -> Steps[None]:
         raise StateError(f'invalid session "{query.session}"')
     if query.is_template:
         try:
-            yield from compile_template(query)
+            run_to_completion(compile_template(query))
         except TemplateError as error:
             raise StateError(f"failed compiling template: {error}") from error
         except UnsupportedTemplate:
@@ -130,11 +126,10 @@ class PreparedQueries:
             raise QueryError(problem)
         return self._answer(QUERIES.rows(self._tables()).get(uuid_key(query_id)))
 
-    def all(self) -> Steps[QueryResult[list[PreparedQuery]]]:
+    def all(self) -> QueryResult[list[PreparedQuery]]:
         """Returns all queries, sorted by ID."""
-        answer = self._answer(list[PreparedQuery]())
-        rows = dict(QUERIES.rows(self._tables()))
-        return answer._replace(value=[rows[key] for key in (yield from ordered(list(rows)))])
+        rows = QUERIES.rows(self._tables())
+        return self._answer([rows[key] for key in sorted(rows)])
 
     def _answer(self, value: T) -> QueryResult[T]:
         watch = Watch(self._watches, (QUERIES.index,))
@@ -147,7 +142,7 @@ class PreparedQueries:
         """
         if not id_or_name:
             raise QueryError("Missing Query ID")
-        index = yield from self._current()
+        index = self._current()
         name = go_lower(id_or_name)
         if is_uuid(id_or_name) and (found := index.ids.get(name)) is not None:
             if found.query.is_template:
@@ -164,34 +159,29 @@ class PreparedQueries:
         template = yield from found.template()
         return (yield from template.render(id_or_name, segment))
 
-    def unnamed_bytes(self, *, without: str) -> Steps[Counter[str]]:
+    def unnamed_bytes(self, *, without: str) -> Counter[str]:
         """Returns the bytes of the queries that need no rights, by session. `without` is an ID to skip."""
-        index, found, without = (yield from self._current()), Counter[str](), uuid_key(without)
-        for count, (key, kept) in enumerate(index.ids.items(), start=1):
+        index, found, without = self._current(), Counter[str](), uuid_key(without)
+        for key, kept in index.ids.items():
             if kept.query.acl_prefix is None and key != without:
                 if not kept.counted_bytes:
                     kept.counted_bytes = q.counted_bytes(kept.query)
-                    yield
                 found[uuid_key(kept.query.session)] += kept.counted_bytes
-            if count % ROWS_PER_STEP == 0:
-                yield
         return found
 
-    def _current(self) -> Steps[_Index]:
+    def _current(self) -> _Index:
         """Returns the index of all queries. It is renewed after a change."""
         version = (self._watches.generation, self._tables().index.get(QUERIES.index, 0))
         if self._version == version:
             return self._index
         known, (ids, names, prefixes, _) = self._index.ids, _Index({}, {}, {}, [])
-        for count, (key, query) in enumerate(QUERIES.rows(self._tables()).copy().items(), start=1):
+        for key, query in QUERIES.rows(self._tables()).items():
             kept = known.get(key)
             kept = ids[key] = kept if kept is not None and kept.query is query else _Kept(query)
             if query.name:
                 names[go_lower(query.name)] = kept
             if query.is_template:
                 prefixes[go_lower(query.name)] = kept
-            if count % ROWS_PER_STEP == 0:
-                yield
         lengths = sorted({len(prefix) for prefix in prefixes}, reverse=True)
         self._index, self._version = _Index(ids, names, prefixes, lengths), version
         return self._index

@@ -1,14 +1,12 @@
 """Restores snapshots, ours and Consul's (`agent/consul/fsm/snapshot_oss.go`).
 
-The new tables are filled in steps beside the old ones, because the server has to answer in the meantime.
-Inserting a huge row is one long step, so the steps are meant for a worker thread. Large records are decoded
-in pieces, since a long call into C would stop the other threads, too. A million keys must take no more than a
-second or two, so keys have a faster path than other rows.
+A worker thread fills new tables, while the server continues to serve the old ones. A million keys must take
+no more than a second or two, so keys have a faster path than other rows.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from typing import Any
 
@@ -27,8 +25,9 @@ from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
-from proconsul.state import catalog, config_entries, connect, coordinates, federation, kv, sessions
+from proconsul.state import config_entries, connect, coordinates, federation, kv, sessions
 from proconsul.state.acl import BOOTSTRAP
+from proconsul.state.catalog import nodes
 from proconsul.state.chunking import Chunker
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.snapshot import Header, IndexEntry
@@ -45,41 +44,37 @@ from proconsul.state.tables import (
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps
+from proconsul.util.steps import run_to_completion
 from proconsul.wire.msgpack_depth import cut_deep_values
 
-STEP_RECORDS = 1024
-"""Keys that a step takes up: 1 to 3 ms. Other rows cost more each."""
+_BATCH_RECORDS = 1024
+"""The records of one transaction. This bounds its undo log."""
 
 
-def load(pieces: Iterable[bytes]) -> Generator[None, None, tuple[Tables, Chunker]]:
-    """Read a snapshot into new tables, which the generator returns after many steps.
+def load(pieces: Iterable[bytes]) -> tuple[Tables, Chunker]:
+    """Reads a snapshot into new tables.
 
     Raises `FsmError` if it is damaged, truncated or has a record of unknown type.
     """
-    tables, chunker = Tables(), Chunker()
     try:
-        yield from _load(Transaction(tables, 0, preserve=True), chunker, split_records(pieces))
-    except (WireError, StateError, FsmError) as error:
-        yield from tables.release()  # the traceback would keep the rows, and then free them at once
-        if isinstance(error, FsmError):
-            raise
-        raise FsmError(f"snapshot cannot be restored: {error}") from error
+        return _load(filter(None, split_records(pieces)))
+    except (WireError, StateError) as error:
+        problem = f"snapshot cannot be restored: {error}"
+    except FsmError as error:
+        problem = str(error)
+    raise FsmError(problem)  # without the original traceback, which refers to all rows
+
+
+def _load(batches: Iterator[list[bytes]]) -> tuple[Tables, Chunker]:
+    tables, chunker = Tables(), Chunker()
+    index = run_to_completion(decode_record(next(batches)[0], Header)).last_index
+    for records in batches:
+        tx = Transaction(tables, index, preserve=True)
+        _keys(tx, [record for record in records if record[0] == MessageType.KVS])
+        for record in records:
+            if record[0] != MessageType.KVS:
+                _restore(tx, chunker, record[0], memoryview(cut_deep_values(record))[1:])
     return tables, chunker
-
-
-def _load(tx: Transaction, chunker: Chunker, groups: Iterator[list[bytes]]) -> Steps[None]:
-    while not (first := next(groups)):
-        yield
-    tx.index = (yield from decode_record(first[0], Header)).last_index
-    for records in groups:
-        yield from _keys(tx, [record for record in records if record[0] == MessageType.KVS])
-        for record in [record for record in records if record[0] != MessageType.KVS]:
-            yield from _restore(tx, chunker, record[0], memoryview(cut_deep_values(record))[1:])
-            yield
-        yield from tx.forget()
-        tx.touched.clear()
-        yield
 
 
 def config_entry_kinds(pieces: Iterable[bytes]) -> set[str]:
@@ -94,8 +89,8 @@ def config_entry_kinds(pieces: Iterable[bytes]) -> set[str]:
 def split_records(pieces: Iterable[bytes]) -> Iterator[list[bytes]]:
     """Yields the header alone, and then groups of records, each a type byte and a value.
 
-    A type byte is also a msgpack number, so a snapshot is a sequence of values that one pass can split. While
-    a record spans several pieces, it yields an empty group for each, so that the caller can pause.
+    A type byte is also a msgpack number, so a snapshot is a sequence of values that one pass can split.
+    A group may be empty.
     """
     unpacker = msgpack.Unpacker(max_buffer_size=0)
     skip, tell = unpacker.skip, unpacker.tell
@@ -118,7 +113,7 @@ def split_records(pieces: Iterable[bytes]) -> Iterator[list[bytes]]:
                 if begun:
                     record, begun = b"".join((*begun, record)), []
                 records.append(record)
-                if is_header or len(records) == STEP_RECORDS:
+                if is_header or len(records) == _BATCH_RECORDS:
                     yield records
                     records = []
         except msgpack.OutOfData:
@@ -143,7 +138,7 @@ _TYPE_MAX = 0x7F
 _decode_entry = msgspec.msgpack.Decoder(DirEntry).decode
 
 
-def _keys(tx: Transaction, records: list[bytes]) -> Steps[None]:
+def _keys(tx: Transaction, records: list[bytes]) -> None:
     """Inserts rows of the key-value store together, which is much faster than one by one."""
     rows: dict[str, DirEntry] = {}
     for record in records:
@@ -152,8 +147,7 @@ def _keys(tx: Transaction, records: list[bytes]) -> Steps[None]:
         except (msgspec.MsgspecError, UnicodeDecodeError):
             row = None
         if row is None:
-            row = yield from decode_record(memoryview(record)[1:], DirEntry)
-            yield
+            row = run_to_completion(decode_record(memoryview(record)[1:], DirEntry))
         rows[row.key] = row
     if rows:
         tx.raise_to(KVS, max(row.modify_index for row in rows.values()))
@@ -163,30 +157,28 @@ def _keys(tx: Transaction, records: list[bytes]) -> Steps[None]:
     tx.t.kvs.extend(rows)
 
 
-def _restore(tx: Transaction, chunker: Chunker, number: int, body: memoryview) -> Steps[None]:
+def _restore(tx: Transaction, chunker: Chunker, number: int, body: memoryview) -> None:
     try:
         type_ = MessageType(number)
     except ValueError:
         raise FsmError(f"Unrecognized msg type {number}") from None
     if type_ in _ROWS:
         row_type, insert = _ROWS[type_]
-        insert(tx, (yield from decode_record(body, row_type)))
+        insert(tx, run_to_completion(decode_record(body, row_type)))
     elif type_ is MessageType.REGISTER:
-        request = yield from decode_record(body, RegisterRequest)
-        yield from catalog.ensure_registration(tx, request)
+        request = run_to_completion(decode_record(body, RegisterRequest))
+        nodes.ensure_registration(tx, request)
     elif type_ is MessageType.COORDINATE_BATCH_UPDATE:
-        rows = yield from decode_record(body, list[NodeCoordinate])
+        rows = run_to_completion(decode_record(body, list[NodeCoordinate]))
         for row in rows:
             coordinates.insert(tx, row)
-            if tx.is_due(1):
-                yield
         tx.raise_to(COORDINATES, tx.index)
     elif type_ is MessageType.CONFIG_ENTRY:
-        yield from config_entries.restore(tx, body)
+        config_entries.restore(tx, body)
     elif type_ in TABLES:
-        yield from TABLES[type_].restore(tx, body)
+        TABLES[type_].restore(tx, body)
     elif type_ is MessageType.CHUNKING_STATE:
-        yield from chunker.load(body)
+        chunker.load(body)
     else:
         raise FsmError(f"snapshot has a record of type {type_.name}, which cannot be restored")
 

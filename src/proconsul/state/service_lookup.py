@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable
-from itertools import islice
 
 from proconsul.domain.catalog import TERMINATING_GATEWAY
-from proconsul.state.catalog import service_index
+from proconsul.state.catalog.indexes import service_index
 from proconsul.state.tables import (
     CHECKS,
     EXTINCTION,
@@ -18,8 +17,6 @@ from proconsul.state.tables import (
 )
 from proconsul.state.watch import Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import ROWS_PER_STEP
-from proconsul.util.untracked import untracked
 
 _SPELLINGS_KEPT_MIN = 1024
 """The spellings of a service's name are cached if it has more instances than this."""
@@ -68,13 +65,13 @@ class ServiceLookup:
         found = [group for group in groups if group]
         names = {service: None for group in found for service in self.spellings(t, group)}
         if tags and not connect:  # anybody may ask for one tag after the other
-            lower, some = go_lower(name), islice(tags, ROWS_PER_STEP)
-            tagged = (t.service_tags.get((lower, tag), {}) for tag in some)
+            lower = go_lower(name)
+            tagged = (t.service_tags.get((lower, tag), {}) for tag in tags)
             fewest, with_many = min(tagged, key=len), t.service_tags.get((lower, None))
             found = [fewest | with_many if with_many else fewest]
         shown = {service for service in names if readable(service)}
         if len(shown) == len(names):
-            return [untracked(list(group)) for group in found], names
+            return [list(group) for group in found], names
         if not shown:
             return [], names
         return [

@@ -20,8 +20,6 @@ from proconsul.state.tables import SESSIONS, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, ordered
-from proconsul.util.untracked import untracked
 
 
 def create(tx: Transaction, session: Session) -> str:
@@ -69,28 +67,28 @@ def _remove(tx: Transaction, session: Session) -> None:
     tx.touch(SESSIONS, ("session", key), ("node-sessions", node))
 
 
-def destroy(tx: Transaction, session_ids: Iterable[str]) -> Steps[None]:
+def destroy(tx: Transaction, session_ids: Iterable[str]) -> None:
     """Removes sessions with their prepared queries, and releases or deletes the keys that they locked."""
-    ended = set[str]()
     for session_id in list(map(uuid_key, session_ids)):
         session = tx.t.sessions.get(session_id)
         if session is None:
             continue
-        ended.add(session_id)
         _remove(tx, session)
-        keys = yield from kv.end_locks(tx, session_id, deletes=session.behavior == BEHAVIOR_DELETE)
+        keys = kv.end_locks(tx, session_id, deletes=session.behavior == BEHAVIOR_DELETE)
         if keys and session.lock_delay_ns > 0:
             tx.lock_delays.append((keys, session.lock_delay_ns))
-        if tx.is_due(2):
-            yield
-    if not ended:
-        return
-    tx.bump(SESSIONS)
-    queries = QUERIES.rows(tx.t).values()
-    for query in (yield from tx.chosen(queries, lambda query: uuid_key(query.session) in ended)):
-        QUERIES.delete(tx, QUERIES.key(query))
-        if tx.is_due():
-            yield
+        for key in _queries_of(tx, session_id):
+            QUERIES.delete(tx, key)
+        tx.bump(SESSIONS)
+
+
+def _queries_of(tx: Transaction, session_id: str) -> list[str]:
+    """Scans the prepared queries once per command, because it may destroy thousands of sessions."""
+    if tx.queries_by_session is None:
+        tx.queries_by_session = {}
+        for key, query in QUERIES.rows(tx.t).items():
+            tx.queries_by_session.setdefault(uuid_key(query.session), []).append(key)
+    return tx.queries_by_session.get(session_id, [])
 
 
 def delete_alone(tx: Transaction, session_id: str) -> None:
@@ -102,18 +100,14 @@ def delete_alone(tx: Transaction, session_id: str) -> None:
     tx.bump(SESSIONS)
 
 
-def delete_of_node(tx: Transaction, node: str) -> Steps[None]:
+def delete_of_node(tx: Transaction, node: str) -> None:
     """Remove the sessions of a node (lower case)."""
-    return destroy(tx, tx.t.node_sessions.get(node, ()))
+    destroy(tx, tx.t.node_sessions.get(node, ()))
 
 
-def delete_of_check(tx: Transaction, node: str, check_id: str) -> Steps[None]:
+def delete_of_check(tx: Transaction, node: str, check_id: str) -> None:
     """Remove the sessions of a node (lower case) that depend on a check."""
-    return destroy(tx, tx.t.check_sessions.get((node, go_lower(check_id)), ()))
-
-
-def _of_node(t: Tables, node: str) -> list[Session]:
-    return list(t.node_sessions.get(node, {}).values())
+    destroy(tx, tx.t.check_sessions.get((node, go_lower(check_id)), ()))
 
 
 class SessionQueries:
@@ -130,19 +124,19 @@ class SessionQueries:
         watch = Watch(self._watches, (("session", session_id),))
         return QueryResult(max(t.max_index(SESSIONS), 1), t.sessions.get(session_id), watch)
 
-    def all(self, *, readable: bool = True) -> Steps[QueryResult[list[Session]]]:
+    def all(self, *, readable: bool = True) -> QueryResult[list[Session]]:
         """All, by ID; if they are not `readable`, only their index."""
         t = self._tables()
         index, watch = max(t.max_index(SESSIONS), 1), Watch(self._watches, (SESSIONS,))
-        found = untracked(list(t.sessions.values())) if readable else []
-        rows = yield from ordered(found, key=lambda row: row.id)
+        found = t.sessions.values() if readable else ()
+        rows = sorted(found, key=lambda row: row.id)
         return QueryResult(index, rows, watch)
 
-    def of_node(self, node: str, *, readable: bool = True) -> Steps[QueryResult[list[Session]]]:
+    def of_node(self, node: str, *, readable: bool = True) -> QueryResult[list[Session]]:
         """Those of one node, by ID; if they are not `readable`, only their index."""
         t, key = self._tables(), go_lower(node)
         index = max(t.max_index(SESSIONS), 1)
         watch = Watch(self._watches, (("node-sessions", key),))
-        found = _of_node(t, key) if readable else []
-        rows = yield from ordered(found, key=lambda row: row.id)
+        found = t.node_sessions.get(key, {}).values() if readable else ()
+        rows = sorted(found, key=lambda row: row.id)
         return QueryResult(index, rows, watch)

@@ -19,7 +19,6 @@ from proconsul.domain.catalog import HealthCheck, Node, RegisterRequest
 from proconsul.domain.federation import FEDERATION_UPSERT, FederationStateRequest
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
-from proconsul.domain.row_bytes import tags_bytes
 from proconsul.state import config_entries, table
 from proconsul.state.chunking import Chunker
 from proconsul.state.frozen import ReadSnapshot
@@ -134,7 +133,7 @@ def _node_request(node: Node) -> RegisterRequest:
 
 
 def _check_request(of_node: RegisterRequest, check: HealthCheck) -> RegisterRequest:
-    if check.service_id and tags_bytes(check.service_tags) > _REPEATED_BYTES_MAX:
+    if check.service_id and len(encode(check.service_tags)) > _REPEATED_BYTES_MAX:
         check = replace(check, service_tags=None)
     if check.node != of_node.node:
         # The names differ in case, and Consul refuses a check unless they are equal.

@@ -1,8 +1,6 @@
 """A table in the order of its keys, on which no operation takes long, even with millions of rows.
 
-The rows are kept in chunks, which are found by their largest keys: a B-tree with two levels. One `dict` would
-not do, since copying it, freeing it or letting it grow stops the interpreter for 50 ms at half a million
-rows.
+The rows are kept in chunks, which are found by their largest keys: a B-tree with two levels.
 
 A `part` of the table shares its chunks, and a shared chunk is copied before it changes (copy on write). So
 a reader gets the rows of one moment at once, and may read them in steps while the table changes.
@@ -17,9 +15,6 @@ from operator import attrgetter
 from typing import Generic, TypeVar
 
 from msgspec import Struct
-
-from proconsul.util.steps import Steps
-from proconsul.util.untracked import untracked
 
 V = TypeVar("V")
 
@@ -41,7 +36,7 @@ class _Chunk(Struct, Generic[V], eq=False, gc=False):
 
     def between(self, start: int, end: int | None = None) -> _Chunk[V]:
         """Returns a copy of the rows at these places. It is empty if there are none."""
-        keys, rows = untracked(self.keys[start:end]), self.rows
+        keys, rows = self.keys[start:end], self.rows
         return _Chunk(keys, {key: rows[key] for key in keys})
 
 
@@ -218,18 +213,11 @@ class SortedRows(Generic[V]):
         chunks[-1:] = _joined(chunks[-1], around.between(at))
         self._replace(place, place + 1, chunks)
 
-    def release(self) -> Steps[None]:
-        """Empties the table in steps, because freeing many rows at once takes long."""
-        while self._chunks:
-            self._chunks.pop()
-            self._last.pop()
-            yield
-
     def _own(self, place: int) -> _Chunk[V]:
         """Returns the chunk at `place` for changing it. A shared chunk is first replaced by a copy."""
         chunk = self._chunks[place]
         if chunk.is_shared:
-            keys = untracked(chunk.keys.copy())
+            keys = chunk.keys.copy()
             chunk = self._chunks[place] = _Chunk(keys, chunk.rows.copy(), chunk.newest)
         return chunk
 

@@ -2,14 +2,11 @@
 
 Reads are grouped by subject (`store.catalog`, `store.kv`, ...); each returns an `QueryResult`: index,
 value and watch. Everything runs on one thread, so an answer is consistent in itself.
-
-A long command is applied in steps, and readers get the tables from before it until it is complete (ADR 16).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from itertools import islice
+from collections.abc import Callable, Collection
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -29,18 +26,13 @@ from proconsul.state.kv import KvQueries
 from proconsul.state.prepared_queries import PreparedQueries
 from proconsul.state.sessions import SessionQueries
 from proconsul.state.tables import AUTOPILOT, Tables
-from proconsul.state.transaction import CHANGES_PER_STEP, Transaction, Unchanged
+from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
-from proconsul.util.steps import Steps, run_to_completion
+from proconsul.util.steps import Steps
 
 T = TypeVar("T")
 
 _ONLY = ""
-STEPS_AT_ONCE_MAX = 5
-"""A command with up to this many steps after its first change is not interrupted. That is enough for a
-transaction with 64 services."""
-CHANGES_AT_ONCE_MAX = 2 * STEPS_AT_ONCE_MAX * CHANGES_PER_STEP
-"""A command with more changes is interrupted earlier. One large service or session makes thousands."""
 
 
 class Store:
@@ -48,9 +40,8 @@ class Store:
 
     def __init__(self) -> None:
         self._tables = Tables()
-        """The tables that readers see. During a long command, these are the ones from before it."""
         self._watches = WatchRegistry()
-        self.on_lock_delay: Callable[[list[str], int], None] | None = None
+        self.on_lock_delay: Callable[[Collection[str], int], None] | None = None
         """Told of keys that lost their lock with a session, and for how many ns to wait."""
         tables, watches = self._current, self._watches
         self.catalog = CatalogQueries(tables, watches)
@@ -95,96 +86,34 @@ class Store:
         return QueryResult(row.modify_index if row else 1, row, Watch(self._watches, (AUTOPILOT,)))
 
     def write(self, index: int, change: Callable[[Transaction], T]) -> T:
-        """Runs a short command's `change` and wakes the readers. If it raises, nothing changes."""
+        """Runs a command's `change` and wakes the readers. If it raises, nothing changes."""
         tx = Transaction(self._tables, index)
         try:
             result = change(tx)
         except BaseException:
-            run_to_completion(tx.rollback())
+            tx.rollback()
             raise
-        self._commit(tx)
-        return result
-
-    def write_steps(self, index: int, change: Callable[[Transaction], Steps[T]]) -> Steps[T]:
-        """Does the same as `write` for a command that may be long. Run it to its end before the next one.
-
-        Almost all commands are short, so `change` is first tried without an interruption. If it turns out to
-        be long, it is undone and runs again, while readers get the unchanged tables.
-        """
-        tx = Transaction(self._tables, index)
-        steps, left = change(tx), STEPS_AT_ONCE_MAX
-        try:
-            while left and tx.changes <= CHANGES_AT_ONCE_MAX:
-                next(steps)
-                if tx.changes:
-                    left -= 1
-                else:
-                    yield
-        except StopIteration as done:
-            if tx.lock_delays:
-                run_to_completion(self._delay_locks(tx))
-            self._commit(tx)
-            result: T = done.value
-            return result
-        except BaseException:
-            run_to_completion(tx.rollback())
-            raise
-        run_to_completion(tx.rollback())
-        yield
-        return (yield from self._write_beside_readers(index, change))
-
-    def _write_beside_readers(
-        self, index: int, change: Callable[[Transaction], Steps[T]]
-    ) -> Steps[T]:
-        written, unchanged = self._tables, Unchanged(self._tables)
-        tx = Transaction(written, index, unchanged=unchanged)
-        self._tables = unchanged.tables
-        try:
-            result = yield from change(tx)
-        except Exception:
-            yield from tx.rollback()
-            self._tables = written
-            self._watches.run(unchanged.release())
-            raise
-        yield from self._delay_locks(tx)
-        self._tables = written
-        # The copies are released first. If they held the deleted rows last, all would be freed at once.
-        tx.dropped = [unchanged.release(), *tx.dropped, tx.forget()]
-        self._commit(tx)
-        return result
-
-    def _delay_locks(self, tx: Transaction) -> Steps[None]:
-        for keys, delay_ns in tx.lock_delays:
-            left = iter(keys)
-            while self.on_lock_delay is not None and (some := list(islice(left, CHANGES_PER_STEP))):
-                self.on_lock_delay(some, delay_ns)
-                yield
-
-    def _commit(self, tx: Transaction) -> None:
+        if self.on_lock_delay is not None:
+            for keys, delay_ns in tx.lock_delays:
+                self.on_lock_delay(keys, delay_ns)
         if tx.raised_locally:
-            self._watches.raise_local(tx.raised_locally, tx.index)
+            self._watches.raise_local(tx.raised_locally, index)
         self._watches.fire(tx.touched, tx.trees)
-        if tx.dropped:
-            self._watches.run(_in_order(tx.dropped))
+        return result
 
     def read_transaction(self, ops: list[TxnOp]) -> txn.Outcome:
         """Run operations on the state as it is; whatever they would write does not stay."""
         tx = Transaction(self._tables, self.last_index())
         try:
-            return run_to_completion(txn.apply(tx, ops))
+            return txn.apply(tx, ops)
         finally:
-            run_to_completion(tx.rollback())
+            tx.rollback()
 
     def replace_all(self, tables: Tables) -> None:
         """Swap in restored tables. Every watch fires; indexes may go backwards, here only."""
         self._tables = tables
         self._watches.take_local_indexes(tables.index)
         self._watches.fire_all()
-
-
-def _in_order(works: list[Steps[None]]) -> Steps[None]:
-    for work in works:
-        yield from work
 
 
 def set_autopilot(tx: Transaction, request: AutopilotSetConfigRequest) -> bool | None:

@@ -36,7 +36,7 @@ from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps
+from proconsul.util.steps import run_to_completion
 
 Row = TypeVar(
     "Row", ACLToken, ACLPolicy, ACLRole, ACLBindingRule, ACLAuthMethod, Intention, PreparedQuery
@@ -102,9 +102,9 @@ class Table(Struct, Generic[Row], frozen=True):
         if (self.record, key) in tx.t.unknown:
             tx.remove(tx.t.unknown, (self.record, key))
 
-    def restore(self, tx: Transaction, body: memoryview) -> Steps[None]:
+    def restore(self, tx: Transaction, body: memoryview) -> None:
         """Insert the row of a snapshot's record. Raises `WireError`."""
-        self.insert(tx, *(yield from decode_whole_record(body, self.type)))
+        self.insert(tx, *run_to_completion(decode_whole_record(body, self.type)))
 
 
 TOKENS = Table(

@@ -6,8 +6,6 @@ case, as Consul's memdb indexes are.
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Iterator
 from functools import partial
 from operator import attrgetter
 from typing import Any
@@ -24,7 +22,6 @@ from proconsul.domain.session import Session
 from proconsul.state.frozen import Views
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps
 
 NODES = "nodes"
 SERVICES = "services"
@@ -50,8 +47,6 @@ NO_SERVICE = "\0"
 """The name of a service that cannot exist. Queries for a hidden service look it up instead. They are
 woken by new names, because ACLs may allow another spelling of the same one."""
 
-_RELEASE_ROWS = 512
-"""How many rows are freed in one step."""
 
 InstanceKey = tuple[str, str]
 """(node, service or check ID), both in lower case."""
@@ -143,9 +138,7 @@ class Tables:
         """By node: services with node and checks, kept from the first query until any of it changes."""
         # The views refer to these tables and not to `self`: the cycle would keep a replaced state alive.
         of_nodes = (self.nodes, self.services, self.checks, self.instances)
-        self.node_views: Views[NodeRows] = Views(
-            partial(_copied_node, *of_nodes), partial(_rows_of_node, *of_nodes)
-        )
+        self.node_views: Views[NodeRows] = Views(partial(_rows_of_node, *of_nodes), _copy_rows)
         self.coordinates: dict[str, dict[str, NodeCoordinate]] = {}
         """By node, in lower case, and segment."""
         self.kvs: SortedRows[DirEntry] = SortedRows(index_of=attrgetter("modify_index"))
@@ -177,48 +170,21 @@ class Tables:
         """By type and key: fields of rows that our structs lack (`domain.unknown_fields`)."""
 
     def node_changes(self, key: str) -> None:
-        """Must be called before a node, or a service or check on it, is inserted, replaced or removed.
-
-        The command must not yield between this call and its first change: a query could begin there.
-        """
+        """Must be called before a node, or a service or check on it, is inserted, replaced or removed."""
         self.node_views.keep(key)
         self.instances.pop(key, None)
+
+    def service(self, node: str, service_id: str) -> NodeService | None:
+        """Returns an instance. The case of letters does not matter."""
+        return self.services.get(go_lower(node), {}).get(go_lower(service_id))
+
+    def check(self, node: str, check_id: str) -> HealthCheck | None:
+        """Returns a check. The case of letters does not matter."""
+        return self.checks.get(go_lower(node), {}).get(go_lower(check_id))
 
     def max_index(self, *names: str) -> int:
         """The highest index of the named tables; 0 if none was ever written."""
         return max((self.index.get(name, 0) for name in names), default=0)
-
-    def release(self) -> Iterator[None]:
-        """Frees the rows of a state that was replaced, in steps. At once, a million rows take 100 ms.
-
-        The catalog is left alone while somebody reads it.
-        """
-        for rows in (self.kvs, self.tombstones, self.locks):
-            yield from rows.release()
-        if self.node_views:
-            return
-        names = [name for name in Tables.__slots__ if isinstance(getattr(self, name), dict)]
-        for table in (*self.rows.values(), *(getattr(self, name) for name in names)):
-            yield from released(table)
-
-
-def released(table: dict[Any, Any]) -> Steps[None]:
-    """Empties a table in steps. Its large groups are emptied, too, unless something else refers to them."""
-    row: object = {}
-    unused, freed = (
-        sys.getrefcount(row),
-        0,
-    )  # the count of a group that only this variable refers to
-    while table:
-        row = table.popitem()[1]
-        if isinstance(row, dict) and sys.getrefcount(row) == unused:
-            if len(row) > _RELEASE_ROWS:
-                yield from released(row)
-            freed += len(row)
-        freed += 1
-        if freed >= _RELEASE_ROWS or not table:
-            freed = 0
-            yield
 
 
 def _rows_of_node(
@@ -238,14 +204,6 @@ def _rows_of_node(
     return node, services.get(key) or {}, checks.get(key) or {}, made
 
 
-def _copied_node(
-    nodes: dict[str, Node],
-    services: dict[str, dict[str, NodeService]],
-    checks: dict[str, dict[str, HealthCheck]],
-    instances: dict[str, Instances],
-    key: str,
-) -> NodeRows | None:
-    node = nodes.get(key)
-    if node is None:
-        return None
-    return node, dict(services.get(key, ())), dict(checks.get(key, ())), instances.get(key) or {}
+def _copy_rows(rows: NodeRows) -> NodeRows:
+    node, services, checks, instances = rows
+    return node, services.copy(), checks.copy(), instances

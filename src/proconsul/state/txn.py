@@ -26,14 +26,12 @@ from proconsul.domain.txn import (
     TxnResult,
     TxnServiceOp,
 )
-from proconsul.state import catalog, intentions, kv, sessions
+from proconsul.state import intentions, kv, sessions
+from proconsul.state.catalog import checks, nodes, services
 from proconsul.state.errors import StateError
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, mapped
-
-_OPERATION_EFFORT = 8
 
 
 def missing_node(name: str) -> str:
@@ -60,10 +58,6 @@ class Tree(NamedTuple):
 
     rows: SortedRows[DirEntry]
 
-    def results(self) -> Steps[list[TxnResult]]:
-        """Returns one result for each key."""
-        return mapped(self.rows.values(), lambda row: TxnResult(kv=row))
-
 
 Results: TypeAlias = list[TxnResult | Tree]
 
@@ -75,33 +69,31 @@ class Outcome(NamedTuple):
     errors: list[TxnError]
 
 
-def apply(tx: Transaction, ops: list[TxnOp]) -> Steps[Outcome]:
+def apply(tx: Transaction, ops: list[TxnOp]) -> Outcome:
     """Apply to `tx`, which the caller must roll back if there are errors."""
     results: Results = []
     errors: list[TxnError] = []
     tx.service_ids = [go_lower(op.service.service.id) for op in ops if op.service is not None]
     for at, op in enumerate(ops):
         try:
-            results += yield from _dispatch(tx, op)
+            results += _dispatch(tx, op)
         except StateError as error:
             errors.append(TxnError(at, str(error)))
-        if tx.is_due(_OPERATION_EFFORT):
-            yield
     return Outcome([], errors) if errors else Outcome(results, [])
 
 
-def _dispatch(tx: Transaction, op: TxnOp) -> Steps[Results]:
+def _dispatch(tx: Transaction, op: TxnOp) -> Results:
     if op.kv is not None:
-        return (yield from _kv(tx, op.kv))
+        return _kv(tx, op.kv)
     if bytes(op.intention) != bytes(NIL):
         intentions.apply(tx, bytes(op.intention))
         return []
     if op.node is not None:
-        return (yield from _node(tx, op.node))
+        return _node(tx, op.node)
     if op.service is not None:
-        return (yield from _service(tx, op.service))
+        return _service(tx, op.service)
     if op.check is not None:
-        return (yield from _check(tx, op.check))
+        return _check(tx, op.check)
     if op.session is not None:
         if op.session.verb != "delete":
             raise StateError(f'failed to delete session: unknown Session verb "{op.session.verb}"')
@@ -110,7 +102,7 @@ def _dispatch(tx: Transaction, op: TxnOp) -> Steps[Results]:
     raise StateError("no operation specified")
 
 
-def _kv(tx: Transaction, op: TxnKVOp) -> Steps[Results]:
+def _kv(tx: Transaction, op: TxnKVOp) -> Results:
     entry, key = op.dir_ent, op.dir_ent.key
     row: DirEntry | None = tx.t.kvs.get(key)
     match op.verb:
@@ -124,7 +116,7 @@ def _kv(tx: Transaction, op: TxnKVOp) -> Steps[Results]:
                 raise StateError(f'failed to delete key "{key}", index is stale')
             return []
         case domain.KV_DELETE_TREE:
-            yield from kv.delete_tree(tx, key)
+            kv.delete_tree(tx, key)
             return []
         case domain.KV_CAS:
             row = kv.set_cas(tx, entry)
@@ -181,12 +173,12 @@ def _cas(found: int | None, wanted: int, stale: str) -> None:
         raise StateError(stale)
 
 
-def _node(tx: Transaction, op: TxnNodeOp) -> Steps[Results]:
+def _node(tx: Transaction, op: TxnNodeOp) -> Results:
     wanted = op.node
 
     def current() -> Node | None:
         if wanted.id:
-            return catalog.node_by_id(tx.t, wanted.id)
+            return nodes.node_by_id(tx.t, wanted.id)
         return tx.t.nodes.get(go_lower(wanted.node))
 
     match op.verb:
@@ -194,7 +186,7 @@ def _node(tx: Transaction, op: TxnNodeOp) -> Steps[Results]:
             if current() is None:
                 raise StateError(missing_node(wanted.node))
         case "set":
-            yield from catalog.ensure_node(tx, wanted)
+            nodes.ensure_node(tx, wanted)
         case "cas":
             existing = tx.t.nodes.get(go_lower(wanted.node))
             _cas(
@@ -203,63 +195,63 @@ def _node(tx: Transaction, op: TxnNodeOp) -> Steps[Results]:
                 f'failed to set node "{wanted.node}", index is stale',
             )
             with suppress(StateError):
-                yield from catalog.ensure_node(tx, wanted)
+                nodes.ensure_node(tx, wanted)
         case "delete":
-            yield from catalog.delete_node(tx, wanted.node)
+            nodes.delete_node(tx, wanted.node)
             return []
         case "delete-cas":
             existing = tx.t.nodes.get(go_lower(wanted.node))
             if existing is None or existing.modify_index != wanted.modify_index:
                 raise StateError(f'failed to delete node "{wanted.node}", index is stale')
-            yield from catalog.delete_node(tx, wanted.node)
+            nodes.delete_node(tx, wanted.node)
             return []
         case _:
             raise StateError(f'unknown Node verb "{op.verb}"')
     return _result(current(), lambda row: TxnResult(node=row))
 
 
-def _service(tx: Transaction, op: TxnServiceOp) -> Steps[Results]:
+def _service(tx: Transaction, op: TxnServiceOp) -> Results:
     wanted, node = op.service, op.node
-    existing = catalog.get_service(tx.t, node, wanted.id)
+    existing = tx.t.service(node, wanted.id)
     match op.verb:
         case "get":
             if existing is None:
                 raise StateError(missing_service(node, wanted.id))
         case "set":
-            yield from catalog.ensure_service(tx, node, wanted)
+            services.ensure_service(tx, node, wanted)
         case "cas":
             _cas(
                 existing.modify_index if existing else None,
                 wanted.modify_index,
                 f'failed to set service "{wanted.id}" on node "{node}", index is stale',
             )
-            yield from catalog.ensure_service(tx, node, wanted)
+            services.ensure_service(tx, node, wanted)
         case "delete":
-            yield from catalog.delete_service(tx, node, wanted.id)
+            services.delete_services(tx, node, [wanted.id])
             return []
         case "delete-cas":
             if existing is None or existing.modify_index != wanted.modify_index:
                 raise StateError(
                     f'failed to delete service "{wanted.id}" on node "{node}", index is stale'
                 )
-            yield from catalog.delete_service(tx, node, wanted.id)
+            services.delete_services(tx, node, [wanted.id])
             return []
         case _:
             raise StateError(f'unknown Service verb "{op.verb}"')
-    row = catalog.get_service(tx.t, node, wanted.id)
+    row = tx.t.service(node, wanted.id)
     return _result(row, lambda found: TxnResult(service=found))
 
 
-def _check(tx: Transaction, op: TxnCheckOp) -> Steps[Results]:
+def _check(tx: Transaction, op: TxnCheckOp) -> Results:
     wanted: HealthCheck = op.check
-    existing = catalog.get_check(tx.t, wanted.node, wanted.check_id)
+    existing = tx.t.check(wanted.node, wanted.check_id)
     name = f'check "{wanted.check_id}" on node "{wanted.node}"'
     match op.verb:
         case "get":
             if existing is None:
                 raise StateError(missing_check(wanted))
         case "set":
-            yield from catalog.ensure_check(tx, wanted)
+            checks.ensure_check(tx, wanted)
         case "cas":
             _cas(
                 existing.modify_index if existing else None,
@@ -267,18 +259,18 @@ def _check(tx: Transaction, op: TxnCheckOp) -> Steps[Results]:
                 f"failed to set {name}, index is stale",
             )
             with suppress(StateError):
-                yield from catalog.ensure_check(tx, wanted)
+                checks.ensure_check(tx, wanted)
         case "delete":
-            yield from catalog.delete_check(tx, wanted.node, wanted.check_id)
+            checks.delete_check(tx, wanted.node, wanted.check_id)
             return []
         case "delete-cas":
             if existing is None or existing.modify_index != wanted.modify_index:
                 raise StateError(f"failed to delete {name}, index is stale")
-            yield from catalog.delete_check(tx, wanted.node, wanted.check_id)
+            checks.delete_check(tx, wanted.node, wanted.check_id)
             return []
         case _:
             raise StateError(f'unknown Check verb "{op.verb}"')
-    row = catalog.get_check(tx.t, wanted.node, wanted.check_id)
+    row = tx.t.check(wanted.node, wanted.check_id)
     return _result(row, lambda found: TxnResult(check=found))
 
 

@@ -12,7 +12,6 @@ from collections.abc import Set as AbstractSet
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from proconsul.state.sorted_rows import SortedRows
-from proconsul.state.tables import released
 from proconsul.util.steps import ROWS_PER_STEP, Steps, run_to_completion
 
 T = TypeVar("T")
@@ -138,7 +137,7 @@ class WatchRegistry:
     def fire(self, touched: AbstractSet[Hashable], trees: Sequence[SortedRows[Any]] = ()) -> None:
         """Calls everyone who waits for one of `touched`, or for a key of one of the `trees`, each once.
 
-        Trees are parts of the key-value store that were deleted. They are emptied afterwards.
+        Trees are parts of the key-value store that were deleted.
         """
         self.version += 1
         self._keep_changes(touched)
@@ -163,8 +162,6 @@ class WatchRegistry:
             if count % _KEYS_PER_STEP == 0:
                 yield
         yield from self._wake(woken)
-        for tree in trees:
-            yield from tree.release()
 
     def _concerned(
         self, touched: Iterable[Hashable], trees: Sequence[SortedRows[Any]]
@@ -199,10 +196,8 @@ class WatchRegistry:
                 others[key] = version
         if len(of_kv) > _CHANGES_KEPT:
             self._kv_changed, self._kv_known_since = {}, version
-            self.run(released(of_kv))
         if len(others) > _CHANGES_KEPT:
             self._changed, self._known_since = {}, version
-            self.run(released(others))
 
     def has_changed(self, keys: tuple[Hashable, ...], since: int) -> bool:
         """Whether a commit after the version `since` may have touched one of `keys`."""

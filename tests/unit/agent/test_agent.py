@@ -39,7 +39,6 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.durations import assert_brief
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import run_to_completion
 
 TTL = 30_000_000_000
 WEB = ServiceDefinition(c.NodeService(service="web", port=80), (CheckType(ttl_ns=TTL),))
@@ -469,5 +468,5 @@ def test_what_the_catalog_has_otherwise_is_mended_after_it(
 
 
 def _services(server: Server) -> set[str]:
-    found = run_to_completion(server.store.catalog.node_services("s1")).value
+    found = server.store.catalog.node_services("s1").value
     return {one.service for one in (found.services or {}).values()} if found else set()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -19,7 +19,6 @@ from proconsul.raft.transport import Transport
 from proconsul.runtime.loops import EventLoop
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
-from proconsul.util.steps import Steps
 from proconsul.wire.raft import Server, Suffrage
 
 FAST = Config(1.0, 1.0, 1.0, 0.01, trailing_logs=20)
@@ -32,10 +31,7 @@ class Recorder:
     def __init__(self) -> None:
         self.commands: list[bytes] = []
 
-    def apply_steps(
-        self, index: int, data: bytes, extensions: bytes = b"", term: int = 0
-    ) -> Steps[object]:
-        yield from ()
+    def apply(self, index: int, data: bytes, extensions: bytes = b"", term: int = 0) -> object:
         if data == b"boom":
             raise RuntimeError("cannot apply")
         self.commands.append(data)
@@ -48,13 +44,11 @@ class Recorder:
     def snapshot(self) -> Iterator[bytes]:
         return iter([b"%s\n" % command for command in list(self.commands)])
 
-    def restore(self, reader: BinaryIO) -> Generator[None, None, Replace]:
+    def restore(self, reader: BinaryIO) -> Replace:
         commands = reader.read().splitlines()
-        yield
 
-        def replace() -> Iterator[None]:
+        def replace() -> None:
             self.commands = commands
-            return iter(())
 
         return replace
 

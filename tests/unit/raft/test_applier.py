@@ -15,15 +15,11 @@ from proconsul.raft.core.log import Log, MemoryLogStore
 from proconsul.raft.core.types import LeadershipLost, SnapshotMeta
 from proconsul.raft.snapshots import Snapshot
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.steps import Steps
 from proconsul.wire.raft import Configuration, Entry, LogType
 
 
 class _Fsm:
-    def apply_steps(
-        self, index: int, data: bytes, extensions: bytes = b"", term: int = 0
-    ) -> Steps[object]:
-        yield from ()
+    def apply(self, index: int, data: bytes, extensions: bytes = b"", term: int = 0) -> object:
         return data
 
     def rebuild(self) -> Callable[[], None]:
@@ -69,50 +65,11 @@ def test_a_snapshot_of_the_quorums_history_takes_back_what_was_not() -> None:
         log.append([Entry(i, 2, LogType.COMMAND, b"ours") for i in range(1, 10)])
         applier.committed(9)
         meta = SnapshotMeta(5, 3, Configuration(), 0)
-        applier.restore(Snapshot(meta, 0, Path()), lambda: iter(()))
+        applier.restore(Snapshot(meta, 0, Path()), lambda: None)
         log.restore(5, 3)
         log.append([Entry(6, 3, LogType.COMMAND, b"theirs")])
         applier.committed(6)
         assert (applier.index, applier.term, applier.pending) == (6, 3, 0)
-
-    asyncio.run(scenario())
-
-
-class _Counter(_Fsm):
-    """Needs as many steps for a command as it has bytes. Its state is the number of steps so far."""
-
-    def __init__(self) -> None:
-        self.steps = 0
-
-    def apply_steps(
-        self, index: int, data: bytes, extensions: bytes = b"", term: int = 0
-    ) -> Steps[object]:
-        for _ in data:
-            self.steps += 1
-            yield
-        return self.steps
-
-    def rebuild(self) -> Callable[[], None]:
-        return lambda: None
-
-    def snapshot(self) -> Iterator[bytes]:
-        return iter([str(self.steps).encode()])
-
-
-def test_a_snapshot_waits_for_the_end_of_a_long_entry_and_the_loop_does_not(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(state_machine, "SLICE_S", -1.0)  # one step in each turn of the loop
-
-    async def scenario() -> None:
-        fsm, log = _Counter(), Log(MemoryLogStore())
-        applier = Applier(fsm, lambda _: None, Metrics())
-        applier.start(log)
-        log.append([Entry(index, 2, LogType.COMMAND, b"12345") for index in (1, 2)])
-        applier.committed(2)
-        assert (fsm.steps, applier.index) == (1, 0)
-        state = await applier.frozen()
-        assert (state.meta.index, await applier.read(state)) == (1, b"5")
 
     asyncio.run(scenario())
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import shutil
-from collections.abc import Generator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import BinaryIO
 
@@ -306,11 +306,10 @@ def test_a_snapshot_from_outside_replaces_the_state_of_all(tmp_path: Path) -> No
 def test_a_snapshot_that_the_state_machine_refuses_changes_nothing(tmp_path: Path) -> None:
     class Picky(Recorder):
         @override
-        def restore(self, reader: BinaryIO) -> Generator[None, None, Replace]:
+        def restore(self, reader: BinaryIO) -> Replace:
             if reader.read() == b"bad":
                 raise WireError("not a state")
-            yield
-            return lambda: iter(())
+            return lambda: None
 
     async def run() -> None:
         fsm = Picky()

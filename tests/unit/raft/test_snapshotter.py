@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import io
 import threading
-from collections.abc import AsyncIterator, Generator, Sequence
+import time
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import BinaryIO
 
@@ -57,14 +58,14 @@ class Slow(Recorder):
         self.go.set()
 
     @override
-    def restore(self, reader: BinaryIO) -> Generator[None, None, Replace]:
+    def restore(self, reader: BinaryIO) -> Replace:
         if reader.read() == b"bad":
             raise WireError("not a state")
         reader.seek(0)
         self.loading = True
         while not self.go.is_set():
-            yield
-        return (yield from super().restore(reader))
+            time.sleep(0.001)
+        return super().restore(reader)
 
 
 async def _start(path: Path) -> tuple[RaftNode, Slow]:

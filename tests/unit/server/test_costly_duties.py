@@ -174,7 +174,7 @@ def test_old_tokens_with_long_rules_are_upgraded_in_small_commands(
             await apply(MessageType.ACL, r.ACLRequest(op="set", acl=acl))
         acls.server.apply = measured
         upgrading = asyncio.ensure_future(leader.leader_routines(acls.system)["acl-upgrade"]())
-        while run_to_completion(acls.system.rows.tokens_to_upgrade(1)).value:  # noqa: ASYNC110
+        while acls.system.rows.tokens_to_upgrade(1).value:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
         upgrading.cancel()
 

@@ -27,7 +27,6 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError, ProconsulError
-from proconsul.util.steps import run_to_completion
 
 OTHER_ID = "abcd0001-0000-4000-8000-000000000000"
 
@@ -63,7 +62,7 @@ def test_a_server_alone_leads_registers_itself_and_answers() -> None:
         server = Server(server_config("s1", connect_enabled=True), Metrics())
         async with running(server):
             await until(lambda: statuses(server, "s1").get("serfHealth") == c.PASSING)
-            services = run_to_completion(server.store.catalog.node_services("s1")).value
+            services = server.store.catalog.node_services("s1").value
             assert services is not None
             assert services.services is not None
             assert services.services["consul"].port == server.config.rpc_bind[1]

@@ -20,7 +20,6 @@ from proconsul.server.bootstrap import first_configuration, may_bootstrap
 from proconsul.server.catalog import reconcile
 from proconsul.server.fsm import RaftFsm
 from proconsul.server.tags import server_tags
-from proconsul.util.steps import run_to_completion
 from proconsul.wire.raft import Suffrage
 
 CONFIG = server_config("s1", bootstrap_expect=3)
@@ -47,7 +46,7 @@ class _State:
 
     async def apply(self, type_: MessageType, request: Any) -> Any:
         self.index += 1
-        return run_to_completion(self.fsm.apply_steps(self.index, encode_command(type_, request)))
+        return self.fsm.apply(self.index, encode_command(type_, request))
 
 
 def _metas(*members: Member) -> list[Any]:
@@ -162,6 +161,6 @@ def test_chunked_commands_reach_the_state_machine() -> None:
     fsm = RaftFsm()
     command = encode_command(MessageType.REGISTER, c.RegisterRequest(node="n", address="10.0.0.1"))
     # ChunkInfo{op_num: 1, sequence_num, num_chunks: 2}
-    assert run_to_completion(fsm.apply_steps(1, command[:5], b"\x08\x01\x18\x02", 1)) is None
-    run_to_completion(fsm.apply_steps(2, command[5:], b"\x08\x01\x10\x01\x18\x02", 1))
+    assert fsm.apply(1, command[:5], b"\x08\x01\x18\x02", 1) is None
+    fsm.apply(2, command[5:], b"\x08\x01\x10\x01\x18\x02", 1)
     assert fsm.store.catalog.node("n").value is not None

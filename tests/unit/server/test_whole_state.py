@@ -31,7 +31,7 @@ async def _listed(server: Server, *, stale: bool) -> tuple[int, int] | None:
 
 def _applied_slowly(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make a start show what large logs show: entries that come one after the other."""
-    apply = RaftFsm.apply_steps
+    apply = RaftFsm.apply
     clock = asyncio.get_running_loop().time
 
     def slow(self: RaftFsm, *arguments: Any) -> object:
@@ -40,7 +40,7 @@ def _applied_slowly(monkeypatch: pytest.MonkeyPatch) -> None:
             pass
         return apply(self, *arguments)
 
-    monkeypatch.setattr(RaftFsm, "apply_steps", slow)
+    monkeypatch.setattr(RaftFsm, "apply", slow)
 
 
 async def _fill(server: Server) -> None:

@@ -139,9 +139,7 @@ def test_expired_tokens_come_in_the_order_of_their_ends() -> None:
         world.tokens(_token(accessor, secret, raw_expiration_time=raw))
 
     def expired(limit: int, *, local: bool = False) -> list[str]:
-        found = run_to_completion(
-            world.acl.expired_tokens(local=local, now_ns=50_000_000_000, limit=limit)
-        )
+        found = world.acl.expired_tokens(local=local, now_ns=50_000_000_000, limit=limit)
         return [token.secret_id for token in found]
 
     assert expired(9) == ["b", "a"]

@@ -10,7 +10,6 @@ from state_support import World, refused
 from proconsul.domain.config_entries.kinds import ServiceSplit, ServiceSplitterConfigEntry
 from proconsul.domain.config_entries.messages import snapshot_record
 from proconsul.domain.messages import MessageType
-from proconsul.util.steps import run_to_completion
 from proconsul.wire import msgpack
 
 
@@ -102,9 +101,7 @@ def test_what_later_versions_wrote_stays_in_snapshots() -> None:
     record = snapshot_record("mesh", msgpack.pack({"Kind": "mesh", "Name": "mesh", "TLS": {}}))
     before = b"".join(world.fsm.snapshot()) + bytes((MessageType.CONFIG_ENTRY,)) + record
     world.fsm.restore([before])
-    assert [
-        entry.name for entry in run_to_completion(world.fsm.store.config_entries.all()).value
-    ] == [
+    assert [entry.name for entry in world.fsm.store.config_entries.all().value] == [
         "global",
         "web",
     ]

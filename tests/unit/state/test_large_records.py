@@ -9,7 +9,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from proconsul.domain import decode_steps
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import decode_whole, decode_whole_record
@@ -73,20 +72,6 @@ def test_a_large_row_of_consul_is_accepted_and_saved_again(name: str) -> None:
 def test_the_kinds_of_entries_are_reported() -> None:
     data = HEADER + entry("service-intentions") + entry("of-a-later-version")
     assert config_entry_kinds([data]) == {"service-intentions", "of-a-later-version"}
-
-
-@pytest.mark.parametrize(
-    "large",
-    [
-        record(MessageType.ACL_TOKEN_SET, {"SecretID": "s", "Policies": [{}] * 50_000}),
-        entry("service-intentions", Sources=[{}] * 50_000),
-        record(MessageType.CHUNKING_STATE, {"ChunkMap": {op: [{}] * 4096 for op in range(13)}}),
-    ],
-    ids=["a token", "a config entry", "chunks"],
-)
-def test_a_large_record_is_decoded_in_pieces(large: bytes) -> None:
-    steps = sum(1 for _ in Fsm().restore_steps([HEADER + large]))
-    assert steps >= len(large) // decode_steps.RECORD_PIECE_BYTES
 
 
 @given(st.binary(max_size=8), st.integers(0, 8))

@@ -83,14 +83,14 @@ def test_changes_are_seen() -> None:
         request = PreparedQueryRequest(op="update", query=upper)
         queries.fsm.apply(5, encode_command(MessageType.PREPARED_QUERY, request))
         upper = replace(upper, id=upper.id.lower())
-    assert len(run_to_completion(queries.store.queries.all()).value) == 3
+    assert len(queries.store.queries.all().value) == 3
     for one in (2, 1):
         queries.put(one, "delete")
     request = PreparedQueryRequest(op="delete", query=replace(upper, id=upper.id.upper()))
     queries.fsm.apply(6, encode_command(MessageType.PREPARED_QUERY, request))
     assert woken
     assert queries.service("b-x") is None
-    assert run_to_completion(queries.store.queries.all()).value == []
+    assert queries.store.queries.all().value == []
     with pytest.raises(QueryError, match="UUID must be 36 characters"):
         queries.store.queries.get("b-")
 
@@ -116,7 +116,7 @@ def test_what_the_log_refuses(fields: dict[str, Any], problem: str) -> None:
     refused = queries.put(3, **fields)
     assert isinstance(refused, StateError)
     assert re.search(problem, str(refused))
-    assert len(run_to_completion(queries.store.queries.all()).value) == 2
+    assert len(queries.store.queries.all().value) == 2
 
 
 def test_what_only_consul_can_render_is_stored_and_fails_when_it_is_used() -> None:

@@ -58,7 +58,7 @@ def _service(name: str, **fields: Any) -> NodeService:
 
 
 def test_empty_answers_have_index_1(world: World) -> None:
-    assert run_to_completion(world.catalog.nodes())[:2] == (1, [])
+    assert world.catalog.nodes()[:2] == (1, [])
     assert run_to_completion(world.catalog.services())[:2] == (1, {})
     assert run_to_completion(world.catalog.check_service_nodes("web"))[:2] == (1, [])
     assert run_to_completion(world.catalog.service_dump("mesh-gateway"))[:2] == (1, [])
@@ -67,7 +67,7 @@ def test_empty_answers_have_index_1(world: World) -> None:
 def test_a_node_that_does_not_change_keeps_its_index(world: World) -> None:
     world.register("n")
     world.register("N", skip_node_update=True, service=_service("web"))
-    assert run_to_completion(world.catalog.nodes()).index == 10
+    assert world.catalog.nodes().index == 10
     assert world.catalog.node("N").value.modify_index == 10
 
 
@@ -114,11 +114,9 @@ def test_node_and_instance_checks_come_together(world: World) -> None:
     assert row.checks[1].service_tags == ["V1"]
     assert row.is_critical
     assert run_to_completion(world.catalog.check_service_nodes("web", tags=["v2"])).value == []
-    statuses = [
-        check.status for check in run_to_completion(world.catalog.checks_in_state("critical")).value
-    ]
+    statuses = [check.status for check in world.catalog.checks_in_state("critical").value]
     assert statuses == ["critical", "critical"]
-    assert len(run_to_completion(world.catalog.service_checks("web")).value) == 1
+    assert len(world.catalog.service_checks("web").value) == 1
 
 
 def test_instances_are_found_by_the_addresses_that_they_have_now(world: World) -> None:
@@ -186,9 +184,9 @@ def test_deleting_a_node_deletes_everything_on_it(world: World) -> None:
     check = HealthCheck(node="n", check_id="c", service_id="web")
     world.register("n", _service("web"), check=check, id="11111111-2222-3333-4444-555555555555")
     world.deregister("n")
-    assert run_to_completion(world.catalog.nodes())[:2] == (11, [])
-    assert run_to_completion(world.catalog.node_dump()).value == []
-    assert run_to_completion(world.catalog.checks_in_state("any")).value == []
+    assert world.catalog.nodes()[:2] == (11, [])
+    assert world.catalog.node_dump().value == []
+    assert world.catalog.checks_in_state("any").value == []
     assert world.catalog.node_by_id("11111111-2222-3333-4444-555555555555").value is None
 
 
@@ -198,7 +196,7 @@ def test_name_conflicts(world: World) -> None:
     refused = world.register("N", id=ID_2)
     assert isinstance(refused, StateError)
     assert f"Node name N is reserved by node {ID_1} with name n (1.2.3.4)" in str(refused)
-    assert len(run_to_completion(world.catalog.nodes()).value) == 1
+    assert len(world.catalog.nodes().value) == 1
     dead = HealthCheck(node="n", check_id="serfHealth", status="critical")
     world.register("n", id=ID_1, check=dead)
     assert world.register("n", id=ID_2) is None
@@ -209,7 +207,7 @@ def test_name_conflicts(world: World) -> None:
 def test_rename_keeps_the_create_index(world: World) -> None:
     world.register("old", _service("web"), id=ID_1)
     world.register("new", id=ID_1)
-    (node,) = run_to_completion(world.catalog.nodes()).value
+    (node,) = world.catalog.nodes().value
     assert (node.node, node.create_index, node.modify_index) == ("new", 10, 11)
     assert run_to_completion(world.catalog.services()).value == {}
 
@@ -272,20 +270,20 @@ def test_renamed_service_wakes_both_names(world: World) -> None:
 def test_node_services_by_id_prefix(world: World) -> None:
     world.register("n", _service("web"), id=ID_1)
     world.register("m", id=ID_2)
-    assert run_to_completion(world.catalog.node_services(ID_1)).value.node.node == "n"
-    assert run_to_completion(world.catalog.node_services("abcd")).value is None
-    assert list(run_to_completion(world.catalog.node_services("n")).value.services) == ["web"]
+    assert world.catalog.node_services(ID_1).value.node.node == "n"
+    assert world.catalog.node_services("abcd").value is None
+    assert list(world.catalog.node_services("n").value.services) == ["web"]
 
 
 def test_a_check_that_does_not_change_raises_an_index_and_wakes_nobody(world: World) -> None:
     check = HealthCheck(node="n", check_id="c", name="c", status="passing")
     world.register("n")
     world.register("n", check=check)
-    before = run_to_completion(world.catalog.node_checks("n"))
+    before = world.catalog.node_checks("n")
     woken: list[str] = []
     before.watch.add(lambda: woken.append("checks"))
     world.register("n", check=check)
-    assert run_to_completion(world.catalog.node_checks("n")).index == before.index + 1
+    assert world.catalog.node_checks("n").index == before.index + 1
     assert not woken
     world.register("n", check=msgspec.structs.replace(check, status="critical"))
     assert woken == ["checks"]

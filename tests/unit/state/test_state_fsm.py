@@ -15,12 +15,10 @@ from proconsul.domain.catalog import (
     RegisterRequest,
 )
 from proconsul.domain.connect import CAConfiguration, CARequest, CARoot
-from proconsul.domain.decode_steps import ANSWER_PIECE_BYTES
 from proconsul.domain.federation import FederationState, FederationStateRequest, raw_time
 from proconsul.domain.kv import DirEntry, KVSRequest
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.domain.operator import DEFAULT_AUTOPILOT, AutopilotSetConfigRequest
-from proconsul.state import store as store_module
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import POLICIES
@@ -240,17 +238,6 @@ def test_a_snapshot_has_large_tags_and_the_metadata_of_a_node_only_once() -> Non
     assert after == before
     assert after.service is not None
     assert {id(check.service_tags) for check in after.checks or ()} == {id(after.service.tags)}
-
-
-def test_a_large_command_is_decoded_in_steps() -> None:
-    checks = [HealthCheck(node="n", check_id=str(n), output="x" * 2000) for n in range(1000)]
-    request = RegisterRequest(node="n", address="10.0.0.1", checks=checks)
-    fsm = Fsm()
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(store_module, "STEPS_AT_ONCE_MAX", 1000)  # so that only decoding yields
-        steps = list(fsm.apply_steps(1, encode_command(MessageType.REGISTER, request)))
-    assert len(steps) > 2_000_000 // ANSWER_PIECE_BYTES
-    assert len(fsm.store.tables.checks["n"]) == 1000
 
 
 def test_a_large_command_with_deeper_settings_than_we_accept_is_applied() -> None:

@@ -154,5 +154,5 @@ def test_an_entry_without_a_name_is_refused_as_by_memdb() -> None:
     w = World()
     refused = w.entry({**EDGE, "Name": ""})
     assert str(refused) == "failed inserting config entry: object missing primary index"
-    assert not run_to_completion(w.fsm.store.config_entries.all("ingress-gateway")).value
+    assert not w.fsm.store.config_entries.all("ingress-gateway").value
     assert not w.behind("")

@@ -151,7 +151,7 @@ def test_a_critical_check_ends_the_session(world: World, behavior: str, left: li
     world.kv("lock", "k", session="s")
     check = HealthCheck(node="n", check_id="c", status=CRITICAL)
     world.apply(MessageType.REGISTER, RegisterRequest(node="n", address="1.1.1.1", check=check))
-    assert run_to_completion(world.fsm.store.sessions.all()).value == []
+    assert world.fsm.store.sessions.all().value == []
     assert run_to_completion(world.fsm.store.kv.keys("")).value == left
     assert all(row.session == "" for row in run_to_completion(world.fsm.store.kv.entries("")).value)
 

@@ -157,7 +157,7 @@ async def _upgrade_forever(system: AclSystem) -> None:
     """Give accessors to tokens of before Consul 1.4, whenever there are any."""
     while True:
         await asyncio.sleep(ROUND_S)
-        found = await run_steps(system.rows.tokens_to_upgrade(UPGRADES_MAX), internal=True)
+        found = system.rows.tokens_to_upgrade(UPGRADES_MAX)
         if not found.value:
             await next_change((found.watch,), WATCH_S)
             continue
@@ -197,10 +197,7 @@ async def _reap_forever(system: AclSystem) -> None:
 
 async def _reap(system: AclSystem, *, local: bool) -> None:
     now_ns = system.context.unix_ns()
-    tokens = await run_steps(
-        system.rows.expired_tokens(local=local, now_ns=now_ns, limit=BATCH_DELETES_MAX),
-        internal=True,
-    )
+    tokens = system.rows.expired_tokens(local=local, now_ns=now_ns, limit=BATCH_DELETES_MAX)
     if not tokens:
         return
     log.info(

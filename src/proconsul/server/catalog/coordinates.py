@@ -99,7 +99,7 @@ class Coordinates:
         authorizer = call.authorizer
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
-            index, rows, watch = yield from self._context.store.coordinates.all(
+            index, rows, watch = self._context.store.coordinates.all(
                 readable=authorizer.node_read_any()
             )
             rows = yield from chosen(rows, lambda row: authorizer.node_read(row.node))

@@ -98,7 +98,7 @@ class Catalog:
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
             wanted = yield from filter_in_steps(request.filter, c.Node)
-            index, rows, watch = yield from self._context.store.catalog.nodes(
+            index, rows, watch = self._context.store.catalog.nodes(
                 request.node_meta_filters, readable=authorizer.node_read_any()
             )
             rows = yield from chosen(rows, lambda row: authorizer.node_read(row.node))
@@ -190,7 +190,7 @@ class Catalog:
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
             wanted = yield from filter_in_steps(request.filter, c.NodeService)
-            index, found, watch = yield from self._context.store.catalog.node_services(
+            index, found, watch = self._context.store.catalog.node_services(
                 request.node, authorizer.node_read
             )
             if found is None:
@@ -211,7 +211,7 @@ class Catalog:
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
             wanted = yield from filter_in_steps(request.filter, c.NodeService)
-            index, found, watch = yield from self._context.store.catalog.node_services(
+            index, found, watch = self._context.store.catalog.node_services(
                 request.node, authorizer.node_read
             )
             if found is None:

@@ -40,14 +40,14 @@ class Health:
         method: str,
         request: o.QueryOptions,
         authorizer: Authorizer,
-        query: Callable[[], Steps[QueryResult[list[c.HealthCheck]]]],
+        query: Callable[[], QueryResult[list[c.HealthCheck]]],
         source: QuerySource = _NOWHERE,
     ) -> c.IndexedHealthChecks:
         """Returns the checks from `query` that the caller may see and that match the filter."""
 
         def shown() -> Steps[QueryResult[dict[str, Any]]]:
             wanted = yield from filter_in_steps(request.filter, c.HealthCheck)
-            index, rows, watch = yield from query()
+            index, rows, watch = query()
             rows = yield from chosen(rows, lambda row: sees_check(authorizer, row))
             rows = yield from wanted.rows_in_steps(rows)
             rows = yield from near(self._context, source, rows, lambda row: row.node)
@@ -61,7 +61,7 @@ class Health:
     ) -> c.IndexedHealthChecks:
         authorizer = call.authorizer
 
-        def query() -> Steps[QueryResult[list[c.HealthCheck]]]:
+        def query() -> QueryResult[list[c.HealthCheck]]:
             return self._context.store.catalog.checks_in_state(
                 request.state, request.node_meta_filters, readable=authorizer.node_read_any()
             )
@@ -71,7 +71,7 @@ class Health:
     async def node_checks(
         self, request: o.NodeSpecificRequest, call: Call
     ) -> c.IndexedHealthChecks:
-        def query() -> Steps[QueryResult[list[c.HealthCheck]]]:
+        def query() -> QueryResult[list[c.HealthCheck]]:
             readable = call.authorizer.node_read_any()
             return self._context.store.catalog.node_checks(request.node, readable=readable)
 
@@ -84,7 +84,7 @@ class Health:
             raise RequestError("Tag filtering is not supported")
         authorizer = call.authorizer
 
-        def query() -> Steps[QueryResult[list[c.HealthCheck]]]:
+        def query() -> QueryResult[list[c.HealthCheck]]:
             catalog = self._context.store.catalog
             return catalog.service_checks(
                 visible_name(request.service_name, authorizer, catalog.spellings_in_checks),

@@ -38,7 +38,7 @@ class Internal:
         def query() -> Steps[QueryResult[dict[str, Any]]]:
             # Consul's NodeInfo takes no filter.
             wanted = yield from filter_in_steps(options.filter if node is None else "", c.NodeInfo)
-            index, rows, watch = yield from self._context.store.catalog.node_dump(
+            index, rows, watch = self._context.store.catalog.node_dump(
                 node, readable=authorizer.node_read_any()
             )
             rows = yield from allowed_dump(rows, authorizer)

@@ -258,7 +258,7 @@ def gone(name: str, store: Store, datacenter: str) -> DeregisterRequest | None:
 
 def reaped_nodes(store: Store, is_member: Callable[[str], bool]) -> Steps[list[str]]:
     """Returns the nodes that have a serf check but are not in the pool."""
-    nodes = yield from store.catalog.nodes_with_check(SERF_CHECK_ID)
+    nodes = store.catalog.nodes_with_check(SERF_CHECK_ID)
     return (yield from ordered((yield from chosen(nodes, lambda node: not is_member(node)))))
 
 

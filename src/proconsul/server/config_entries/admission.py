@@ -48,7 +48,7 @@ def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = Fal
         return store.config_entries.find(kind, name)
 
     entries = ChainEntries.of(lookup)
-    for service in (yield from store.config_entries.leading_to(entry.name)):
+    for service in store.config_entries.leading_to(entry.name):
         graph = Graph(service, "dc1", entries, effort_max=EFFORT_MAX)
         try:
             yield from graph.spend_on_routes((yield from graph.assemble()))

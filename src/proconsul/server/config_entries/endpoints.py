@@ -187,7 +187,7 @@ class ConfigEntries:
         authorizer = call.authorizer
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
-            index, found, watch = yield from self._context.store.config_entries.all(kind)
+            index, found, watch = self._context.store.config_entries.all(kind)
             readable = yield from chosen(found, lambda entry: can_read(entry, authorizer))
             return QueryResult(index, shown(tuple(readable)), watch)
 

@@ -67,7 +67,7 @@ class ConfigEntryReplica:
         wanted: list[c.ConfigEntry] = [*rows.entries, *(entry for entry in kept if entry)]
         problems = await self._write_difference(wanted, progress)
         if problems:
-            local = (await run_steps(stored.all(), internal=True)).value
+            local = stored.all().value
             reachable = (e if _can_propose(e) else stored.find(e.kind, e.name) for e in wanted)
             if operations := await asyncio.to_thread(plan, local, list(filter(None, reachable))):
                 names = sorted({f"{entry.kind}/{entry.name}" for _, entry in operations})
@@ -85,7 +85,7 @@ class ConfigEntryReplica:
 
         The state refuses entries that do not fit to the others yet. They are tried again after the others.
         """
-        local = (await run_steps(self._context.store.config_entries.all(), internal=True)).value
+        local = self._context.store.config_entries.all().value
         gone, changed = await run_steps(difference(local, wanted), internal=True)
         progress.begin(len(gone) + len(changed))
         pending = await run_steps(_operations(gone, changed), internal=True)

@@ -17,7 +17,6 @@ from proconsul.domain.config_entries.services import protocol_of, related_servic
 from proconsul.state import config_graph
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables, entry_key
-from proconsul.util.steps import run_to_completion
 
 Key: TypeAlias = tuple[str, str]
 Entries: TypeAlias = dict[Key, c.ConfigEntry]
@@ -128,7 +127,7 @@ class _Trial:
     def _try(self, key: Key, entry: c.ConfigEntry | None) -> bool:
         named = entry or self._entries[key]
         try:
-            run_to_completion(config_graph.check(self._tables, named.kind, named.name, entry))
+            config_graph.check(self._tables, named.kind, named.name, entry)
         except StateError:
             return False
         self.operations.append((c.UPSERT if entry else c.DELETE, named))

@@ -167,7 +167,7 @@ class Intentions:
             )
 
         def stored() -> Steps[QueryResult[dict[str, Any]]]:
-            index, found, watch = yield from self._context.store.intentions.stored()
+            index, found, watch = self._context.store.intentions.stored()
             rows = yield from chosen(found.rows, lambda row: ixn.can_read(row, authorizer))
             entries = yield from chosen(found.entries, lambda entry: can_read(entry, authorizer))
             return QueryResult(index, {"intentions": rows, "entries": entries}, watch)

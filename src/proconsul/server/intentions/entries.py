@@ -65,7 +65,7 @@ def check_fit(store: Store, entry: c.ConfigEntry) -> Steps[None]:
         case c.ServiceConfigEntry():
             concerned = [store.intentions.entry(entry.name)]
         case c.ProxyConfigEntry():
-            concerned = (yield from store.intentions.stored()).value.entries
+            concerned = store.intentions.stored().value.entries
         case _:
             return
     for destination in filter(None, concerned):

@@ -83,7 +83,7 @@ class IntentionReplica:
             )
         if wanted.entries and context.has_consul_servers():
             wanted = Stored(await run_steps(as_rows(*wanted), internal=True), [])
-        local = (await run_steps(context.store.intentions.stored(), internal=True)).value
+        local = context.store.intentions.stored().value
         gone, changed = await run_steps(_difference(local.entries, wanted.entries), internal=True)
         await self._commit_entries(c.UPSERT, changed, progress)
         await self._commit_rows(local.rows, wanted.rows, progress)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from proconsul.domain.kv import TombstoneRequest
 from proconsul.domain.messages import MessageType
@@ -17,8 +17,6 @@ from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
 
 LOCK_DELAY_S_MAX = 60.0
-_SWEPT_GROUPS = 2
-"""How many ended groups of delays are removed for each new group, so that they cannot pile up."""
 
 
 class LockDelays:
@@ -28,17 +26,16 @@ class LockDelays:
         """`clock` is monotonic, in seconds."""
         self._clock = clock
         self._until: dict[str, float] = {}
-        self._groups: deque[tuple[float, list[str]]] = deque()
+        self._groups: deque[tuple[float, Collection[str]]] = deque()
         """The end and the keys of the delays that began together, the oldest group first."""
 
-    def begin(self, keys: list[str], delay_ns: int) -> None:
+    def begin(self, keys: Collection[str], delay_ns: int) -> None:
         """Notes that the session that held the locks on `keys` has ended."""
         now = self._clock()
-        for _ in range(_SWEPT_GROUPS):
-            if self._groups and self._groups[0][0] <= now:
-                for key in self._groups.popleft()[1]:
-                    if self._until.get(key, now) <= now:  # it may have been delayed again
-                        self._until.pop(key, None)
+        while self._groups and self._groups[0][0] <= now:
+            for key in self._groups.popleft()[1]:
+                if self._until.get(key, now) <= now:  # it may have been delayed again
+                    self._until.pop(key, None)
         until = now + min(delay_ns / 1e9, LOCK_DELAY_S_MAX)
         self._groups.append((until, keys))
         self._until.update(dict.fromkeys(keys, until))

@@ -48,7 +48,7 @@ from proconsul.server.kv.txn_permissions import GET, TxnRights
 from proconsul.server.reads import RequestError, meta, refuse
 from proconsul.state.txn import Outcome, Results, Tree
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen
+from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, mapped
 
 TEXTS_CHARS_MAX = 1 << 20
 """The limit for a key, and for all texts of a check. It matters only if `txn_max_req_len` is raised."""
@@ -260,7 +260,11 @@ def _allowed(results: Results, authorizer: Authorizer, done: str = "") -> Steps[
     """Returns the results that the caller may see. In an error, `done` says that writes were applied."""
     shown: list[TxnResult] = []
     for result in results:
-        found = (yield from result.results()) if isinstance(result, Tree) else [result]
+        found = (
+            (yield from mapped(result.rows.values(), lambda row: TxnResult(kv=row)))
+            if isinstance(result, Tree)
+            else [result]
+        )
         shown += yield from chosen(found, lambda row: _shown(row, authorizer))
     if len(results) > 1 and (yield from _repeated_bytes(shown)) > REPEATED_BYTES_MAX:
         raise RequestError(

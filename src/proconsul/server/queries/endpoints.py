@@ -73,7 +73,7 @@ class PreparedQueries:
         is_limited = query.acl_prefix is None and not authorizer.prepared_query_write("")
         async with self._limited.slot() if is_limited else nullcontext():
             if is_limited:
-                await self._check_room(query)
+                self._check_room(query)
             if query.is_template:
                 await self._check_template(query)
             if request.op == q.UPDATE and (is_limited or query.is_template):
@@ -81,10 +81,10 @@ class PreparedQueries:
                 await self._vet_existing(request, query.id, authorizer)
             await self._context.apply(MessageType.PREPARED_QUERY, request)
 
-    async def _check_room(self, query: q.PreparedQuery) -> None:
+    def _check_room(self, query: q.PreparedQuery) -> None:
         """Refuses a query without a name if its session, or all sessions, hold too many of them."""
-        stored = self._context.store.queries.unnamed_bytes(without=query.id)
-        used, needed = await run_steps(stored), q.counted_bytes(query)
+        used = self._context.store.queries.unnamed_bytes(without=query.id)
+        needed = q.counted_bytes(query)
         for owner, size, size_max in (
             ("this session", used[uuid_key(query.session)], q.SESSION_BYTES_MAX),
             ("all sessions", used.total(), q.UNNAMED_BYTES_MAX),
@@ -145,7 +145,7 @@ class PreparedQueries:
 
     async def every(self, request: DCSpecificRequest, call: Call) -> q.IndexedPreparedQueries:
         def query() -> Steps[QueryResult[dict[str, Any]]]:
-            index, found, watch = yield from self._context.store.queries.all()
+            index, found, watch = self._context.store.queries.all()
             shown = yield from mapped(found, lambda row: _visible(call.authorizer, row))
             return QueryResult(index, {"queries": list(filter(None, shown)) or None}, watch)
 

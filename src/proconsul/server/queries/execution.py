@@ -137,7 +137,7 @@ class Execution:
                 " provided. No distance sorting will be done."
             )
             return ""
-        nodes = await run_steps(self._context.store.catalog.nodes())
+        nodes = self._context.store.catalog.nodes()
         return next((row.node for row in nodes.value if row.address == source.ip), "")
 
     async def _failed_over(

@@ -122,12 +122,12 @@ class Sessions:
         method: str,
         request: o.QueryOptions,
         call: Call,
-        rows: Callable[[], Steps[QueryResult[list[s.Session]]]],
+        rows: Callable[[], QueryResult[list[s.Session]]],
     ) -> s.IndexedSessions:
         authorizer = call.authorizer
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
-            index, found, watch = yield from rows()
+            index, found, watch = rows()
             shown = yield from chosen(found, lambda row: authorizer.session_read(row.node))
             return QueryResult(index, {"sessions": shown or None}, watch)
 

@@ -52,7 +52,7 @@ class SessionTimers:
 
     def _time_all(self) -> Steps[None]:
         sessions = self._context.store.sessions
-        for session in (yield from sessions.all()).value:
+        for session in sessions.all().value:
             if sessions.get(session.id).value is not None:  # it may have ended meanwhile
                 self.reset(session)
             yield

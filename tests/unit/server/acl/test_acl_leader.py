@@ -113,7 +113,7 @@ def test_loops_upgrade_and_delete(primary: bool, monkeypatch: pytest.MonkeyPatch
         try:
             async with asyncio.timeout(30):
                 while leader.secrets() != expected or (  # noqa: ASYNC110
-                    primary and run_to_completion(leader.system.rows.tokens_to_upgrade(1)).value
+                    primary and leader.system.rows.tokens_to_upgrade(1).value
                 ):
                     await asyncio.sleep(0.001)
         finally:

@@ -14,7 +14,6 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.rpc.methods import Empty
 from proconsul.server.catalog import coordinates
 from proconsul.server.reads import RequestError
-from proconsul.util.steps import run_to_completion
 
 
 def test_coordinates_are_gathered_and_written_in_batches(
@@ -51,7 +50,7 @@ def test_coordinates_are_gathered_and_written_in_batches(
         rows = server.call("Coordinate.ListNodes", o.DCSpecificRequest()).coordinates
         return [r.node for r in rows]
 
-    asyncio.run(flush(lambda: run_to_completion(server.store.coordinates.all()).value != []))
+    asyncio.run(flush(lambda: server.store.coordinates.all().value != []))
     assert stored() == ["ok-0", "ok-1", "ok-2", "ok-3"]  # what is too much waits for the next
     own = server.call("Coordinate.Node", o.NodeSpecificRequest(node="ok-1"))
     assert own.coordinates[0].coord == good
@@ -59,5 +58,5 @@ def test_coordinates_are_gathered_and_written_in_batches(
     server.call("Coordinate.Update", co.CoordinateUpdateRequest(node="ok-4", coord=good))
     asyncio.run(flush(lambda: server.refuses == 0))
     server.call("Coordinate.Update", co.CoordinateUpdateRequest(node="ok-5", coord=good))
-    asyncio.run(flush(lambda: len(run_to_completion(server.store.coordinates.all()).value) == 5))
+    asyncio.run(flush(lambda: len(server.store.coordinates.all().value) == 5))
     assert stored()[-1] == "ok-5"

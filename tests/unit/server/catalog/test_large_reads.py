@@ -23,8 +23,8 @@ from proconsul.domain.txn import TxnKVOp, TxnOp, TxnReadRequest, TxnReadResponse
 from proconsul.rpc.shared_reads import Encodings
 from proconsul.rpc.table import Call
 from proconsul.server.reads import RequestError
-from proconsul.state import catalog
 from proconsul.state import kv as state_kv
+from proconsul.state.catalog.nodes import ensure_registration
 from proconsul.state.frozen import Views
 from proconsul.state.transaction import Transaction
 from proconsul.util.steps import run_to_completion
@@ -56,7 +56,7 @@ def _fill(tx: Transaction) -> None:
         check = HealthCheck(node=node, check_id="up", name="up", service_id="web")
         service = NodeService(id="web", service="web", tags=[str(number % 7)])
         request = RegisterRequest(node=node, address="10.0.0.1", service=service, check=check)
-        run_to_completion(catalog.ensure_registration(tx, request))
+        ensure_registration(tx, request)
 
 
 @pytest.fixture(scope="module")

@@ -92,9 +92,7 @@ def test_a_name_in_other_letters_is_the_same_entry_and_needs_the_rights_to_it() 
         with pytest.raises(PermissionDeniedError):
             server.call(method, request, only_ok())
     server.write(SERVICE)
-    assert [one.name for one in run_to_completion(server.store.config_entries.all()).value] == [
-        "ok-web"
-    ]
+    assert [one.name for one in server.store.config_entries.all().value] == ["ok-web"]
 
 
 def test_entries_need_rights() -> None:

@@ -124,9 +124,7 @@ def test_what_never_fits_is_an_error() -> None:
     wrong = entry("service-splitter", "web", Splits=[{"Weight": 100}])
     with pytest.raises(StateError, match="does not permit advanced routing"):
         copy(server, [wrong, entry("service-defaults", "other")])
-    assert [one.name for one in run_to_completion(server.store.config_entries.all()).value] == [
-        "other"
-    ]
+    assert [one.name for one in server.store.config_entries.all().value] == ["other"]
 
 
 def test_the_primary_is_asked_with_the_replication_token() -> None:
@@ -155,7 +153,7 @@ def test_a_new_primary_begins_with_its_entries() -> None:
         server.apply(MessageType.CONFIG_ENTRY, ConfigEntryRequest("upsert", "dc1", changed))
     )
     asyncio.run(bootstrap_config_entries(server))
-    rows = run_to_completion(server.store.config_entries.all()).value
+    rows = server.store.config_entries.all().value
     assert [(one.name, one.protocol) for one in rows] == [("a", "grpc"), ("b", "")]
     other: Any = Secondary(entries=entries)
     asyncio.run(bootstrap_config_entries(other))

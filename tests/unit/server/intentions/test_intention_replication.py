@@ -116,11 +116,11 @@ def test_entries_are_rows_until_the_last_server_of_consul_has_gone() -> None:
     sources = [{"Name": "s1", "Permissions": [{"Action": "allow", "HTTP": {"PathExact": "/"}}]}]
     entry = from_map({"Kind": "service-intentions", "Name": "d", "Sources": sources})
     copy(server, [intention(1)], entry)
-    (row,), entries = run_to_completion(server.store.intentions.stored()).value
+    (row,), entries = server.store.intentions.stored().value
     assert (row.action, bool(row.permissions), entries) == ("deny", False, [])
     server.beside_consul = False
     copy(server, [intention(1)], entry)
-    (row,), (_,) = run_to_completion(server.store.intentions.stored()).value
+    (row,), (_,) = server.store.intentions.stored().value
     assert row.id == intention(1).id
     types = [type_ for type_, _ in server.applied]
     assert types == [MessageType.TXN, MessageType.SERVICE_INTENTIONS, MessageType.TXN]

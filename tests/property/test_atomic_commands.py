@@ -1,4 +1,4 @@
-"""A command that is applied in steps is as atomic as one that is applied at once."""
+"""A refused command changes nothing, and a scan does not see the commands that follow its first step."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.prepared_query import PreparedQuery, PreparedQueryRequest
 from proconsul.domain.session import Session, SessionRequest
 from proconsul.domain.txn import TxnKVOp, TxnNodeOp, TxnOp, TxnRequest, TxnServiceOp
-from proconsul.state import catalog_queries, catalog_results, sorted_rows, store, transaction
+from proconsul.state import catalog_results
 from proconsul.state.fsm import Fsm
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import Tables
 from proconsul.state.txn import Outcome
-from proconsul.util.steps import Steps, run_to_completion
+from proconsul.util.steps import run_to_completion
 
 _NODE, _NAME = st.sampled_from(["n1", "n2", "N2"]), st.sampled_from(["a", "b"])
 _KEY, _SESSION = st.sampled_from(["k", "k1", "k2", "l"]), st.sampled_from(["s1", "s2"])
@@ -150,22 +150,7 @@ def _seen(fsm: Fsm) -> dict[str, Any]:
         for name in Tables.__slots__
         if name not in {"instances", "node_views"}
     }
-    catalog = fsm.store.catalog
-    return seen | {
-        "dumps": [
-            run_to_completion(query())[:2] for query in (catalog.node_dump, catalog.service_dump)
-        ]
-    }
-
-
-def _begun(fsm: Fsm) -> list[Steps[Any]]:
-    """Returns the queries of `_seen` after their first step. Without two nodes, they would end in it."""
-    if len(fsm.store.tables.services) < 2:
-        return []
-    queries: list[Steps[Any]] = [fsm.store.catalog.node_dump(), fsm.store.catalog.service_dump()]
-    for query in queries:
-        next(query)
-    return queries
+    return seen | {"dump": run_to_completion(fsm.store.catalog.service_dump())[:2]}
 
 
 def _copied(table: Any) -> Any:
@@ -174,37 +159,27 @@ def _copied(table: Any) -> Any:
     return table
 
 
-def _comparable(result: object) -> object:
-    return result if isinstance(result, Outcome) else repr(result)
-
-
 @settings(max_examples=400, deadline=None)
-@given(st.lists(_COMMAND, min_size=1, max_size=8), st.sampled_from([1, 1000]))
-def test_readers_see_nothing_before_the_last_step_and_everything_after_it(
-    commands: list[bytes], steps_at_once: int
-) -> None:
-    at_once, in_steps = _world(), _world()
+@given(st.lists(_COMMAND, min_size=1, max_size=8))
+def test_a_refused_command_changes_nothing(commands: list[bytes]) -> None:
+    fsm = _world()
     for index, command in enumerate(commands, start=20):
-        expected, before = at_once.apply(index, command), _seen(in_steps)
-        version = in_steps.store.version
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(transaction, "CHANGES_PER_STEP", 1)
-            patch.setattr(store, "STEPS_AT_ONCE_MAX", steps_at_once)
-            patch.setattr(sorted_rows, "CHUNK_ROWS_MAX", 2)
-            patch.setattr(catalog_queries, "ROWS_PER_STEP", 1)
-            patch.setattr(catalog_results, "ROWS_PER_STEP", 1)
-            steps, begun = in_steps.apply_steps(index, command), []
-            try:
-                while True:
-                    next(steps)
-                    assert (_seen(in_steps), in_steps.store.version) == (before, version)
-                    begun.append(_begun(in_steps))
-            except StopIteration as done:
-                result = done.value
-        for queries in filter(None, begun):
-            assert [run_to_completion(query)[:2] for query in queries] == before["dumps"]
-        assert _comparable(result) == _comparable(expected)
-        assert _seen(in_steps) == _seen(at_once)
+        before = _seen(fsm), fsm.store.version
+        result = fsm.apply(index, command)
+        if isinstance(result, Exception) or (isinstance(result, Outcome) and result.errors):
+            assert (_seen(fsm), fsm.store.version) == before
+
+
+@given(st.lists(_COMMAND, min_size=1, max_size=8))
+def test_a_scan_returns_the_rows_of_its_first_step(commands: list[bytes]) -> None:
+    fsm, expected = _world(), _seen(_world())["dump"]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(catalog_results, "ROWS_PER_STEP", 1)
+        scan = fsm.store.catalog.service_dump()
+        next(scan)
+    for index, command in enumerate(commands, start=20):
+        fsm.apply(index, command)
+    assert run_to_completion(scan)[:2] == expected
 
 
 @settings(max_examples=400, deadline=None)

@@ -1,19 +1,20 @@
-"""A small command that changes thousands of rows is applied in many steps, and stays atomic."""
+"""A small command that changes thousands of rows is atomic, and its cost is linear."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import chain
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from state_support import World
 
 from proconsul.domain.messages import MessageType
-from proconsul.state import restore
+from proconsul.state import restore, sessions
 from proconsul.state.fsm import Fsm
-from proconsul.state.transaction import CHANGES_PER_STEP
-from proconsul.util.steps import Steps, run_to_completion
+from proconsul.state.keys import uuid_key
+from proconsul.util.steps import run_to_completion
 from proconsul.wire import msgpack
 
 ROWS = 4000
@@ -44,21 +45,11 @@ def _instances(world: World) -> None:
     )
 
 
-def _sessions(world: World) -> None:
-    for number in range(ROWS):
-        _session(world, f"{number}")
-
-
 def _locks(world: World) -> None:
     _session(world, "owner", LockDelay=10**9)
     _write(
         world, lambda n: {"KV": {"Verb": "lock", "DirEnt": {"Key": f"k/{n}", "Session": "owner"}}}
     )
-
-
-def _tombstones(world: World) -> None:
-    for verb in ("set", "delete"):
-        _write(world, lambda n, verb=verb: {"KV": {"Verb": verb, "DirEnt": {"Key": f"k/{n}"}}})
 
 
 def _command(type_: MessageType, **request: object) -> bytes:
@@ -77,40 +68,12 @@ def world() -> World:
 
 
 _END_OF_OWNER = _command(MessageType.SESSION, Op="destroy", Session={"ID": "owner"})
-_DISK_FAILS = _command(MessageType.REGISTER, SkipNodeUpdate=True, Check=_disk("critical"), **NODE)
 _TREE = {"Verb": "delete-tree", "DirEnt": {"Key": "k/"}}
-LONG: dict[str, tuple[Callable[[World], None], bytes]] = {
-    "a node is deleted": (_instances, _command(MessageType.DEREGISTER, Node="large")),
-    "a node is renamed": (
-        _instances,
-        _command(MessageType.REGISTER, ID=NODE_ID, Node="new", Address="10.0.0.1"),
-    ),
-    "a check concerns all services": (_instances, _DISK_FAILS),
-    "a check ends all sessions": (_sessions, _DISK_FAILS),
-    "a session ends with its locks": (_locks, _END_OF_OWNER),
-    "locked keys are deleted": (_locks, _command(MessageType.TXN, Ops=[{"KV": _TREE}])),
-    "tombstones are reaped": (_tombstones, _command(MessageType.TOMBSTONE, Op="reap", ReapIndex=9)),
-}
 
 
 def _snapshot(fsm: Fsm) -> list[bytes]:
     """Returns the records sorted, because a rollback may change their order."""
     return sorted(chain.from_iterable(restore.split_records(fsm.snapshot())))
-
-
-@pytest.mark.parametrize("name", LONG)
-def test_a_long_command_has_many_steps_and_wakes_nobody_before_its_end(
-    world: World, name: str
-) -> None:
-    fill, command = LONG[name]
-    fill(world)
-    before, version, count = _snapshot(world.fsm), world.fsm.store.version, 0
-    for count, _ in enumerate(world.fsm.apply_steps(ROWS * 2, command), start=1):
-        assert world.fsm.store.version == version
-        if count % 16 == 0:
-            assert _snapshot(world.fsm) == before
-    assert count >= ROWS // CHANGES_PER_STEP
-    assert _snapshot(world.fsm) != before
 
 
 def test_a_long_transaction_that_fails_leaves_everything_as_it_was(world: World) -> None:
@@ -124,27 +87,26 @@ def test_a_long_transaction_that_fails_leaves_everything_as_it_was(world: World)
     assert len(world.fsm.store.tables.session_keys["owner"]) == ROWS
 
 
-def test_a_query_that_begins_during_a_long_command_ends_with_the_rows_from_before(
+def test_a_query_that_begins_before_a_command_ends_with_the_rows_from_before(
     world: World,
 ) -> None:
     _instances(world)
-    deleting = world.fsm.apply_steps(9, _command(MessageType.DEREGISTER, Node="large"))
-    for _ in range(20):
-        next(deleting)
     query = world.fsm.store.catalog.service_dump("")
     next(query)
-    run_to_completion(deleting)
+    world.apply(MessageType.DEREGISTER, Node="large")
     answer, woken = run_to_completion(query), list[bool]()
     answer.watch.add(lambda: woken.append(True))
     assert (len(answer.value), woken) == (ROWS, [True])
 
 
-def test_all_locks_are_delayed_before_a_reader_sees_that_they_are_free(world: World) -> None:
+def test_all_locks_are_delayed_before_a_watcher_is_woken(world: World) -> None:
     _locks(world)
     store, delayed = world.fsm.store, list[str]()
 
+    version = store.version
+
     def delay(keys: list[str], _delay_ns: int) -> None:
-        assert store.sessions.get("owner").value is not None
+        assert store.version == version
         delayed.extend(keys)
 
     store.on_lock_delay = delay
@@ -152,11 +114,31 @@ def test_all_locks_are_delayed_before_a_reader_sees_that_they_are_free(world: Wo
     assert len(delayed) == ROWS
 
 
-def test_a_tree_is_deleted_at_once_and_freed_in_steps(world: World) -> None:
-    _write(world, lambda n: {"KV": {"Verb": "set", "DirEnt": {"Key": f"k/{n}"}}})
-    later: list[Steps[None]] = []
-    world.fsm.store.wake_by(later.append)
-    command = _command(MessageType.KVS, Op="delete-tree", DirEnt={"Key": "k/"})
-    assert not list(world.fsm.apply_steps(9, command))
-    assert not world.fsm.store.tables.kvs
-    assert sum(len(list(steps)) for steps in later) >= ROWS // 512
+def test_a_command_that_destroys_many_sessions_scans_the_queries_once(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in map(str, range(200)):
+        world.apply(MessageType.REGISTER, Check=_disk("passing") | {"CheckID": name}, **NODE)
+        _session(world, name, NodeChecks=[name])
+        world.apply(MessageType.PREPARED_QUERY, Op="create", Query={"ID": name, "Session": name})
+    assert len(world.fsm.store.queries.all().value) == 200
+    monkeypatch.setattr(sessions, "uuid_key", lookup := Mock(wraps=uuid_key))
+    world.apply(MessageType.DEREGISTER, Node="large")
+    assert not world.fsm.store.queries.all().value
+    assert lookup.call_count < 5 * 200
+
+
+def test_an_instance_is_deleted_with_the_checks_that_its_transaction_gave_it(world: World) -> None:
+    def service(verb: str, name: str) -> dict[str, Any]:
+        return {
+            "Service": {"Verb": verb, "Node": "large", "Service": {"ID": name, "Service": name}}
+        }
+
+    def check(name: str, owner: str) -> dict[str, Any]:
+        row = {"Node": "large", "CheckID": name, "ServiceID": owner}
+        return {"Check": {"Verb": "set", "Check": row}}
+
+    ops = [*(service("set", name) for name in "abc"), check("moved", "b"), service("delete", "a")]
+    ops += [check("moved", "c"), check("added", "B"), service("delete", "b")]
+    assert not world.apply(MessageType.TXN, Ops=ops).errors
+    assert set(world.fsm.store.tables.checks["large"]) == {"disk", "moved"}

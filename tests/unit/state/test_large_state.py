@@ -1,18 +1,16 @@
-"""How long the state keeps the event loop to itself, where there is much of it."""
+"""Scans, config entries and restores in a large state."""
 
 from __future__ import annotations
 
-import gc
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from proconsul.domain.acl.authorizer import Scope
 from proconsul.domain.base import encode
-from proconsul.domain.catalog import NodeService, RegisterRequest
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.kinds import (
     UPSERT,
@@ -24,17 +22,14 @@ from proconsul.domain.config_entries.normal import normalize
 from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.kv import DirEntry, KVSRequest
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.server.fsm import RESTORE_CHUNK
 from proconsul.state import config_graph
 from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
 from proconsul.testing.durations import assert_brief
-from proconsul.util.steps import Steps, run_to_completion
+from proconsul.util.steps import run_to_completion
 from proconsul.wire import msgpack
 
 KEYS = 100_000
-STEP_S = 0.025
-"""Of this thread's processor time: what a loaded machine does beside it does not count."""
 
 
 def _pieces() -> Iterator[bytes]:
@@ -46,59 +41,6 @@ def _pieces() -> Iterator[bytes]:
             yield bytes(piece)
             piece.clear()
     yield bytes(piece)
-
-
-@pytest.fixture(autouse=True)
-def _no_collections() -> Iterator[None]:
-    """An agent has frozen what it started with; the test runner's own objects are many."""
-    gc.disable()
-    yield
-    gc.enable()
-
-
-def test_restores_and_snapshots_come_in_short_steps() -> None:
-    fsm, pieces, index = Fsm(), list(_pieces()), KEYS
-
-    def restoring() -> float:
-        """The longest step. From the second time on, the former state is replaced."""
-        longest_s, steps = 0.0, fsm.restore_steps(pieces)
-        while True:
-            started = time.thread_time()
-            try:
-                next(steps)
-            except StopIteration as done:
-                for _ in done.value():
-                    longest_s = max(longest_s, time.thread_time() - started)
-                    started = time.thread_time()
-                return longest_s
-            longest_s = max(longest_s, time.thread_time() - started)
-
-    def beginning() -> float:
-        started = time.thread_time()
-        fsm.snapshot()
-        return time.thread_time() - started
-
-    def saving() -> float:
-        """The longest step of a snapshot that is taken while keys are written."""
-        nonlocal index
-        snapshot, longest_s, size = fsm.snapshot(), 0.0, 0
-        while True:
-            started = time.thread_time()
-            piece = next(snapshot, None)
-            longest_s = max(longest_s, time.thread_time() - started)
-            if piece is None:
-                assert size > sum(map(len, pieces)) * 0.99
-                return longest_s
-            size += len(piece)
-            index += 1
-            request = KVSRequest(op="set", dir_ent=DirEntry.of(f"k{index * 7 % KEYS:06}", b"new"))
-            fsm.apply(index, encode_command(MessageType.KVS, request))
-
-    run_to_completion(fsm.restore_steps(pieces))()
-    assert_brief(restoring, STEP_S)
-    assert len(run_to_completion(fsm.store.kv.entries("k")).value) == KEYS
-    assert_brief(beginning, 0.002)  # nothing is copied
-    assert_brief(saving, STEP_S)
 
 
 def test_a_list_of_very_many_keys_shows_the_state_of_its_first_step() -> None:
@@ -194,7 +136,7 @@ def test_config_entries_that_have_nothing_to_do_with_a_change_are_not_looked_at(
 ) -> None:
     fsm, index, looked_at = Fsm(), 0, 0
 
-    def compiled(service: str, entries: ChainEntries) -> Steps[tuple[str, str]]:
+    def compiled(service: str, entries: ChainEntries) -> tuple[str, str]:
         nonlocal looked_at
         looked_at += 1
         return config_graph_compiled(service, entries)
@@ -218,85 +160,12 @@ def test_config_entries_that_have_nothing_to_do_with_a_change_are_not_looked_at(
     write("b8", "a7")
 
 
-def test_the_garbage_collector_visits_neither_long_answers_nor_large_indexes() -> None:
-    fsm = Fsm()
-    fsm.restore(_pieces())
-    for number in range(2000):
-        service = NodeService(id=f"web-{number}", service="web")
-        request = RegisterRequest(node="n", address="10.0.0.1", service=service)
-        fsm.apply(KEYS + 1 + number, encode_command(MessageType.REGISTER, request))
-        if number == 1500:
-            gc.collect()  # hides the index, whose keys it has all seen
-    store = fsm.store
-    queries = (store.kv.entries("k"), store.kv.keys("k"), store.catalog.check_service_nodes("web"))
-    large = [
-        store.tables.service_names["web"],
-        *(run_to_completion(query).value for query in queries),
-    ]
-    assert [gc.is_tracked(rows) for rows in large] == [False] * 4
-
-
-def test_a_new_instance_does_not_make_the_collector_visit_its_whole_service_again() -> None:
-    """With 400 services of 200 instances each, every collection during a restore took up to 30 ms."""
-    fsm = Fsm()
-    for number in range(20):
-        gc.collect()  # hides the index, whose keys it has all seen
-        service = NodeService(id=f"web-{number}", service="web")
-        request = RegisterRequest(node="n", address="10.0.0.1", service=service)
-        fsm.apply(1 + number, encode_command(MessageType.REGISTER, request))
-    assert not gc.is_tracked(fsm.store.tables.service_names["web"])
-
-
-@pytest.mark.parametrize(
-    "query",
-    [
-        lambda catalog: catalog.nodes(),
-        lambda catalog: catalog.node_dump(),
-        lambda catalog: catalog.checks_in_state("any"),
-    ],
-    ids=["nodes", "dump", "checks"],
-)
-def test_the_garbage_collector_does_not_visit_the_copy_with_which_a_query_begins(
-    query: Callable[[Any], Iterator[None]],
-) -> None:
-    """Hundreds of queries can begin between two of its runs."""
-    fsm = Fsm()
-    for number in range(5003):
-        request = RegisterRequest(node=f"n{number}", address="10.0.0.1")
-        fsm.apply(1 + number, encode_command(MessageType.REGISTER, request))
-    steps = query(fsm.store.catalog)
-    next(steps)
-    assert not any(type(rows) is list and len(rows) == 5003 for rows in gc.get_objects())
-
-
 def test_the_error_of_a_damaged_snapshot_keeps_none_of_its_rows() -> None:
     blocks = sys.getallocatedblocks()
     with pytest.raises(FsmError, match="Unrecognized") as raised:
         Fsm().restore([*_pieces(), b"\x7f\x80"])
     assert raised.tb is not None
     assert sys.getallocatedblocks() - blocks < KEYS // 2
-
-
-def _array(count: int, item: bytes) -> bytes:
-    return b"\xdd" + count.to_bytes(4, "big") + item * count
-
-
-@pytest.mark.parametrize(
-    ("record", "steps_min"),
-    [
-        (bytes((MessageType.COORDINATE_BATCH_UPDATE,)) + _array(100_000, b"\x80"), 100),
-        (
-            bytes((MessageType.REGISTER,)) + b"\x82\xa4Node\xa1n\xa1X" + _array(2_000_000, b"\x80"),
-            60,
-        ),
-        (bytes((MessageType.KVS,)) + b"\x82\xa3Key\xa1\xff\xa1X" + _array(1_000_000, b"\x80"), 30),
-    ],
-    ids=["coordinates", "an unknown field", "a key that is no UTF-8"],
-)
-def test_a_long_record_of_a_snapshot_is_read_in_steps(record: bytes, steps_min: int) -> None:
-    data = b"\x80" + record
-    pieces = [data[at : at + RESTORE_CHUNK] for at in range(0, len(data), RESTORE_CHUNK)]
-    assert sum(1 for _ in Fsm().restore_steps(pieces)) >= steps_min
 
 
 def test_a_snapshot_may_be_split_at_any_byte() -> None:

@@ -1,0 +1,1 @@
+"""Nodes, services and checks: their commands and queries (`agent/consul/state/catalog.go`)."""

@@ -1,0 +1,154 @@
+"""Writes and deletes health checks. A check that fails or is deleted destroys its sessions."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from proconsul.domain.catalog import (
+    CRITICAL,
+    HealthCheck,
+    NodeService,
+)
+from proconsul.state import sessions
+from proconsul.state.catalog.indexes import (
+    kind_index,
+    raise_service,
+    raise_services_of_node,
+)
+from proconsul.state.errors import MISSING_NODE, MISSING_SERVICE, StateError
+from proconsul.state.keys import require_key
+from proconsul.state.tables import (
+    CHECKS,
+    NO_SERVICE,
+    SERVICES,
+)
+from proconsul.state.transaction import Transaction
+from proconsul.util.gocase import go_lower
+
+
+def ensure_check(tx: Transaction, check: HealthCheck) -> None:
+    """Insert or update. A critical one invalidates the sessions that depend on it.
+
+    Raises `StateError` if its node or service is missing.
+    """
+    t, node = tx.t, go_lower(check.node)
+    existing = t.check(check.node, check.check_id)
+    if existing is not None:
+        check = replace(
+            check, create_index=existing.create_index, modify_index=existing.modify_index
+        )
+    elif not tx.preserve:
+        check = replace(check, create_index=tx.index)
+    if not check.status:
+        check = replace(check, status=CRITICAL)
+    if node not in t.nodes:
+        raise StateError(MISSING_NODE)
+    service = None
+    if check.service_id:
+        service = t.service(check.node, check.service_id)
+        if service is None:
+            raise StateError(MISSING_SERVICE)
+        check = replace(check, service_name=service.service, service_tags=service.tags)
+    modified = existing is None or not existing.is_same(check)
+    if modified:
+        if service is not None:
+            raise_service(tx, service.service, service.kind, tx.index)
+        else:
+            raise_services_of_node(tx, node)
+        if not tx.preserve:
+            check = replace(check, modify_index=tx.index)
+    if (
+        existing is not None
+        and existing != check
+        and (not modified or existing.service_id != check.service_id)
+    ):
+        _raise_former_services(tx, existing)
+    if not tx.preserve:  # a backup of an earlier version may have such a check
+        require_key(check.check_id, "check")
+    if check.status == CRITICAL and t.check_sessions:
+        sessions.delete_of_check(tx, node, check.check_id)
+    if existing is not None:
+        _unlink_check(tx, existing)
+    key = (node, go_lower(check.check_id))
+    t.node_changes(node)
+    if (found := tx.checks_by_service.get(node)) and go_lower(check.service_id) in found:
+        found[go_lower(check.service_id)].append(check.check_id)
+    tx.put(tx.group(t.checks, node), key[1], check)
+    if check.service_name:
+        tx.put(tx.group(t.check_services, go_lower(check.service_name)), key, None)
+        if existing is None or existing.service_name != check.service_name:
+            tx.touch(("check-service", NO_SERVICE))
+    tx.bump(CHECKS)
+    if existing != check:
+        tx.touch(CHECKS, ("node-checks", node), ("check-service", go_lower(check.service_name)))
+
+
+def _raise_former_services(tx: Transaction, check: HealthCheck) -> None:
+    """Raises the local indexes of the services that showed this version of a check.
+
+    Consul raises none if the check moves to another service, or if only its type changes.
+    """
+    own = tx.t.service(check.node, check.service_id)
+    raised = ("raised-former-services", go_lower(check.node), own and own.id)
+    if raised in tx.touched:  # a command may write thousands of checks of a large node
+        return
+    tx.touch(raised)
+    for row in [own] if own else tx.t.services.get(go_lower(check.node), {}).values():
+        tx.raise_local(("service", go_lower(row.service)), ("kind", row.kind))
+
+
+def _unlink_check(tx: Transaction, check: HealthCheck) -> None:
+    if check.service_name:
+        key = (go_lower(check.node), go_lower(check.check_id))
+        tx.ungroup(tx.t.check_services, go_lower(check.service_name), key)
+        tx.touch(("check-service", go_lower(check.service_name)))
+
+
+def delete_check(tx: Transaction, node: str, check_id: str) -> None:
+    """Remove a check and the sessions that depend on it."""
+    key = go_lower(node)
+    existing = tx.t.check(node, check_id)
+    if existing is None:
+        return
+    if existing.service_id:
+        service = tx.t.service(node, existing.service_id)
+        if service is not None:
+            _raise_service_of_check(tx, existing, service)
+    else:
+        raise_services_of_node(tx, key)
+        tx.bump(SERVICES)
+    _unlink_check(tx, existing)
+    tx.t.node_changes(key)
+    tx.ungroup(tx.t.checks, key, go_lower(existing.check_id))
+    tx.bump(CHECKS)
+    tx.touch(CHECKS, ("node-checks", key))
+    sessions.delete_of_check(tx, key, check_id)
+
+
+def delete_checks_of_instance(tx: Transaction, node: str, service_id: str) -> None:
+    """Removes the checks of an instance. Both names are in lower case.
+
+    A node may have thousands of checks, so they are scanned once for all services that the command names.
+    """
+    if node not in tx.t.checks:
+        return
+    found = tx.checks_by_service.get(node, {})
+    if service_id not in found:
+        found = tx.checks_by_service[node] = {key: [] for key in (service_id, *tx.service_ids)}
+        for row in tx.t.checks[node].values():
+            if (owner := go_lower(row.service_id)) in found:
+                found[owner].append(row.check_id)
+    check_ids, found[service_id] = found[service_id], []
+    for check_id in check_ids:
+        check = tx.t.check(node, check_id)  # this command may have deleted or moved it
+        if check is not None and go_lower(check.service_id) == service_id:
+            delete_check(tx, node, check_id)
+
+
+def _raise_service_of_check(tx: Transaction, check: HealthCheck, service: NodeService) -> None:
+    """Consul raises the index of the name in the check, even if the instance has been renamed since."""
+    if check.service_name != service.service:
+        tx.raise_to(kind_index(service.kind), tx.index)
+        tx.raise_local(("service", go_lower(service.service)), ("kind", service.kind))
+    if go_lower(check.service_name) in tx.t.service_names:
+        raise_service(tx, check.service_name, service.kind, tx.index)

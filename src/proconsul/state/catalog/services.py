@@ -1,0 +1,176 @@
+"""Writes and deletes instances of services, and maintains the secondary indexes that find them."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from operator import attrgetter
+
+from msgspec.structs import replace
+
+from proconsul.domain.catalog import (
+    DEFAULT_WEIGHTS,
+    NodeService,
+    connect_target,
+)
+from proconsul.domain.definitions import with_stored_sidecar
+from proconsul.domain.validate import check_service_meta
+from proconsul.state import gateways
+from proconsul.state.catalog.checks import delete_checks_of_instance
+from proconsul.state.catalog.indexes import (
+    raise_service,
+    service_index,
+)
+from proconsul.state.errors import MISSING_NODE, StateError
+from proconsul.state.keys import require_key
+from proconsul.state.tables import (
+    CHECKS,
+    EXTINCTION,
+    NO_SERVICE,
+    SERVICES,
+    InstanceKey,
+    Tables,
+)
+from proconsul.state.transaction import Transaction
+from proconsul.util.gocase import go_lower
+
+_INDEXED_TAGS_MAX = 32
+"""An instance with more tags is examined by every query for a tag. Each indexed tag costs a kilobyte."""
+_linked_fields = attrgetter(
+    "service", "tags", "address", "tagged_addresses", "kind", "proxy.destination_service_name",
+    "connect.native",
+)  # fmt: skip
+"""Returns everything that `_link_service` reads from an instance."""
+
+
+def ensure_service(tx: Transaction, node: str, service: NodeService) -> None:
+    """Insert or update an instance. Raises `StateError` if its node is missing."""
+    reason = check_service_meta(service.kind, service.meta)
+    if reason:
+        raise StateError(
+            f"Invalid Service Meta for node {node} and serviceID {service.id}: {reason}"
+        )
+    if go_lower(node) not in tx.t.nodes:
+        raise StateError(MISSING_NODE)
+    require_key(service.id, "service")
+    gateways.service_written(tx, service)
+    weights = service.weights
+    row = replace(
+        with_stored_sidecar(service),
+        weights=weights if weights is not None and weights.is_valid() else DEFAULT_WEIGHTS,
+        locally_registered_as_sidecar=False,
+    )
+    key = (go_lower(node), go_lower(service.id))
+    existing = tx.t.service(node, service.id)
+    is_linked = False
+    if existing is not None:
+        if existing.is_same(row) and node == tx.t.node_spellings.get(key[0], {}).get(
+            key[1], key[0]
+        ):
+            return
+        row = replace(
+            row,
+            create_index=existing.create_index,
+            modify_index=existing.modify_index if tx.preserve else tx.index,
+        )
+        if not (is_linked := _linked_fields(existing) == _linked_fields(row)):
+            _unlink_service(tx, key, existing)
+        if (existing.service, existing.kind) != (row.service, row.kind):
+            tx.raise_local(("service", go_lower(existing.service)), ("kind", existing.kind))
+            _note_extinct_spelling(tx, existing.service)
+    elif not tx.preserve:
+        row = replace(row, create_index=tx.index, modify_index=tx.index)
+    tx.t.node_changes(key[0])
+    tx.put(tx.group(tx.t.services, key[0]), key[1], row)
+    if node == key[0]:
+        tx.ungroup(tx.t.node_spellings, *key)
+    else:
+        tx.put(tx.group(tx.t.node_spellings, key[0]), key[1], node)
+    if not is_linked:
+        has_new_name = existing is None or existing.service != row.service
+        if has_new_name and not _has_spelling(tx.t, row.service):
+            tx.touch(("service", NO_SERVICE))
+        _link_service(tx, key, row)
+    if target := connect_target(row):
+        tx.touch(("connect", target))
+    tx.raise_to(SERVICES, row.modify_index) if tx.preserve else tx.bump(SERVICES)
+    tx.touch(SERVICES, ("node-services", key[0]))
+    raise_service(tx, row.service, row.kind, row.modify_index)
+
+
+def delete_services(tx: Transaction, node: str, service_ids: Iterable[str]) -> None:
+    """Removes instances of one node with their checks. Unknown IDs are ignored."""
+    t, node = tx.t, go_lower(node)
+    affected: dict[tuple[str, str], None] = {}
+    for service_id in map(go_lower, service_ids):
+        if (row := t.services.get(node, {}).get(service_id)) is None:
+            continue
+        delete_checks_of_instance(tx, node, service_id)
+        t.node_changes(node)
+        tx.ungroup(t.services, node, service_id)
+        tx.ungroup(t.node_spellings, node, service_id)
+        _unlink_service(tx, (node, service_id), row)
+        affected[row.service, row.kind] = None
+    for name, kind in affected:
+        tx.bump(CHECKS)
+        tx.bump(SERVICES)
+        tx.touch(SERVICES, ("node-services", node))
+        raise_service(tx, name, kind, tx.index)
+        if go_lower(name) in t.service_names:
+            _note_extinct_spelling(tx, name)
+        else:
+            tx.remove(t.index, service_index(name))
+            tx.bump(EXTINCTION)
+            gateways.service_vanished(tx, name)
+
+
+def _has_spelling(t: Tables, name: str) -> bool:
+    """Returns True if an instance has exactly this name. Lookups ignore its case, but ACLs do not."""
+    return name in t.service_names.get(go_lower(name), {}).values()
+
+
+def _note_extinct_spelling(tx: Transaction, name: str) -> None:
+    """Raises the index of missing and hidden services if no instance has exactly this name any more."""
+    if not _has_spelling(tx.t, name):
+        tx.raise_local(EXTINCTION)
+
+
+def _tagged(service: NodeService) -> set[tuple[str, str | None]]:
+    """Returns the instance's keys in `Tables.service_tags`."""
+    name = go_lower(service.service)
+    if len(service.tags or ()) > _INDEXED_TAGS_MAX:
+        return {(name, None)}
+    return {(name, go_lower(tag)) for tag in service.tags or ()}
+
+
+def own_addresses(service: NodeService) -> set[str]:
+    """The instance's addresses, tagged ones too, without those of its node."""
+    tagged = (service.tagged_addresses or {}).values()
+    return {service.address, *(address.address for address in tagged)} - {""}
+
+
+def _link_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None:
+    """Adds an instance to the tables in which queries look it up."""
+    name = sys.intern(row.service)  # queries compare the names of all instances
+    tx.put(tx.group(tx.t.service_names, go_lower(row.service)), key, name)
+    for tagged in _tagged(row):
+        tx.put(tx.group(tx.t.service_tags, tagged), key, name)
+    for address in own_addresses(row):
+        tx.put(tx.group(tx.t.service_addresses, address), key, None)
+    if row.kind:
+        tx.put(tx.group(tx.t.service_kinds, row.kind), key, None)
+    if target := connect_target(row):
+        tx.put(tx.group(tx.t.connect_names, target), key, name)
+
+
+def _unlink_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None:
+    tx.ungroup(tx.t.service_names, go_lower(row.service), key)
+    for tagged in _tagged(row):
+        tx.ungroup(tx.t.service_tags, tagged, key)
+    for address in own_addresses(row):
+        tx.ungroup(tx.t.service_addresses, address, key)
+    tx.ungroup(tx.t.service_kinds, row.kind, key)
+    target = connect_target(row)
+    if target:
+        tx.ungroup(tx.t.connect_names, target, key)
+        tx.raise_local(("connect", target))
