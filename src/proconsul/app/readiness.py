@@ -22,7 +22,6 @@ from proconsul.domain.options import DCSpecificRequest, NodeSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.server.catalog.reconcile import servers_of
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import run_to_completion
 
 log = logging.getLogger("proconsul.agent")
 
@@ -75,7 +74,7 @@ def _other_servers(agent: Agent) -> list[ServerMeta]:
     claiming = (member for member in lan.members() if member.tags.get("role") == "consul")
     return [
         server
-        for member, server in run_to_completion(servers_of(islice(claiming, SERVERS_MAX)))
+        for member, server in servers_of(islice(claiming, SERVERS_MAX))
         if member.status is MemberStatus.ALIVE and member.name != lan.local().name
     ]
 

@@ -20,6 +20,7 @@ RETRY_LATER = (
 QUERY_NOT_FOUND = "Query not found"
 PERMISSION_DENIED = "Permission denied"
 ACL_NOT_FOUND = "ACL not found"
+CONNECT_DISABLED = "Connect must be enabled in order to use this endpoint"
 ACL_DISABLED = "ACL support disabled"
 ACL_ROOT_DENIED = "Cannot resolve root ACL"
 

@@ -7,7 +7,6 @@ from msgspec import Raw
 from proconsul.domain.base import GoStruct, Uint64, bytes_of, raw_bytes
 from proconsul.domain.catalog import CheckServiceNode, HealthCheck
 from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
-from proconsul.util.steps import Steps, all_alike
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
 
 FEDERATION_UPSERT = "upsert"
@@ -36,23 +35,24 @@ class FederationState(GoStruct, frozen=True, gc=False):
         """Unix time in nanoseconds. Raises `WireError` if a peer sent something else."""
         return decode_time(bytes_of(self.raw_updated_at))
 
-    def compared_with(self, other: FederationState) -> Steps[bool]:
+    def compared_with(self, other: FederationState) -> bool:
         """Returns True if both states are equal, apart from the time and the indexes."""
         mine, theirs = self.mesh_gateways or [], other.mesh_gateways or []
-        if self.datacenter != other.datacenter:
-            return False
-        if not (yield from all_alike(mine, theirs, _is_same_instance)):
-            return False
-        for gateway, twin in zip(mine, theirs, strict=True):
-            if not (
-                yield from all_alike(gateway.checks or (), twin.checks or (), HealthCheck.is_same)
-            ):
-                return False
-        return True
+        return (
+            self.datacenter == other.datacenter
+            and len(mine) == len(theirs)
+            and all(map(_is_same_instance, mine, theirs))
+        )
 
 
 def _is_same_instance(gateway: CheckServiceNode, other: CheckServiceNode) -> bool:
-    return gateway.node.is_same(other.node) and gateway.service.is_same(other.service)
+    checks, others = gateway.checks or (), other.checks or ()
+    return (
+        gateway.node.is_same(other.node)
+        and gateway.service.is_same(other.service)
+        and len(checks) == len(others)
+        and all(map(HealthCheck.is_same, checks, others))
+    )
 
 
 class FederationStateRequest(WriteRequest, frozen=True, gc=False):

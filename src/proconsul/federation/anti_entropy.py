@@ -10,10 +10,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from itertools import accumulate
 
 from proconsul.cluster.rate import Backoff
-from proconsul.domain.answer_steps import encode_steps
-from proconsul.domain.catalog import CheckServiceNode, HealthCheck
+from proconsul.domain.base import encode
+from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation import (
     FEDERATION_DELETE,
@@ -25,10 +26,7 @@ from proconsul.domain.federation import (
 from proconsul.federation.ports import FederationServer
 from proconsul.federation.replicator import token_hint
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
-from proconsul.runtime.scheduler import run_steps
-from proconsul.util import steps
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps, Tally
 
 log = logging.getLogger("proconsul.federation_state_anti_entropy")
 
@@ -38,65 +36,42 @@ RESEND_S = 60.0
 WAIT_S = 300.0
 
 
-def ordered(nodes: Sequence[CheckServiceNode]) -> Steps[list[CheckServiceNode]]:
+def sort_gateways(nodes: Sequence[CheckServiceNode]) -> list[CheckServiceNode]:
     """Returns the nodes sorted and without duplicates, so that a different order is not a change."""
-    unique: dict[tuple[str, str], CheckServiceNode] = {}
-    for node in nodes:
-        unique[node.node.node, node.service.id] = node
-        yield
-    keys = yield from steps.ordered(list(unique))
-    return (yield from steps.mapped(keys, unique.__getitem__))
+    unique = {(node.node.node, node.service.id): node for node in nodes}
+    return [unique[key] for key in sorted(unique)]
 
 
-def are_same(
-    gateways: Sequence[CheckServiceNode], others: Sequence[CheckServiceNode]
-) -> Steps[bool]:
+def are_same(gateways: Sequence[CheckServiceNode], others: Sequence[CheckServiceNode]) -> bool:
     """Returns True if other datacenters would use both lists in the same way."""
-    gateways, others = (yield from ordered(gateways)), (yield from ordered(others))
-    if not (yield from steps.all_alike(gateways, others, lambda a, b: _used(a) == _used(b))):
-        return False
-    for gateway, other in zip(gateways, others, strict=True):
-        if not (yield from _have_same_states(gateway.checks or (), other.checks or ())):
-            return False
-    return True
-
-
-def _have_same_states(checks: Sequence[HealthCheck], others: Sequence[HealthCheck]) -> Steps[bool]:
-    """Returns True if both have the same checks with the same status, in any order."""
-    if len(checks) != len(others):
-        return False
-    states: dict[str, str] = {}
-    for check in checks:
-        states[check.check_id] = check.status
-        yield
-    return not (
-        yield from steps.chosen(others, lambda row: states.pop(row.check_id, None) != row.status)
+    gateways, others = sort_gateways(gateways), sort_gateways(others)
+    return len(gateways) == len(others) and all(
+        _used(a) == _used(b) for a, b in zip(gateways, others, strict=True)
     )
 
 
 def _used(gateway: CheckServiceNode) -> object:
-    """Returns the fields of the node and the service that other datacenters use, without Raft indexes."""
+    """Returns the fields of a gateway that other datacenters use, without Raft indexes."""
     node, service = gateway.node, gateway.service
     return (
         (node.node, node.id, node.address, node.datacenter, node.tagged_addresses or {}),
         (service.id, service.service, service.address, service.port),
         (service.tagged_addresses or {}, service.meta or {}),
+        {check.check_id: check.status for check in gateway.checks or ()},
     )
 
 
-def _require_room(gateways: list[CheckServiceNode]) -> Steps[None]:
+def _check_size(gateways: list[CheckServiceNode]) -> None:
     """Raises `DomainError` as soon as the gateways are too large for a request.
 
     Each gateway repeats the checks of its node, so that all of them together may have gigabytes.
     """
-    tally = Tally()
-    for _ in encode_steps(gateways, tally):
-        if tally.size > LARGE_REQUEST_BYTES_MAX:
-            raise DomainError(
-                f"the mesh gateways and their checks have more than {LARGE_REQUEST_BYTES_MAX} bytes: "
-                "remove checks from their nodes"
-            )
-        yield
+    rows = (row for each in gateways for row in (each.node, each.service, *(each.checks or ())))
+    if any(size > LARGE_REQUEST_BYTES_MAX for size in accumulate(len(encode(row)) for row in rows)):
+        raise DomainError(
+            f"the mesh gateways and their checks have more than {LARGE_REQUEST_BYTES_MAX} bytes: "
+            "remove checks from their nodes"
+        )
 
 
 class FederationStateAntiEntropy:
@@ -113,20 +88,15 @@ class FederationStateAntiEntropy:
         complained = ""
         clock = asyncio.get_running_loop().time
         while True:
-            seen, published = self._view(), self._published()
-            gateways = await run_steps(ordered(self._server.local_gateways()), internal=True)
-            settled = published is not None and await run_steps(
-                are_same(gateways, published.mesh_gateways or ()), internal=True
-            )
+            published = self._published()
+            gateways = sort_gateways(self._server.local_gateways())
+            settled = published is not None and are_same(gateways, published.mesh_gateways or ())
             if settled:
                 sent = None  # If a restore in the primary takes it back, it is sent without delay.
             is_recent = sent is not None and clock() - sent_at < RESEND_S
-            if settled or (
-                is_recent and await run_steps(are_same(gateways, sent or ()), internal=True)
-            ):
+            if settled or (is_recent and are_same(gateways, sent or ())):
                 backoff.reset()
-                if self._view() == seen:  # it may have changed during the comparison
-                    await self._server.wait_for_change(self._view, WAIT_S if settled else RESEND_S)
+                await self._server.wait_for_change(self._view, WAIT_S if settled else RESEND_S)
                 continue
             try:
                 await self._publish(gateways)
@@ -153,7 +123,7 @@ class FederationStateAntiEntropy:
         return list(self._server.local_gateways()), published and published.modify_index
 
     async def _publish(self, gateways: list[CheckServiceNode]) -> None:
-        await run_steps(_require_room(gateways), internal=True)
+        _check_size(gateways)
         server = self._server
         state = FederationState(
             datacenter=server.datacenter,

@@ -30,7 +30,6 @@ from proconsul.domain.catalog import META_WAN_FEDERATION, CheckServiceNode
 from proconsul.domain.federation import FederationState
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
-from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.gateway_locator")
 
@@ -82,20 +81,6 @@ def addresses(nodes: Iterable[CheckServiceNode], *, wan: bool) -> tuple[Address,
     return tuple(sorted({node.best_address(wan=wan) for node in nodes}))
 
 
-def _addresses(
-    nodes: Sequence[CheckServiceNode],
-    choose: Callable[[Iterable[CheckServiceNode]], list[CheckServiceNode]],
-    *,
-    wan: bool,
-) -> Steps[tuple[Address, ...]]:
-    """Returns the addresses of the first `ADDRESSES_MAX` nodes that `choose` keeps."""
-    kept: list[CheckServiceNode] = []
-    for node in nodes:
-        kept += choose((node,))
-        yield
-    return addresses(kept[:ADDRESSES_MAX], wan=wan)
-
-
 class GatewayLocator:
     """Returns the gateways to a datacenter in the order to try them, for one server. It has no I/O.
 
@@ -132,19 +117,18 @@ class GatewayLocator:
 
     def update(
         self, states: Sequence[FederationState], catalog: Sequence[CheckServiceNode] | None = None
-    ) -> Steps[None]:
+    ) -> None:
         """Sets the federation states, and the gateways in our own catalog, which may be newer."""
         by_datacenter = {state.datacenter: state.mesh_gateways or () for state in states}
         local = catalog if catalog is not None else by_datacenter.get(self.datacenter, ())
-        new_local = yield from _addresses(local, usable, wan=False)
-        new_replicated = yield from _addresses(
-            by_datacenter.get(self.primary, ()), usable, wan=True
-        )
-        seen = {}
-        for name, nodes in by_datacenter.items():
-            seen[name] = yield from _addresses(nodes, exposed, wan=True)
-            yield
-        self._registered = seen[self.datacenter] = yield from _addresses(local, exposed, wan=False)
+        new_local = addresses(usable(local)[:ADDRESSES_MAX], wan=False)
+        in_primary = usable(by_datacenter.get(self.primary, ()))
+        new_replicated = addresses(in_primary[:ADDRESSES_MAX], wan=True)
+        seen = {
+            name: addresses(exposed(nodes)[:ADDRESSES_MAX], wan=name != self.datacenter)
+            for name, nodes in (by_datacenter | {self.datacenter: local}).items()
+        }
+        self._registered = seen[self.datacenter]
         self._with_gateways = frozenset(name for name, nodes in by_datacenter.items() if nodes)
         self._last_registered |= {name: found for name, found in seen.items() if found}
         if (new_local, new_replicated) == (self._local, self._replicated):

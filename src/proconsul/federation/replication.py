@@ -20,9 +20,7 @@ from proconsul.domain.federation import (
     FederationStateRequest,
 )
 from proconsul.federation.replicator import ForeignPrimaryError, Pace, Progress, Replicator, Source
-from proconsul.runtime.scheduler import run_steps
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps
 
 if TYPE_CHECKING:
     from proconsul.federation.locator import GatewayLocator
@@ -39,19 +37,19 @@ class Diff(Struct, frozen=True):
 
 def diff(
     local: Sequence[FederationState], remote: Sequence[FederationState], last_index: int
-) -> Steps[Diff]:
+) -> Diff:
     """Compares our copy with the primary's. `last_index` is the primary's index that we have seen."""
     ours = {state.datacenter: state for state in local}
     theirs = {state.datacenter: state for state in remote}
-    updates = []
-    for name in sorted(theirs):
-        is_due = name not in ours or (yield from _differs(ours[name], theirs[name], last_index))
-        if is_due:
-            updates.append(theirs[name])
+    updates = [
+        theirs[name]
+        for name in sorted(theirs)
+        if name not in ours or _differs(ours[name], theirs[name], last_index)
+    ]
     return Diff([ours[name] for name in sorted(ours.keys() - theirs.keys())], updates)
 
 
-def _differs(ours: FederationState, theirs: FederationState, last_index: int) -> Steps[bool]:
+def _differs(ours: FederationState, theirs: FederationState, last_index: int) -> bool:
     """Returns True if the primary's state must be committed.
 
     A new leader starts at index 0 and must not write equal states again, because each write wakes all
@@ -59,7 +57,7 @@ def _differs(ours: FederationState, theirs: FederationState, last_index: int) ->
     """
     if ours.primary_modify_index != theirs.modify_index:
         return True
-    return theirs.modify_index > last_index and not (yield from ours.compared_with(theirs))
+    return theirs.modify_index > last_index and not ours.compared_with(theirs)
 
 
 class FederationStates:
@@ -88,7 +86,7 @@ class FederationStates:
         Only deletions need the known primary. Each datacenter reports its own gateways, and without
         these routes we could not reach a primary that is being restored.
         """
-        todo = await run_steps(diff(self._server.states(), rows, last_index), internal=True)
+        todo = diff(self._server.states(), rows, last_index)
         progress.begin(len(todo.deletions) + len(todo.updates))
         for state in todo.updates:
             replica = msgspec.structs.replace(state, primary_modify_index=state.modify_index)

@@ -58,10 +58,8 @@ from proconsul.federation.status_judge import Judge
 from proconsul.federation.status_probe import Outcome, Prober, TlsConnect
 from proconsul.federation.status_rows import replication_json, state_json, unusable_json
 from proconsul.rpc.dialer import Destination, Dialer
-from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.defaults import STATUS_S
-from proconsul.util.steps import Steps, chosen, ordered
 
 SERVERS_MAX = 16
 GATEWAYS_MAX = 16
@@ -117,7 +115,7 @@ class StatusServer(Protocol):
         """None in the primary datacenter."""
         ...
 
-    def wan_servers(self) -> Steps[Sequence[WanServer]]: ...
+    def wan_servers(self) -> Sequence[WanServer]: ...
 
     def is_silent(self, datacenter: str) -> bool:
         """Returns True if calls to the datacenter are not sent, because it did not answer earlier ones."""
@@ -158,7 +156,7 @@ async def gather(
     )
     names = {state.datacenter for state in server.states()}
     names |= {server.datacenter, server.primary_datacenter}
-    members = await run_steps(_by_datacenter(server.wan_servers(), names), internal=True)
+    members = _by_datacenter(server.wan_servers(), names)
     rows = await concurrently(
         [_Datacenter(server, prober, name, members[name]).report for name in sorted(members)]
     )
@@ -175,18 +173,15 @@ async def gather(
     }
 
 
-def _by_datacenter(
-    servers: Steps[Sequence[WanServer]], names: set[str]
-) -> Steps[dict[str, list[WanServer]]]:
+def _by_datacenter(servers: Sequence[WanServer], names: set[str]) -> dict[str, list[WanServer]]:
     """Returns the servers to probe in these datacenters and in `STRANGERS_MAX` others, alive ones first."""
     found: dict[str, list[WanServer]] = {name: [] for name in names}
-    staying = yield from chosen((yield from servers), lambda member: member.status != "left")
-    for member in (yield from ordered(staying, lambda each: (each.status != "alive", each.node))):
+    staying = [member for member in servers if member.status != "left"]
+    for member in sorted(staying, key=lambda each: (each.status != "alive", each.node)):
         if member.datacenter in found or len(found) < len(names) + STRANGERS_MAX:
             listed = found.setdefault(member.datacenter, [])
             if len(listed) < SERVERS_MAX:
                 listed.append(member)
-        yield
     return found
 
 

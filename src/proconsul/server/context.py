@@ -126,15 +126,12 @@ class ServerContext:
     async def _barrier(self) -> None:
         await self._raft.barrier(self._clock() + APPLY_S)
 
-    async def apply(
-        self, type_: MessageType, request: Any, *, may_ignore: bool = False, encoded: bytes = b""
-    ) -> Any:
+    async def apply(self, type_: MessageType, request: Any, *, may_ignore: bool = False) -> Any:
         """Commits a command. Returns the result of the state machine, or raises it if it is an error.
 
-        With `may_ignore`, servers that do not know this type of command skip it. A request that may be long
-        must be passed as `encoded`, too, since nothing may suspend between `settled` and the proposal.
+        With `may_ignore`, servers that do not know this type of command skip it.
         """
-        data = bytes((type_,)) + encoded if encoded else encode_command(type_, request)
+        data = encode_command(type_, request)
         if may_ignore:
             data = bytes((type_ | IGNORE_UNKNOWN_TYPE_FLAG,)) + data[1:]
         if len(data) > COMMAND_BYTES_MAX:

@@ -17,10 +17,8 @@ from proconsul.gossip.core.serf import Member, MemberEvent, MemberEventKind, Mem
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import GossipTransport, SocketTransport
 from proconsul.runtime.loops import EventLoop
-from proconsul.runtime.scheduler import run_steps
 from proconsul.server.catalog.reconcile import server_of, servers_of
 from proconsul.server.tags import server_tags
-from proconsul.util.steps import Steps, run_to_completion
 
 if TYPE_CHECKING:
     from proconsul.rpc.pool import ConnectionPool
@@ -122,7 +120,7 @@ class ServerGossip:
 
     def _servers_named(self, names: list[str]) -> list[ServerMeta]:
         members = filter(None, map(self.lan.member, names))
-        return [server for _, server in run_to_completion(servers_of(members))]
+        return [server for _, server in servers_of(members)]
 
     # -- events ----------------------------------------------------------------------------
 
@@ -175,7 +173,7 @@ class ServerGossip:
             return
         while True:
             self._lan_changed.clear()
-            await flood_join(await run_steps(self._missing_in(wan), internal=True), wan.join)
+            await flood_join(self._missing_in(wan), wan.join)
             # If thousands of servers join, one search would otherwise follow the other.
             await asyncio.sleep(self.lan.member_count() * _REST_PER_MEMBER_S)
             try:
@@ -184,18 +182,11 @@ class ServerGossip:
             except TimeoutError:
                 continue
 
-    def _missing_in(self, wan: GossipPool) -> Steps[list[str]]:
+    def _missing_in(self, wan: GossipPool) -> list[str]:
         """Returns the join addresses of the servers of this datacenter that are not alive in the WAN pool."""
-        alive, lacking = set[str](), list[str]()
-        for member in wan.members():
-            if member.status is MemberStatus.ALIVE:
-                alive.add(member.name)
-            yield
-        for member in self.lan.members():
-            if (server := _lan_server(member)) is not None:
-                lacking += missing([server], alive, self._datacenter)
-            yield
-        return lacking
+        alive = {member.name for member in wan.members() if member.status is MemberStatus.ALIVE}
+        servers = list(filter(None, map(_lan_server, self.lan.members())))
+        return missing(servers, alive, self._datacenter)
 
 
 def _lan_server(member: Member) -> LanServer | None:

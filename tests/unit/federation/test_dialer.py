@@ -29,7 +29,6 @@ from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.waiting import until
-from proconsul.util.steps import run_to_completion
 
 TO = Destination("dc2", "s1", ("10.0.0.1", 8300))
 A, B, C = (("10.1.0.1", 1), ("10.1.0.2", 1), ("10.1.0.3", 1))
@@ -75,7 +74,7 @@ class Net:
 
 def make(net: Net, *gateways: Address) -> tuple[FederationDialer, GatewayLocator, Direct]:
     locator = GatewayLocator("dc1", "dc1", InOrder())
-    run_to_completion(locator.update([], [gateway_node(g, node=g[0]) for g in gateways]))
+    locator.update([], [gateway_node(g, node=g[0]) for g in gateways])
     direct = Direct()
     made = FederationDialer("dc1", "consul.", direct, locator, net.connect, Metrics())
     return made, locator, direct

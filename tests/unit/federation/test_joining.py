@@ -25,7 +25,6 @@ from proconsul.federation.names import (
 )
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import run_to_completion
 
 Address = tuple[str, int]
 
@@ -292,7 +291,7 @@ def test_gateways_replaced_at_once_are_found_whenever_the_normal_state_is_left()
         assert addresses_of(locator) == []
         resolver.found = {"gw.example": [("192.0.2.1", 8443)]}
         await until(lambda: addresses_of(locator))
-        run_to_completion(locator.update([], [gateway_node(("10.2.0.1", 1))]))
+        locator.update([], [gateway_node(("10.2.0.1", 1))])
         calls = resolver.calls
         await asyncio.sleep(0.02)
         assert resolver.calls <= calls + 1, "in the normal state nobody is bothered"

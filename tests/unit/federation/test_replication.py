@@ -120,14 +120,14 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_new_leader_does_not_rewrite_what_is_equal() -> None:
     theirs = [state("dc1", gateway_node(LOCAL), index=7), state("dc3", index=9)]
     ours = [replace(s, primary_modify_index=s.modify_index, modify_index=50) for s in theirs]
-    todo = run_to_completion(diff(ours, theirs, 0))
+    todo = diff(ours, theirs, 0)
     assert (todo.updates, todo.deletions) == ([], [])
 
 
 def test_a_restored_primary_with_the_same_index_is_noticed() -> None:
     ours = [replace(state("dc1", gateway_node(LOCAL)), primary_modify_index=7)]
     theirs = [state("dc1", gateway_node(("10.2.0.2", 1)), index=7)]
-    assert run_to_completion(diff(ours, theirs, 0)).updates == theirs
+    assert diff(ours, theirs, 0).updates == theirs
 
 
 _NAMES = st.sampled_from(["dc1", "dc2", "dc3", "dc4"])
@@ -154,12 +154,12 @@ def test_applying_the_difference_makes_equal(
         name: replace(make(name, *values), primary_modify_index=values[0], modify_index=99)
         for name, values in before.items()
     }
-    todo = run_to_completion(diff(list(ours.values()), theirs, last))
+    todo = diff(list(ours.values()), theirs, last)
     for gone in todo.deletions:
         del ours[gone.datacenter]
     for new in todo.updates:
         ours[new.datacenter] = replace(new, primary_modify_index=new.modify_index)
-    again = run_to_completion(diff(list(ours.values()), theirs, 0))
+    again = diff(list(ours.values()), theirs, 0)
     assert (again.updates, again.deletions) == ([], [])
     assert {n: len(s.mesh_gateways or ()) for n, s in ours.items()} == {
         s.datacenter: len(s.mesh_gateways or ()) for s in theirs
@@ -227,7 +227,7 @@ def test_failures_count_and_reach_the_locator() -> None:
 
     async def test(it: Replicator) -> None:
         locator: GatewayLocator = it.locator  # type: ignore[attr-defined]
-        run_to_completion(locator.update([], [gateway_node(LOCAL)]))
+        locator.update([], [gateway_node(LOCAL)])
         await until(lambda: it.status.failures_in_a_row >= 3)
         assert it.status.last_error == "no way"
         assert it.status.last_failure == 1234.0
@@ -271,7 +271,7 @@ def test_a_failed_commit_is_no_fault_of_the_gateways() -> None:
 
     async def test(it: Replicator) -> None:
         locator: GatewayLocator = it.locator  # type: ignore[attr-defined]
-        run_to_completion(locator.update([], [gateway_node(LOCAL)]))
+        locator.update([], [gateway_node(LOCAL)])
         server.primary_has(2, state("dc1", index=2))
         await until(lambda: it.status.failures_in_a_row >= 5)
         assert locator.in_normal_state
@@ -290,11 +290,9 @@ def test_order_and_outputs_of_checks_are_no_change() -> None:
     two = gateway_node(("10.0.0.2", 1), node="b")
     other = gateway_node(("10.0.0.1", 1), node="a", output="ok 12:01")
     assert run_to_completion(ordered([two, one, two])) == [one, two]
-    assert run_to_completion(are_same([two, one], [other, two]))
-    assert not run_to_completion(
-        are_same([one], [gateway_node(("10.0.0.1", 1), node="a", status="x")])
-    )
-    assert not run_to_completion(are_same([one], []))
+    assert are_same([two, one], [other, two])
+    assert not are_same([one], [gateway_node(("10.0.0.1", 1), node="a", status="x")])
+    assert not are_same([one], [])
 
 
 def publish(server: FakeServer, test: Callable[[], Any]) -> None:

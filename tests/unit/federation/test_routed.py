@@ -8,7 +8,6 @@ from proconsul.domain.catalog import CheckServiceNode, Node, NodeService
 from proconsul.domain.federation import FederationState
 from proconsul.federation.locator import GatewayLocator
 from proconsul.federation.routed import HOSTS_MAX, RoutedDatacenters
-from proconsul.util.steps import run_to_completion
 
 MEMBERS = (("dc1", "192.0.2.1"), ("dc2", "192.0.2.2"), ("dc3", "192.0.2.3"))
 
@@ -20,7 +19,7 @@ def routed(*with_gateways: str) -> RoutedDatacenters:
         FederationState(name, mesh_gateways=[gateway] if name in with_gateways else [])
         for name, _ in MEMBERS
     ]
-    run_to_completion(locator.update(states))
+    locator.update(states)
     return RoutedDatacenters(locator, lambda *member: member in MEMBERS)
 
 

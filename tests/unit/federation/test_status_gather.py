@@ -39,7 +39,7 @@ from proconsul.rpc.errors import TransportError
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps, run_to_completion
+from proconsul.util.steps import Steps
 
 Address = tuple[str, int]
 
@@ -70,7 +70,7 @@ class Looker:
         tls = contexts(self.files)
         self.connect = GatewayConnect(tls, GatewayTraffic())
         self.locator = GatewayLocator(self.datacenter, self.primary_datacenter, random.Random(1))
-        run_to_completion(self.locator.update(self.known_states, self.locals_))
+        self.locator.update(self.known_states, self.locals_)
         self.dialer = FederationDialer(
             self.datacenter, "consul", DirectDialer(None), self.locator, self.connect, Metrics()
         )
@@ -222,7 +222,7 @@ def test_a_datacenter_whose_servers_all_left_is_none(authority: TestAuthority) -
 def test_local_gateway_down(authority: TestAuthority) -> None:
     async def main() -> None:
         async with world(authority) as w:
-            run_to_completion(w.looker.locator.update([], [gateway_node(closed_port())]))
+            w.looker.locator.update([], [gateway_node(closed_port())])
             row = await w.row()
             assert (row["Reachable"], row["Hop"], row["Cause"]) == (
                 False,
@@ -441,7 +441,7 @@ def test_the_cause_of_a_dead_gateway_stays_when_its_check_fails_and_when_it_is_d
             causes = []
             for registered in ([gateway_node(at)], [dead], []):
                 w.looker.locals_ = registered
-                run_to_completion(w.looker.locator.update(w.looker.known_states, registered))
+                w.looker.locator.update(w.looker.known_states, registered)
                 row = await w.row()
                 causes.append((row["Hop"], row["Cause"]))
                 assert row["Servers"][0]["Cause"] == row["Cause"]
@@ -461,7 +461,7 @@ def test_a_gateway_that_answers_although_its_check_fails(authority: TestAuthorit
         async with world(authority) as w:
             sick = gateway_node(w.local_at, status="critical", output="dead")
             w.looker.locals_ = [sick]
-            run_to_completion(w.looker.locator.update(w.looker.known_states, [sick]))
+            w.looker.locator.update(w.looker.known_states, [sick])
             row = await w.row()
             assert row["Cause"] == "no-gateway"
             assert "answers when asked directly" in row["Reason"]
@@ -484,7 +484,7 @@ def test_the_cause_of_a_dead_remote_gateway_stays_too(authority: TestAuthority) 
             dead = gateway_node(("10.9.9.9", 1), at, datacenter="dc2", status="critical")
             for known in (w.looker.known_states, [state("dc2", dead)], [state("dc2")]):
                 w.looker.known_states = known
-                run_to_completion(w.looker.locator.update(known, w.looker.locals_))
+                w.looker.locator.update(known, w.looker.locals_)
                 row = await w.row()
                 assert (row["Hop"], row["Cause"]) == ("SNI", "remote-gateway-unreachable")
             assert "not registered any more" in row["Reason"]

@@ -35,7 +35,6 @@ from proconsul.server.ca.provider import CaError
 from proconsul.server.config_entries.replication import in_order
 from proconsul.server.kv.leader import LockDelays
 from proconsul.server.reads import RequestError
-from proconsul.util.steps import run_to_completion
 
 LINES_MAX = 2000
 """The most lines of Python in one step. The rows of each test need several times as many."""
@@ -122,12 +121,10 @@ def test_the_checks_of_a_gateway_are_compared_in_steps() -> None:
     state = f.FederationState("dc1", gateways)
     assert Lines().busiest_step(anti_entropy.are_same(gateways, gateways)) < LINES_MAX
     assert Lines().busiest_step(state.compared_with(state)) < LINES_MAX
-    assert run_to_completion(
-        anti_entropy.are_same(gateways, [c.CheckServiceNode(checks=checks[::-1])])
-    )
+    assert anti_entropy.are_same(gateways, [c.CheckServiceNode(checks=checks[::-1])])
     failing = [c.CheckServiceNode(checks=[*checks[:-1], replace(checks[-1], status=c.CRITICAL)])]
-    assert not run_to_completion(anti_entropy.are_same(gateways, failing))
-    assert not run_to_completion(state.compared_with(f.FederationState("dc1", failing)))
+    assert not anti_entropy.are_same(gateways, failing)
+    assert not state.compared_with(f.FederationState("dc1", failing))
 
 
 def test_gateways_that_cannot_fit_into_a_request_are_not_encoded_to_their_end() -> None:
@@ -141,7 +138,7 @@ def test_gateways_that_cannot_fit_into_a_request_are_not_encoded_to_their_end() 
 def test_config_entries_are_put_in_order_in_steps() -> None:
     entries = [kinds.ServiceConfigEntry(kind=kinds.SERVICE_DEFAULTS, name="web")] * 5000
     assert sum(1 for _ in in_order(entries)) >= 5000 // 64
-    assert run_to_completion(in_order(entries)) == entries
+    assert in_order(entries) == entries
 
 
 @pytest.mark.parametrize("kind", [Policies, Tokens])

@@ -72,7 +72,7 @@ def test_federation_states() -> None:
     index, row, watch = fsm.store.federation.get("dc1")
     assert row is not None
     assert (index, row.primary_modify_index, row.updated_at_ns) == (7, 7, 5)
-    assert run_to_completion(row.compared_with(state))
+    assert row.compared_with(state)
     watch.add(lambda: woken.append("dc1"))
     delete = FederationStateRequest(op="delete", state=FederationState("dc1"))
     assert fsm.apply(8, encode_command(MessageType.FEDERATION_STATE, delete)) is None

@@ -11,7 +11,12 @@ from msgspec.structs import replace
 from proconsul.agent.cache import Rpc
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.base import GoStruct
-from proconsul.domain.errors import ACL_NOT_FOUND, is_permission_denied
+from proconsul.domain.errors import (
+    ACL_DISABLED,
+    ACL_NOT_FOUND,
+    CONNECT_DISABLED,
+    is_permission_denied,
+)
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
@@ -22,7 +27,7 @@ PING_S = 2.0
 ANSWER_S = 15.0
 """The time for a long answer, from a datacenter that has answered the ping."""
 FAILURES = (ProconsulError, OSError)
-_DISABLED = ("Connect must be enabled", "ACL support disabled")
+_DISABLED = (CONNECT_DISABLED, ACL_DISABLED)
 _REMEDIES = {
     "denied": "Use a global token that has the rights in this datacenter.",
     "unsupported": "This needs servers of proconsul. Those of Consul do not know the question.",

@@ -13,7 +13,7 @@ from proconsul.domain.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.mesh_rules import first_gateways, health_of, is_terminating
 from proconsul.domain.row_bytes import checks_cost
-from proconsul.server.queries.selection import selector_for
+from proconsul.server.queries.selection import Selector
 from proconsul.state.catalog_results import tags_cost
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, chosen, chosen_by_cost
@@ -134,7 +134,7 @@ class Situation:
         behind = datacenter.instances(target.service, connect=False) if is_terminated else []
         behind = [row for row in behind if not self.loss.takes(name, row)]
         if query is not None:
-            selector = yield from selector_for(query)
+            selector = Selector(query)
             rows = yield from chosen_by_cost(rows, selector.selects, _selecting_cost)
             return len(selector.without_failing_gateways(rows, behind) if is_terminated else rows)
         try:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import uuid
-from collections.abc import Callable, Iterable, Mapping, Sized
+from collections.abc import Callable, Mapping
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -19,16 +19,14 @@ from proconsul.domain.acl.types import (
     ACLNodeIdentity,
     ACLServiceIdentity,
 )
-from proconsul.domain.bounds import SETTINGS_MAX, excess, excess_in_lookups, holds_more
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.validate import is_uuid
 from proconsul.server.reads import RequestError
 from proconsul.state.acl import Named
 from proconsul.state.acl_queries import AclQueries
 from proconsul.state.errors import StateError
-from proconsul.state.table import POLICIES, Table
+from proconsul.state.table import Table
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import SORTED_AT_ONCE, Steps
 
 T = TypeVar("T")
 
@@ -102,17 +100,14 @@ def identified(rows: AclQueries, table: Table[Named], row: Named) -> Named:
 # --- rights
 
 
-def rows_of_token(ids: list[str] | None, rows: Mapping[str, T | None]) -> Steps[list[T] | None]:
+def rows_of_token(ids: list[str] | None, rows: Mapping[str, T | None]) -> list[T] | None:
     """The rows with these ids, each once, for agents that judge a token. None stands for an invalid row.
 
     Raises `PermissionDeniedError` if one of the ids does not belong to the token, that is, to `rows`.
     """
-    asked: dict[str, None] = {}
-    for start in range(0, len(ids or ()), SORTED_AT_ONCE):
-        asked |= dict.fromkeys((ids or [])[start : start + SORTED_AT_ONCE])
-        if not asked.keys() <= rows.keys():
-            raise PermissionDeniedError
-        yield
+    asked = dict.fromkeys(ids or ())
+    if not asked.keys() <= rows.keys():
+        raise PermissionDeniedError
     return [row for row_id in asked if (row := rows[row_id]) is not None] or None
 
 
@@ -127,7 +122,6 @@ def links_by_id(
     ids_must_exist: bool = True,
 ) -> list[ACLLink] | None:
     """The links with ids alone, each once: what they lead to may get another name."""
-    _check_length("Policies" if table is POLICIES else "Roles", links)
     ids: dict[str, None] = {}
     for link in links or ():
         row_id = link.id
@@ -159,10 +153,6 @@ def service_identities(
     identities: list[ACLServiceIdentity] | None, noun: str, *, local: bool = False
 ) -> list[ACLServiceIdentity] | None:
     """Each service once, sorted. `noun` says what has them, and `local` that it is a local token."""
-    _check_length("ServiceIdentities", identities)
-    if holds_more(identities, 2 * SETTINGS_MAX):
-        raise RequestError(f"ServiceIdentities: they hold more than {2 * SETTINGS_MAX} values")
-    _check_datacenters(name for each in identities or () for name in each.datacenters or ())
     merged: dict[str, list[list[str]]] = {}
     for identity in identities or ():
         name, datacenters = identity.service_name, identity.datacenters or []
@@ -189,18 +179,10 @@ def _united(lists: list[list[str]]) -> list[str] | None:
     return lists[0] if len(lists) == 1 else sorted(set[str]().union(*lists))
 
 
-def _check_datacenters(names: Iterable[str]) -> None:
-    """Raises `RequestError` if the names that are not ASCII are too long to be sorted in one step."""
-    if problem := excess_in_lookups(names):
-        raise RequestError(problem)
-
-
 def node_identities(
     identities: list[ACLNodeIdentity] | None, noun: str
 ) -> list[ACLNodeIdentity] | None:
     """Each node once, sorted."""
-    _check_length("NodeIdentities", identities)
-    _check_datacenters(identity.datacenter for identity in identities or ())
     for identity in identities or ():
         if not identity.node_name:
             raise RequestError(f"Node identity is missing the node name field on this {noun}")
@@ -217,8 +199,3 @@ def node_identities(
 
 def _is_identity(name: str) -> bool:
     return len(name) <= _IDENTITY_CHARS_MAX and _IDENTITY.fullmatch(name) is not None
-
-
-def _check_length(field: str, items: Sized | None) -> None:
-    if problem := excess(**{field: items}):
-        raise RequestError(problem)

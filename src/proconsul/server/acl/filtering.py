@@ -69,38 +69,8 @@ def allowed_instances(
     )
 
 
-def allowed_service_nodes(
-    rows: list[c.ServiceNode], authorizer: Authorizer
-) -> Steps[list[c.ServiceNode]]:
-    """The rows whose node and service the caller may read."""
-    if authorizer.is_unrestricted():
-        return rows
-    return (
-        yield from chosen(
-            rows,
-            lambda row: (
-                authorizer.node_read(row.node) and sees_service(authorizer, row.service_name)
-            ),
-        )
-    )
-
-
-def allowed_dump(rows: list[c.NodeInfo], authorizer: Authorizer) -> Steps[list[c.NodeInfo]]:
-    """The nodes that the caller may read, each with its visible services and checks."""
-    if authorizer.is_unrestricted():
-        return rows
-    shown = []
-    for row in (yield from chosen(rows, lambda row: authorizer.node_read(row.node))):
-        services = yield from allowed_services(row.services or (), authorizer)
-        checks = yield from chosen(
-            row.checks or (), lambda check: sees_service(authorizer, check.service_name)
-        )
-        shown.append(replace(row, services=row.services and services, checks=row.checks and checks))
-    return shown
-
-
-def allowed_services(
-    rows: Iterable[c.NodeService], authorizer: Authorizer
-) -> Steps[list[c.NodeService]]:
-    """The visible services among those of a visible node."""
-    return chosen(rows, lambda row: sees_service(authorizer, row.service))
+def visible_part(node: c.NodeInfo, authorizer: Authorizer) -> c.NodeInfo:
+    """Returns a visible node without its hidden services and their checks."""
+    services = [row for row in node.services or () if sees_service(authorizer, row.service)]
+    checks = [row for row in node.checks or () if sees_service(authorizer, row.service_name)]
+    return replace(node, services=node.services and services, checks=node.checks and checks)

@@ -22,7 +22,6 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import is_uuid
 from proconsul.federation.replicator import Replicator
 from proconsul.rpc.blocking import next_change
-from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.replication import BATCH_DELETES_MAX, batches
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.subsystem import Work
@@ -30,7 +29,6 @@ from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import mapped
 from proconsul.wire.gotime import encode_time
 
 log = logging.getLogger("proconsul.server")
@@ -207,7 +205,5 @@ async def _reap(system: AclSystem, *, local: bool) -> None:
     )
     command = r.ACLTokenBatchDeleteRequest([token.accessor_id for token in tokens])
     await system.context.apply(MessageType.ACL_TOKEN_DELETE, command)
-    await run_steps(
-        mapped(tokens, lambda token: system.resolver.forget("token", token.secret_id)),
-        internal=True,
-    )
+    for token in tokens:
+        system.resolver.forget("token", token.secret_id)

@@ -15,7 +15,6 @@ from proconsul.server.acl.filtering import require
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError, meta, read
 from proconsul.state.table import POLICIES
-from proconsul.util.steps import Steps, mapped
 
 _BUILTIN = "builtin global-management policy"
 
@@ -64,14 +63,11 @@ class Policies:
     ) -> r.ACLPolicyBatchResponse:
         """For agents that judge a token: those of its policies that they do not know yet."""
         token, roles, valid = await self._system.resolver.rows_of(request.token)
-
-        def asked() -> Steps[list[t.ACLPolicy] | None]:
-            rows: dict[str, t.ACLPolicy | None] = {}
-            yield from mapped((yield from linked_policies(token, roles)), rows.setdefault)
-            yield from mapped(valid, lambda policy: rows.update({policy.id: policy}))
-            return (yield from rows_of_token(request.policy_ids, rows))
-
-        found = await run_steps(asked())
+        rows: dict[str, t.ACLPolicy | None] = dict.fromkeys(
+            await run_steps(linked_policies(token, roles))
+        )
+        rows.update((policy.id, policy) for policy in valid)
+        found = rows_of_token(request.policy_ids, rows)
         return r.ACLPolicyBatchResponse(policies=found, **meta(self._context, 0))
 
     async def set(self, request: r.ACLPolicySetRequest, call: Call) -> t.ACLPolicy:

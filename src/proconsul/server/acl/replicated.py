@@ -22,7 +22,6 @@ from proconsul.state.acl import Named
 from proconsul.state.acl_queries import AclQueries
 from proconsul.state.table import POLICIES, ROLES, Table
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps, chosen
 from proconsul.wire.gotime import decode_time
 
 READ_IDS_MAX = 4096
@@ -47,7 +46,7 @@ class Kind(Protocol):
         """The primary's complete rows with these ids, all of which were `listed`."""
         ...
 
-    def mine(self) -> Steps[list[Any]]:
+    async def mine(self) -> list[Any]:
         """Returns the rows that we have."""
         ...
 
@@ -67,7 +66,7 @@ class Kind(Protocol):
         """Returns the ids of our rows that must be deleted, because the primary has reused their IDs."""
         ...
 
-    def displaced(self, rows: Sequence[Any]) -> Steps[list[Any]]:
+    def displaced(self, rows: Sequence[Any]) -> list[Any]:
         """Our rows whose names `rows` are about to take, with temporary names. To be written first.
 
         Names are unique, so of two rows that changed names with each other, neither could be written.
@@ -104,8 +103,8 @@ class Policies:
             policies += answer.policies or ()
         return policies
 
-    def mine(self) -> Steps[list[Any]]:
-        return (yield from self._rows.all(POLICIES)).value
+    async def mine(self) -> list[Any]:
+        return (await run_steps(self._rows.all(POLICIES), internal=True)).value
 
     def key(self, row: t.ACLPolicyListStub) -> str:
         return row.id
@@ -116,7 +115,7 @@ class Policies:
     def superseded(self, _rows: Sequence[Any]) -> list[str]:
         return []
 
-    def displaced(self, rows: Sequence[t.ACLPolicy]) -> Steps[list[t.ACLPolicy]]:
+    def displaced(self, rows: Sequence[t.ACLPolicy]) -> list[t.ACLPolicy]:
         return _displaced(self._rows, POLICIES, rows)
 
     def deletion(self, ids: list[str]) -> tuple[MessageType, Any]:
@@ -144,10 +143,10 @@ class Roles:
         self, ids: list[str], listed: Sequence[t.ACLRole], _secret: str
     ) -> Sequence[t.ACLRole]:
         wanted = set(ids)
-        return await run_steps(chosen(listed, lambda row: row.id in wanted), internal=True)
+        return [row for row in listed if row.id in wanted]
 
-    def mine(self) -> Steps[list[Any]]:
-        return (yield from self._rows.all(ROLES)).value
+    async def mine(self) -> list[Any]:
+        return (await run_steps(self._rows.all(ROLES), internal=True)).value
 
     def key(self, row: t.ACLRole) -> str:
         return row.id
@@ -159,7 +158,7 @@ class Roles:
     def superseded(self, _rows: Sequence[Any]) -> list[str]:
         return []
 
-    def displaced(self, rows: Sequence[t.ACLRole]) -> Steps[list[t.ACLRole]]:
+    def displaced(self, rows: Sequence[t.ACLRole]) -> list[t.ACLRole]:
         return _displaced(self._rows, ROLES, rows)
 
     def deletion(self, ids: list[str]) -> tuple[MessageType, Any]:
@@ -199,18 +198,15 @@ class Tokens:
             "ACL.TokenBatchRead", token=secret, accessor_ids=ids
         )
         tokens: list[t.ACLToken] = answer.tokens or []
-        hidden = await run_steps(
-            chosen(tokens, lambda token: token.secret_id == t.REDACTED), internal=True
-        )
-        if answer.redacted or hidden:
+        if answer.redacted or any(token.secret_id == t.REDACTED for token in tokens):
             raise ReplicationError(
                 "failed to retrieve unredacted tokens - replication token in use does not grant "
                 f"acl:write: {PERMISSION_DENIED}"
             )
         return tokens
 
-    def mine(self) -> Steps[list[Any]]:
-        return (yield from self._rows.tokens(local=False, global_=True)).value
+    async def mine(self) -> list[Any]:
+        return (await run_steps(self._rows.tokens(local=False, global_=True), internal=True)).value
 
     def key(self, row: t.ACLTokenListStub) -> str:
         return row.accessor_id
@@ -224,9 +220,8 @@ class Tokens:
         pairs = ((self._rows.token_by_accessor(row.accessor_id).value, row) for row in rows)
         return [old.accessor_id for old, new in pairs if old and old.secret_id != new.secret_id]
 
-    def displaced(self, _rows: Sequence[t.ACLToken]) -> Steps[list[t.ACLToken]]:
+    def displaced(self, _rows: Sequence[t.ACLToken]) -> list[t.ACLToken]:
         """Tokens have no names."""
-        yield from ()
         return []
 
     def deletion(self, ids: list[str]) -> tuple[MessageType, Any]:
@@ -247,11 +242,10 @@ def _portions(ids: list[str]) -> Iterator[list[str]]:
     return (ids[start : start + READ_IDS_MAX] for start in range(0, len(ids), READ_IDS_MAX))
 
 
-def _displaced(local: AclQueries, table: Table[Named], rows: Sequence[Named]) -> Steps[list[Named]]:
+def _displaced(local: AclQueries, table: Table[Named], rows: Sequence[Named]) -> list[Named]:
     found = []
     for row in rows:
         holder = local.by_name(table, row.name).value
         if holder is not None and holder.id != row.id:
             found.append(replace(holder, name=holder.id).hashed())
-        yield
     return found

@@ -25,7 +25,7 @@ from proconsul.server.acl.replicated import Kind, Policies, ReplicationError, Ro
 from proconsul.server.context import ServerContext
 from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps, ordered
+from proconsul.util.steps import Steps
 
 S = TypeVar("S")
 
@@ -65,7 +65,7 @@ def difference(
         if row_id and ours.pop(row_id, None) != version:
             upserts.append(row_id)
         yield
-    return Difference((yield from ordered(list(ours))), (yield from ordered(upserts)))
+    return Difference(sorted(ours), sorted(upserts))
 
 
 def batches(rows: Sequence[S], size: Callable[[S], int]) -> Iterator[Sequence[S]]:
@@ -97,7 +97,7 @@ class AclReplica:
             raise PermissionDeniedError("no replication token is set")
         with _naming(f"retrieve remote ACL {kind.plural}"), self._timed("fetch"):
             index, listed = await kind.listed(min_index, token)
-        local = await run_steps(kind.mine(), internal=True)
+        local = await kind.mine()
         versions = (
             ((kind.key(row), kind.version(row)) for row in rows) for rows in (local, listed)
         )
@@ -124,7 +124,7 @@ class AclReplica:
                 ids = todo.deletes[start : start + BATCH_DELETES_MAX]
                 await progress.apply(partial(self._context.apply, *kind.deletion(ids)), len(ids))
                 progress.log_deleted(ids)
-        updates = [*await run_steps(kind.displaced(updates), internal=True), *updates]
+        updates = [*kind.displaced(updates), *updates]
         progress.begin(len(updates))
         with _naming(f"update local ACL {kind.plural}"):
             for batch in batches(updates, lambda row: len(encode(row))):

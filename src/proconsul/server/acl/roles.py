@@ -76,7 +76,7 @@ class Roles:
             **{link.id: None for link in token.roles or ()},
             **{role.id: role for role in valid},
         }
-        found = await run_steps(rows_of_token(request.role_ids, rows))
+        found = rows_of_token(request.role_ids, rows)
         if found:
             found = await run_steps(mapped(found, self._rows.refresher(ROLES)))
         return r.ACLRoleBatchResponse(roles=found, **meta(self._context, 0))

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from proconsul.domain import connect as ca
 from proconsul.domain import options as o
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import CONNECT_DISABLED, PermissionDeniedError
 from proconsul.domain.spiffe import ServiceId
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.methods import METHODS
@@ -29,7 +29,6 @@ from proconsul.server.subsystem import Subsystem, Work
 log = logging.getLogger("proconsul.connect.ca")
 
 NOT_PRIMARY = "not the primary datacenter"
-NOT_ENABLED = "Connect must be enabled in order to use this endpoint"
 AUTO_ENCRYPT_OFF = "AutoEncrypt.AllowTLS must be enabled in order to use this endpoint"
 
 
@@ -43,7 +42,7 @@ class ConnectCa:
 
     def _enabled(self) -> None:
         if not self._context.config.connect_enabled:
-            raise RequestError(NOT_ENABLED)
+            raise RequestError(CONNECT_DISABLED)
 
     async def roots(self, request: o.DCSpecificRequest, _call: Call) -> ca.IndexedCARoots:
         """Returns the root certificates, without keys, and the trust domain."""
@@ -121,7 +120,7 @@ class AutoEncrypt:
     async def sign(self, request: ca.CASignRequest, _call: Call) -> ca.SignedResponse:
         context, config = self._context, self._context.config
         if not config.connect_enabled:
-            raise RequestError(NOT_ENABLED)
+            raise RequestError(CONNECT_DISABLED)
         if not config.auto_encrypt:
             raise RequestError(AUTO_ENCRYPT_OFF)
         if request.datacenter not in ("", context.datacenter):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable
 from typing import Any
 
@@ -11,22 +10,18 @@ from msgspec.structs import replace
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.answer_steps import is_short
-from proconsul.domain.bounds import ITEMS_MAX, excess, excess_in_lookups, excess_in_node
+from proconsul.domain.bounds import excess_in_lookups, excess_in_node
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.messages import MessageType
-from proconsul.domain.row_bytes import check_bytes
 from proconsul.domain.validate import wrong_uuid
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc.methods import METHODS, Empty
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.filtering import (
     allowed_instances,
-    allowed_service_nodes,
-    allowed_services,
     readable_services,
+    sees_service,
     visible_name,
 )
 from proconsul.server.catalog.coordinates import Coordinates
@@ -34,22 +29,18 @@ from proconsul.server.catalog.gateways import Gateways
 from proconsul.server.catalog.health import Health, wanted_tags
 from proconsul.server.catalog.internal import Internal
 from proconsul.server.catalog.near import near
-from proconsul.server.catalog.registration import prepared_command, prepared_registration
+from proconsul.server.catalog.registration import prepared_registration
 from proconsul.server.catalog.write_permissions import vet_deregister, vet_register
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, count_query, refuse, scan
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.catalog_queries import CatalogQueries
-from proconsul.state.catalog_results import has_meta, service_node
+from proconsul.state.catalog_results import has_meta, service_node, tags_by_service
 from proconsul.state.watch import QueryResult
-from proconsul.util.distinct import DistinctTexts
 from proconsul.util.steps import (
-    ROWS_PER_STEP,
     Steps,
     chosen,
     mapped,
-    ordered,
-    run_to_completion,
 )
 
 MESH_GATEWAYS_MAX = 512
@@ -69,17 +60,14 @@ class Catalog:
         check_node(request.node, request.id)
         if not request.address and not request.skip_node_update:
             raise RequestError("Must provide address if SkipNodeUpdate is not set")
-        refuse(excess(Checks=request.checks) or excess_in_node(request.as_node(), "NodeMeta"))
-        if len(request.checks or ()) > ROWS_PER_STEP or not is_short(request.service):
-            request, encoded = await run_steps(prepared_command(request))
-        else:
-            request, encoded = run_to_completion(prepared_registration(request)), b""
+        refuse(excess_in_node(request.as_node(), "NodeMeta"))
+        request = prepared_registration(request)
         if not call.authorizer.is_unrestricted():
             await self._context.settled(MessageType.REGISTER, request)
         vet_register(request, call.authorizer, self._context.store.catalog)
         if request.service is not None:
             refuse_surplus_gateway(request.node, request.service, self._context.store.catalog)
-        await self._context.apply(MessageType.REGISTER, request, encoded=encoded)
+        await self._context.apply(MessageType.REGISTER, request)
         return Empty()
 
     async def deregister(self, request: c.DeregisterRequest, call: Call) -> Empty:
@@ -103,7 +91,7 @@ class Catalog:
             )
             rows = yield from chosen(rows, lambda row: authorizer.node_read(row.node))
             rows = yield from wanted.rows_in_steps(rows)
-            rows = yield from near(self._context, request.source, rows, lambda row: row.node)
+            rows = near(self._context, request.source, rows, lambda row: row.node)
             return QueryResult(index, {"nodes": rows}, watch)
 
         sharing = Sharing(self._reads, "ListNodes", authorizer)
@@ -137,7 +125,8 @@ class Catalog:
         dump = yield from chosen(dump, lambda row: has_meta(row.node.meta, meta))
         rows = yield from mapped(dump, lambda row: service_node(row.node, row.service))
         rows = yield from wanted.rows_in_steps(rows)
-        return QueryResult(index, {"services": (yield from _names_and_tags(rows))}, watch)
+        found = yield from tags_by_service((row.service_name, row.service_tags) for row in rows)
+        return QueryResult(index, {"services": found}, watch)
 
     async def service_list(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedServiceList:
         authorizer = call.authorizer
@@ -172,9 +161,16 @@ class Catalog:
                 connect=request.connect,
                 readable=readable_services(authorizer),
             )
-            rows = yield from allowed_service_nodes(rows, authorizer)
+            if not authorizer.is_unrestricted():
+                rows = yield from chosen(
+                    rows,
+                    lambda row: (
+                        authorizer.node_read(row.node)
+                        and sees_service(authorizer, row.service_name)
+                    ),
+                )
             rows = yield from wanted.rows_in_steps(rows)
-            rows = yield from near(self._context, request.source, rows, lambda row: row.node)
+            rows = near(self._context, request.source, rows, lambda row: row.node)
             return QueryResult(index, {"service_nodes": rows}, watch)
 
         count_query(self._context, "consul.catalog.service.query", request.service_name)
@@ -195,7 +191,9 @@ class Catalog:
             )
             if found is None:
                 return QueryResult(index, {"node_services": None}, watch)
-            allowed = yield from allowed_services((found.services or {}).values(), authorizer)
+            allowed = yield from chosen(
+                (found.services or {}).values(), lambda row: sees_service(authorizer, row.service)
+            )
             services = yield from wanted.values_in_steps({row.id: row for row in allowed})
             return QueryResult(index, {"node_services": replace(found, services=services)}, watch)
 
@@ -217,7 +215,7 @@ class Catalog:
             if found is None:
                 return QueryResult(index, {"node_services": c.NodeServiceList()}, watch)
             services = (found.services or {}).values()
-            allowed = yield from allowed_services(services, authorizer)
+            allowed = yield from chosen(services, lambda row: sees_service(authorizer, row.service))
             shown = yield from wanted.rows_in_steps(allowed)
             # null if the node has no services, an empty list if all of them are hidden or filtered out
             some = shown if services or request.filter else None
@@ -250,22 +248,9 @@ class Catalog:
         ]
 
 
-def _names_and_tags(rows: list[c.ServiceNode]) -> Steps[dict[str, list[str]]]:
-    found = defaultdict[str, DistinctTexts](DistinctTexts)
-    for at, row in enumerate(rows):
-        found[row.service_name].add(row.service_tags or ())
-        if not at % ROWS_PER_STEP or len(row.service_tags or ()) > ROWS_PER_STEP:
-            yield
-    names = {}
-    for name in (yield from ordered(list(found))):
-        names[name] = yield from found.pop(name).take_sorted()
-        yield
-    return names
-
-
 def _text_bytes(request: c.RegisterRequest) -> int:
     """Estimates the size of a registration's command. Only its checks can make it large."""
-    return sum(map(check_bytes, request.checks[:ITEMS_MAX])) if request.checks else 0
+    return sum(256 + len(check.output) + len(check.notes) for check in request.checks or ())
 
 
 def _of_node(request: c.DeregisterRequest) -> c.DeregisterRequest:

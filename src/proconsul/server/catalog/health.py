@@ -50,7 +50,7 @@ class Health:
             index, rows, watch = query()
             rows = yield from chosen(rows, lambda row: sees_check(authorizer, row))
             rows = yield from wanted.rows_in_steps(rows)
-            rows = yield from near(self._context, source, rows, lambda row: row.node)
+            rows = near(self._context, source, rows, lambda row: row.node)
             return QueryResult(index, {"health_checks": rows}, watch)
 
         sharing = Sharing(self._reads, method, authorizer)
@@ -107,23 +107,21 @@ class Health:
         tags = wanted_tags(request)
         meta = (request.node_meta_filters or {}).items()
 
-        def found() -> Steps[QueryResult[list[c.CheckServiceNode]]]:
+        def query() -> Steps[QueryResult[dict[str, Any]]]:
+            wanted = yield from filter_in_steps(request.filter, c.CheckServiceNode)
             store = self._context.store
             name = visible_name(request.service_name, authorizer, store.catalog.spellings)
             if request.ingress and not request.connect and not tags:
-                return store.gateways.gateways_of(name)
-            return store.catalog.check_service_nodes(
-                name, tags=tags, connect=request.connect, readable=readable_services(authorizer)
-            )
-
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
-            wanted = yield from filter_in_steps(request.filter, c.CheckServiceNode)
-            index, rows, watch = yield from found()
+                index, rows, watch = yield from store.gateways.gateways_of(name)
+            else:
+                index, rows, watch = yield from store.catalog.check_service_nodes(
+                    name, tags=tags, connect=request.connect, readable=readable_services(authorizer)
+                )
             if meta:
                 rows = yield from chosen(rows, lambda row: meta <= (row.node.meta or {}).items())
             rows = yield from allowed_instances(rows, authorizer)
             rows = yield from wanted.rows_in_steps(rows)
-            rows = yield from near(self._context, request.source, rows, lambda row: row.node.node)
+            rows = near(self._context, request.source, rows, lambda row: row.node.node)
             return QueryResult(index, {"nodes": rows}, watch)
 
         count_query(self._context, "consul.health.service.query", request.service_name)

@@ -10,11 +10,11 @@ from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import allowed_dump, allowed_instances
+from proconsul.server.acl.filtering import allowed_instances, visible_part
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import Sharing, scan
 from proconsul.state.watch import QueryResult
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, chosen, mapped
 
 
 class Internal:
@@ -41,7 +41,9 @@ class Internal:
             index, rows, watch = self._context.store.catalog.node_dump(
                 node, readable=authorizer.node_read_any()
             )
-            rows = yield from allowed_dump(rows, authorizer)
+            if not authorizer.is_unrestricted():
+                rows = yield from chosen(rows, lambda row: authorizer.node_read(row.node))
+                rows = yield from mapped(rows, lambda row: visible_part(row, authorizer))
             rows = yield from wanted.rows_in_steps(rows)
             return QueryResult(index, {"dump": rows}, watch)
 
@@ -62,13 +64,13 @@ class Internal:
                 index, rows, watch = yield from catalog.mesh_dump(readable=readable)
             rows = yield from allowed_instances(rows, authorizer)
             rows = yield from wanted.rows_in_steps(rows)
-            fields = {"nodes": rows} if since is None else (yield from self._changes(rows, since))
+            fields = {"nodes": rows} if since is None else self._changes(rows, since)
             return QueryResult(index, fields, watch)
 
         sharing = Sharing(self._reads, "ServiceDump", authorizer)
         return await scan(self._context, request, sharing, query, c.ServiceDump)
 
-    def _changes(self, rows: list[c.CheckServiceNode], since: int) -> Steps[dict[str, Any]]:
+    def _changes(self, rows: list[c.CheckServiceNode], since: int) -> dict[str, Any]:
         """Returns the rows whose service has changed after the index `since`, and the versions of all."""
         versions: dict[str, tuple[int, int]] = {}
         changed = []
@@ -78,7 +80,6 @@ class Internal:
             versions[name] = (index, count + 1)
             if index > since:
                 changed.append(row)
-            yield
         return {"nodes": changed, "versions": versions}
 
     def endpoints(self) -> list[Endpoint]:

@@ -15,13 +15,12 @@ from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.gossip.pool import GossipPool
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.channel import Channel, Overflow
-from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.scheduler import checkpoint
 from proconsul.server.catalog import reconcile
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.raft_members import RaftMembers
 from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import ROWS_PER_STEP, chosen, mapped
 
 log = logging.getLogger("proconsul.server")
 
@@ -61,15 +60,11 @@ class MemberReconciler:
     async def _compare_all(self, *, reap: bool) -> None:
         context = self._context
         members = self._lan.members()
-        await run_steps(
-            mapped(members, lambda member: self._spellings.add(member.name)), internal=True
-        )
-        succeeded = await run_steps(
-            reconcile.succeeded_names(members, context.store), internal=True
-        )
-        for number, member in enumerate(members, 1):
-            if number % ROWS_PER_STEP == 0 or member.tags.get("role") == "consul":
-                await asyncio.sleep(0)  # most are in the catalog already, and then nothing waits
+        for member in members:
+            self._spellings.add(member.name)
+        succeeded = reconcile.succeeded_names(members, context.store)
+        for member in members:
+            await checkpoint()  # most are in the catalog already, and then nothing waits
             if not context.is_leader:
                 return  # this task will be cancelled soon, and all other writes would fail
             if member.name in succeeded:
@@ -78,9 +73,7 @@ class MemberReconciler:
             await self._guarded(self._reconcile, member, False)
         if not reap:
             return
-        for node in await run_steps(
-            reconcile.reaped_nodes(context.store, self._is_member), internal=True
-        ):
+        for node in reconcile.reaped_nodes(context.store, self._is_member):
             # It may have returned meanwhile.
             if node != context.config.identity.node_name and not self._is_member(node):
                 await self._guarded(self._reaped, node)
@@ -88,9 +81,9 @@ class MemberReconciler:
     def _is_member(self, name: str) -> bool:
         return self._lan.member(name) is not None
 
-    async def _is_renamed(self, name: str) -> bool:
+    def _is_renamed(self, name: str) -> bool:
         namesakes = filter(None, map(self._lan.member, self._spellings.of(name)))
-        return await run_steps(reconcile.is_renamed(name, namesakes), internal=True)
+        return reconcile.is_renamed(name, namesakes)
 
     async def _work_off(self, period_s: float) -> None:
         deadline = asyncio.get_running_loop().time() + period_s
@@ -103,7 +96,7 @@ class MemberReconciler:
             await self._guarded(self._reconcile, member, reaped)
             if reaped or member.status in (MemberStatus.LEFT, MemberStatus.FAILED):
                 await self._guarded(self._register_successors, member)
-            await asyncio.sleep(0)  # a member that needs no write does not suspend this task
+            await checkpoint()  # a member that needs no write does not suspend this task
 
     async def _guarded(self, work: Callable[..., Awaitable[None]], *arguments: object) -> None:
         """Logs errors, so that one bad member does not stop the work on the others."""
@@ -127,7 +120,7 @@ class MemberReconciler:
             await self._alive(member)
         elif member.status is MemberStatus.FAILED:
             request = reconcile.failed(member, context.store, context.datacenter)
-            if request is not None and not await self._is_renamed(member.name):
+            if request is not None and not self._is_renamed(member.name):
                 log.info("member failed, marking health critical: member=%s", member.name)
                 await context.apply(MessageType.REGISTER, request)
 
@@ -141,13 +134,13 @@ class MemberReconciler:
         def is_related(other: Member) -> bool:
             return other.address == gone.address or other.tags.get("id", "").lower() == node_id
 
-        members = await run_steps(chosen(self._lan.members(), is_related), internal=True)
-        owner = await run_steps(reconcile.live_owner(node_id, members), internal=True)
+        members = [row for row in self._lan.members() if is_related(row)]
+        owner = reconcile.live_owner(node_id, members)
         for member in members:
             has_address = member.address == gone.address and member.status is MemberStatus.ALIVE
             if member.name != gone.name and (member is owner or has_address):
                 await self._alive(member)
-            await asyncio.sleep(0)  # thousands may claim the same ID or address
+            await checkpoint()  # thousands may claim the same ID or address
 
     def _warn_of_copy(self, member: Member) -> bool:
         """Returns True, and logs a warning, if the member's ID belongs to another machine that is alive."""
@@ -199,6 +192,6 @@ class MemberReconciler:
     async def _deregister(self, node: str, reason: str) -> None:
         context = self._context
         request = reconcile.gone(node, context.store, context.datacenter)
-        if request is not None and not await self._is_renamed(node):
+        if request is not None and not self._is_renamed(node):
             log.info("deregistering member: member=%s reason=%s", node, reason)
             await context.apply(MessageType.DEREGISTER, request)

@@ -11,37 +11,27 @@ from proconsul.domain.options import QuerySource
 from proconsul.gossip.core.serf.coordinate import Coordinate as Position
 from proconsul.server.context import ServerContext
 from proconsul.state.store import Store
-from proconsul.util.steps import Steps, ordered
 
 T = TypeVar("T")
 
 
 def near(
     context: ServerContext, source: QuerySource, rows: list[T], node_of: Callable[[T], str]
-) -> Steps[list[T]]:
+) -> list[T]:
     """Returns the rows in the order that the source of a query asks for, if it is in this datacenter."""
     if not source.node or source.datacenter != context.datacenter:
         return rows
-    return (yield from nearest_first(context.store, source.node, rows, node_of))
+    return nearest_first(context.store, source.node, rows, node_of)
 
 
-def nearest_first(
-    store: Store, node: str, rows: list[T], node_of: Callable[[T], str]
-) -> Steps[list[T]]:
+def nearest_first(store: Store, node: str, rows: list[T], node_of: Callable[[T], str]) -> list[T]:
     """Sorts rows by their distance from `node`. Rows without a coordinate come last."""
     own = store.coordinates.set_of(node)
     if not own:
         return rows
-    distances: dict[str, float] = {}
-
-    def distance_s(row: T) -> float:
-        name = node_of(row)
-        distance = distances.get(name)
-        if distance is None:
-            distance = distances[name] = _distance_s(own, store.coordinates.set_of(name))
-        return distance
-
-    return (yield from ordered(rows, key=distance_s))
+    names = set(map(node_of, rows))
+    distances = {name: _distance_s(own, store.coordinates.set_of(name)) for name in names}
+    return sorted(rows, key=lambda row: distances[node_of(row)])
 
 
 def _distance_s(one: dict[str, Coordinate], two: dict[str, Coordinate]) -> float:

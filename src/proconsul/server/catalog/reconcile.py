@@ -26,7 +26,6 @@ from proconsul.domain.catalog import (
 )
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, chosen, ordered
 
 if TYPE_CHECKING:
     from proconsul.state.store import Store
@@ -37,35 +36,31 @@ def server_of(member: Member) -> ServerMeta | None:
     return parse_server(member.name, member.address[0], member.tags)
 
 
-def servers_of(members: Iterable[Member]) -> Steps[list[tuple[Member, ServerMeta]]]:
+def servers_of(members: Iterable[Member]) -> list[tuple[Member, ServerMeta]]:
     """Returns the servers among the members, each ID once. Servers that are alive come last.
 
     A renamed server has a second member with its old name. The member that is alive counts. If two machines
     with the same ID are alive, the first one that joined counts.
     """
     found: dict[str, tuple[Member, ServerMeta]] = {}
-    servers = yield from chosen(members, lambda member: member.tags.get("role") == "consul")
-    gone = yield from chosen(servers, lambda member: member.status is not MemberStatus.ALIVE)
-    living = yield from chosen(servers, lambda member: member.status is MemberStatus.ALIVE)
-    for member in gone + living:
+    servers = [member for member in members if member.tags.get("role") == "consul"]
+    for member in sorted(servers, key=lambda member: member.status is MemberStatus.ALIVE):
         if (server := server_of(member)) is not None:
             key = go_lower(server.id) or server.name
             before = found.pop(key, (member, server))
             is_copy = before[0].status is MemberStatus.ALIVE and before[0].address != member.address
             found[key] = before if is_copy else (member, server)
-        yield
     return list(found.values())
 
 
-def live_owner(node_id: str, members: Iterable[Member]) -> Steps[Member | None]:
+def live_owner(node_id: str, members: Iterable[Member]) -> Member | None:
     """Returns the member that is alive and has this ID."""
     wanted = go_lower(node_id)
-    owners = yield from chosen(
-        members,
-        lambda member: (
-            member.tags.get("id", "").lower() == wanted and member.status is MemberStatus.ALIVE
-        ),
-    )
+    owners = [
+        member
+        for member in members
+        if member.tags.get("id", "").lower() == wanted and member.status is MemberStatus.ALIVE
+    ]
     return owners[0] if owners else None
 
 
@@ -93,17 +88,17 @@ class Spellings:
         return [go_lower(name), *self._names.get(go_lower(name), ())]
 
 
-def is_renamed(name: str, members: Iterable[Member]) -> Steps[bool]:
+def is_renamed(name: str, members: Iterable[Member]) -> bool:
     """Returns True if the catalog's row for a member that is gone belongs to one that is alive.
 
     This happens if a machine changes only the case of its name, which the catalog ignores.
     """
     lower = go_lower(name)
-    namesakes = yield from chosen(members, lambda other: go_lower(other.name) == lower)
+    namesakes = [other for other in members if go_lower(other.name) == lower]
     return any(other.status is MemberStatus.ALIVE and other.name != name for other in namesakes)
 
 
-def succeeded_names(members: Iterable[Member], store: Store) -> Steps[set[str]]:
+def succeeded_names(members: Iterable[Member], store: Store) -> set[str]:
     """Returns the old names of machines that were killed and started under a new name.
 
     Until gossip notices, such a machine has two members that seem alive. The name that was registered last
@@ -113,14 +108,14 @@ def succeeded_names(members: Iterable[Member], store: Store) -> Steps[set[str]]:
     for member in members:
         if member.status is MemberStatus.ALIVE and (node_id := member.tags.get("id", "")):
             names.setdefault(go_lower(node_id), []).append(member.name)
-        yield
     found: set[str] = set()
-    for node_id, twins in (yield from chosen(names.items(), lambda item: len(item[1]) > 1)):
+    for node_id, twins in names.items():
+        if len(twins) == 1:
+            continue
         owner = store.catalog.node_by_id(node_id).value
         registered = [name for name in twins if owner and go_lower(name) == go_lower(owner.node)]
         if registered:
             found.update(name for name in twins if registered != [name])
-        yield
     return found
 
 
@@ -256,10 +251,10 @@ def gone(name: str, store: Store, datacenter: str) -> DeregisterRequest | None:
     return DeregisterRequest(datacenter=datacenter, node=name)
 
 
-def reaped_nodes(store: Store, is_member: Callable[[str], bool]) -> Steps[list[str]]:
+def reaped_nodes(store: Store, is_member: Callable[[str], bool]) -> list[str]:
     """Returns the nodes that have a serf check but are not in the pool."""
     nodes = store.catalog.nodes_with_check(SERF_CHECK_ID)
-    return (yield from ordered((yield from chosen(nodes, lambda node: not is_member(node)))))
+    return sorted(node for node in nodes if not is_member(node))
 
 
 def _is_another(node: Node, member: Member) -> bool:

@@ -1,25 +1,21 @@
-"""Checks a registration and adds its defaults, in steps. Rights are checked in `write_rights`."""
+"""Checks a registration and adds its defaults. `write_permissions` checks the permissions."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
 from proconsul.domain import catalog as c
-from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.bounds import excess_in_checks, excess_in_service
 from proconsul.domain.definitions import multierror
 from proconsul.domain.validate import check_service
 from proconsul.server.reads import RequestError, refuse
-from proconsul.util.steps import ROWS_PER_STEP, Steps
 
 _ANY_ADDRESSES = frozenset({"0.0.0.0", "::", "[::]"})
 
 
-def prepared_service(service: c.NodeService) -> Steps[c.NodeService]:
+def prepared_service(service: c.NodeService) -> c.NodeService:
     """Returns the service with its defaults. Raises `RequestError`. The state checks metadata and weights."""
     refuse(excess_in_service(service))
-    if service.kind:  # each of the two checks takes milliseconds for the largest proxy
-        yield
     if problems := check_service(service):
         raise RequestError(multierror(problems))
     if not service.id and service.service:
@@ -31,24 +27,13 @@ def prepared_service(service: c.NodeService) -> Steps[c.NodeService]:
     return service
 
 
-def prepared_registration(request: c.RegisterRequest) -> Steps[c.RegisterRequest]:
+def prepared_registration(request: c.RegisterRequest) -> c.RegisterRequest:
     """Returns the request with all defaults, and with all checks in `checks`. Raises `RequestError`."""
-    service = request.service and (yield from prepared_service(request.service))
-    checks = []
-    for check in filter(None, (*(request.checks or ()), request.check)):
-        checks.append(_completed(check, request.node))
-        if len(checks) % ROWS_PER_STEP == 0:
-            yield
+    service = request.service and prepared_service(request.service)
+    given = filter(None, (*(request.checks or ()), request.check))
+    checks = [_completed(check, request.node) for check in given]
     refuse(excess_in_checks(checks))
     return replace(request, service=service, check=None, checks=checks or None)
-
-
-def prepared_command(request: c.RegisterRequest) -> Steps[tuple[c.RegisterRequest, bytes]]:
-    """Returns the prepared request and its encoding, for a large registration. Raises `RequestError`."""
-    request = yield from prepared_registration(request)
-    yield
-    encoded = yield from encode_joined(request)
-    return request, encoded
 
 
 def _completed(check: c.HealthCheck, node: str) -> c.HealthCheck:

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS, UPSERT_CAS, ConfigEntry
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.runtime.scheduler import run_steps
 from proconsul.server.intentions.entries import check_fit, commit_entry, refuse_beside_consul
 from proconsul.server.reads import RequestError
 
@@ -42,7 +41,7 @@ async def _can_have(context: ServerContext, entry: ConfigEntry) -> bool:
     """
     try:
         refuse_beside_consul(context)
-        await run_steps(check_fit(context.store, entry))
+        check_fit(context.store, entry)
     except RequestError as error:
         log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
     return not context.has_consul_servers()

@@ -13,6 +13,7 @@ from proconsul.domain.discovery_chain.types import (
     CompileRequest,
     DiscoveryChainResponse,
 )
+from proconsul.domain.errors import CONNECT_DISABLED
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call
@@ -22,8 +23,6 @@ from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, refuse, scan
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
-
-CONNECT_NOT_ENABLED = "Connect must be enabled in order to use this endpoint"
 
 
 class DiscoveryChain:
@@ -95,5 +94,5 @@ class DiscoveryChain:
     def refuse_if_disabled(self, request: DiscoveryChainRequest) -> DiscoveryChainRequest:
         """Refuses requests if Connect is disabled, before they are forwarded."""
         if not self._context.config.connect_enabled:
-            raise RequestError(CONNECT_NOT_ENABLED)
+            raise RequestError(CONNECT_DISABLED)
         return request

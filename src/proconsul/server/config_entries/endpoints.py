@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.domain import mesh_requests as m
 from proconsul.domain import options as o
-from proconsul.domain.bounds import excess, excess_in_entry
+from proconsul.domain.bounds import excess_in_entry
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.config_entries.forms import ConfigEntryError, make
@@ -52,13 +52,6 @@ from proconsul.util.steps import Steps, chosen
 R = TypeVar("R", ce.IndexedConfigEntries, ce.IndexedGenericConfigEntries)
 
 
-def _normalized(entry: c.ConfigEntry) -> Steps[c.ConfigEntry]:
-    """Refuses an entry that is too large, and normalises it in a second step."""
-    refuse(excess_in_entry(entry))
-    yield
-    return normalize(entry)
-
-
 class ConfigEntries:
     """Reads and writes the config entries of this datacenter."""
 
@@ -69,15 +62,16 @@ class ConfigEntries:
 
     async def apply(self, request: ce.ConfigEntryRequest, call: Call) -> bool:
         context = self._context
-        entry = await run_steps(_normalized(request.entry))
+        refuse(excess_in_entry(request.entry))
+        entry = normalize(request.entry)
         op = request.op if request.op == c.UPSERT_CAS else c.UPSERT
         request = replace(request, op=op, entry=entry)
         if entry.kind == c.SERVICE_INTENTIONS:
             self._require_write(entry, call)  # before the work of compiling regular expressions
         await run_steps(validation_steps(entry))
         self._require_write(entry, call)
-        await run_steps(self._require_spellings(entry, call))
-        await run_steps(check_fit(context.store, entry))
+        self._require_spellings(entry, call)
+        check_fit(context.store, entry)
         async with self._alone(entry):
             await run_steps(check_chain_sizes(context.store, entry))
             if entry.kind == c.SERVICE_INTENTIONS:
@@ -90,7 +84,7 @@ class ConfigEntries:
         """Changes of chains wait for each other, because two small ones can make one chain too large."""
         return self._changing_chain.slot() if entry.kind in OF_CHAINS else nullcontext()
 
-    def _require_spellings(self, entry: c.ConfigEntry, call: Call) -> Steps[None]:
+    def _require_spellings(self, entry: c.ConfigEntry, call: Call) -> None:
         """Requires the rights for the services of an entry, as the catalog and other entries spell them."""
         store, authorizer = self._context.store, call.authorizer
         if authorizer.is_unrestricted() or entry.kind not in OF_SERVICES:
@@ -99,7 +93,6 @@ class ConfigEntries:
         require_for_entries(store, entry.name, authorizer.service_write)
         for other in related_services(entry) - {entry.name}:
             require_for_entries(store, other, authorizer.service_read)
-            yield
 
     def refuse_unreadable(self, request: ce.ConfigEntryRequest) -> ce.ConfigEntryRequest:
         """Refuses entries that Consul's servers cannot read. Followers do so too, since Consul may lead."""
@@ -129,7 +122,7 @@ class ConfigEntries:
         )
         request = replace(request, entry=entry)
         self._require_write(entry, call)
-        await run_steps(check_fit(context.store, make(entry.kind, entry.name)))
+        check_fit(context.store, make(entry.kind, entry.name))
         async with self._alone(entry):
             await run_steps(check_chain_sizes(context.store, entry, deleted=True))
             if request.op == c.DELETE_CAS:
@@ -199,20 +192,19 @@ class ConfigEntries:
     ) -> ce.ServiceConfigResponse:
         """Returns the settings for a service's proxy, and the protocols of its upstreams."""
         require(call.authorizer.service_read(request.name))
-        refuse(excess(Upstreams=request.upstreams, UpstreamIDs=request.upstream_ids))
 
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
-            entries = self._context.store.config_entries
-            index, service, watch = entries.of_type(c.ServiceConfigEntry, request.name)
+        def build(service: c.ServiceConfigEntry | None) -> dict[str, Any]:
             require(service is None or can_read(service, call.authorizer))
-            return QueryResult(index, (yield from self._resolved(request, service)), watch)
+            return self._resolved(request, service)
 
-        sharing = Sharing(self._reads, "ResolveServiceConfig", call.authorizer)
-        return await scan(self._context, request, sharing, query, ce.ServiceConfigResponse)
+        query = partial(
+            self._context.store.config_entries.of_type, c.ServiceConfigEntry, request.name
+        )
+        return await read(self._context, request, query, build, ce.ServiceConfigResponse)
 
     def _resolved(
         self, request: m.ServiceConfigRequest, service: c.ServiceConfigEntry | None
-    ) -> Steps[dict[str, Any]]:
+    ) -> dict[str, Any]:
         entries = self._context.store.config_entries
         found = entries.of_type(c.ProxyConfigEntry, c.PROXY_CONFIG_GLOBAL).value
         proxy = found or c.ProxyConfigEntry()
@@ -224,7 +216,6 @@ class ConfigEntries:
             own = defaults.protocol if defaults is not None else ""
             if (protocol := own or default) is not None:
                 upstreams[name] = {"protocol": protocol}
-            yield
         fields = _overlaid(proxy, service or c.ServiceConfigEntry())
         if request.upstream_ids:
             by_id = [ce.UpstreamConfig(m.ServiceId(name), upstreams[name]) for name in upstreams]

@@ -10,7 +10,6 @@ import asyncio
 import time
 from collections.abc import Iterable, Sequence
 from functools import partial
-from itertools import chain
 from typing import TYPE_CHECKING
 
 from proconsul.domain.commands import check_command
@@ -18,11 +17,9 @@ from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import ConfigEntryRequest, IndexedGenericConfigEntries
 from proconsul.domain.messages import MessageType
 from proconsul.federation.replicator import CANNOT_STORE, NAMES_PER_LINE, Progress, Replicator
-from proconsul.runtime.scheduler import run_steps
 from proconsul.server.config_entries.transition import Operation, content, key_of, plan
 from proconsul.state.errors import StateError
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps, mapped, ordered
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
@@ -86,9 +83,10 @@ class ConfigEntryReplica:
         The state refuses entries that do not fit to the others yet. They are tried again after the others.
         """
         local = self._context.store.config_entries.all().value
-        gone, changed = await run_steps(difference(local, wanted), internal=True)
+        gone, changed = difference(local, wanted)
         progress.begin(len(gone) + len(changed))
-        pending = await run_steps(_operations(gone, changed), internal=True)
+        pending = [(c.DELETE, entry) for entry in reversed(in_order(gone))]
+        pending += [(c.UPSERT, entry) for entry in in_order(changed)]
         while True:
             refused = []
             for op, entry in pending:
@@ -118,40 +116,24 @@ def _can_propose(entry: c.ConfigEntry) -> bool:
 
 def difference(
     local: Iterable[c.ConfigEntry], remote: Iterable[c.ConfigEntry]
-) -> Steps[tuple[list[c.ConfigEntry], list[c.ConfigEntry]]]:
+) -> tuple[list[c.ConfigEntry], list[c.ConfigEntry]]:
     """Returns the entries that must be deleted, and those that must be written, to equal the primary."""
-    ours, changed = dict[tuple[str, str], c.ConfigEntry](), list[c.ConfigEntry]()
-    for entry in local:
-        ours[key_of(entry)] = entry
-        yield
-    for entry in remote:
-        known = ours.pop(key_of(entry), None)
-        if known is None or content(known) != content(entry):
-            changed.append(entry)
-        yield
-    return (yield from ordered(list(ours.values()), key_of)), (yield from ordered(changed, key_of))
+    ours, theirs = ({key_of(entry): entry for entry in entries} for entries in (local, remote))
+    changed = [
+        theirs[key]
+        for key in sorted(theirs)
+        if key not in ours or content(ours[key]) != content(theirs[key])
+    ]
+    return [ours[key] for key in sorted(ours.keys() - theirs.keys())], changed
 
 
 _FIRST = (c.PROXY_DEFAULTS, c.SERVICE_DEFAULTS, c.SERVICE_RESOLVER, c.SERVICE_SPLITTER)
 
 
-def _operations(
-    gone: Sequence[c.ConfigEntry], changed: Sequence[c.ConfigEntry]
-) -> Steps[list[tuple[str, c.ConfigEntry]]]:
-    """Returns the deletions and then the writes, in an order that the state accepts."""
-    gone, changed = (yield from in_order(gone)), (yield from in_order(changed))
-    deletions = yield from mapped(reversed(gone), lambda entry: (c.DELETE, entry))
-    return deletions + (yield from mapped(changed, lambda entry: (c.UPSERT, entry)))
-
-
-def in_order(entries: Sequence[c.ConfigEntry]) -> Steps[list[c.ConfigEntry]]:
+def in_order(entries: Sequence[c.ConfigEntry]) -> list[c.ConfigEntry]:
     """Sorts entries so that each follows those that it needs: a router needs protocols, a splitter subsets.
 
     Deletions need the reverse order. Consul sorts by kind and name, and fails until the entries fit.
     """
-    first: dict[str, list[c.ConfigEntry]] = {kind: [] for kind in _FIRST}
-    others: list[c.ConfigEntry] = []
-    for entry in entries:
-        first.get(entry.kind, others).append(entry)
-        yield
-    return [*chain.from_iterable(first.values()), *others]
+    ranks = {kind: rank for rank, kind in enumerate(_FIRST)}
+    return sorted(entries, key=lambda entry: ranks.get(entry.kind, len(ranks)))

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from proconsul.domain import catalog as c
 from proconsul.domain import federation as f
 from proconsul.domain import options as o
-from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import is_nil
 from proconsul.domain.bounds import long_name
 from proconsul.domain.errors import PermissionDeniedError
@@ -18,7 +17,6 @@ from proconsul.federation.anti_entropy import FederationStateAntiEntropy, prune_
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.filtering import allowed_instances
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
@@ -26,9 +24,6 @@ from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
 from proconsul.server.subsystem import Subsystem, Work
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
-
-DATACENTERS_MAX = 1024
-"""The limit for federation states. Every server sorts and reads all of them after each change."""
 
 
 class FederationStates:
@@ -45,27 +40,15 @@ class FederationStates:
         if state is None or not state.datacenter:
             raise RequestError("invalid request: missing federation state datacenter")
         if request.op == f.FEDERATION_UPSERT:
-            self._refuse_surplus(state.datacenter)
+            refuse(long_name(Datacenter=state.datacenter))
             if is_nil(state.raw_updated_at) or state.raw_updated_at == f.ZERO_TIME:
                 state = replace(state, raw_updated_at=f.raw_time(self._context.unix_ns()))
                 request = replace(request, state=state)
             _ = state.updated_at_ns  # raises if servers could not read it from the log
         elif request.op != f.FEDERATION_DELETE:
             raise RequestError(f"Invalid federation state operation: {request.op}")
-        encoded = await run_steps(encode_joined(request))
-        result = await self._context.apply(MessageType.FEDERATION_STATE, request, encoded=encoded)
+        result = await self._context.apply(MessageType.FEDERATION_STATE, request)
         return result if isinstance(result, bool) else False
-
-    def _refuse_surplus(self, datacenter: str) -> None:
-        """Raises `RequestError` for a new datacenter if its name is too long or the limit is reached."""
-        known = self._context.store.tables.federation_states
-        if datacenter in known:
-            return
-        refuse(long_name(Datacenter=datacenter))
-        if len(known) >= DATACENTERS_MAX:
-            raise RequestError(
-                f"{DATACENTERS_MAX} datacenters have a federation state already: delete unused ones"
-            )
 
     async def get(self, request: f.FederationStateQuery, call: Call) -> f.FederationStateResponse:
         if not call.authorizer.operator_read():

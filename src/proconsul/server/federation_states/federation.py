@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 
 from proconsul.cluster.rate import Signal
 from proconsul.cluster.retry_join import Resolver
-from proconsul.domain.catalog import MESH_GATEWAY
 from proconsul.federation.dialer import FederationDialer
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.joining import Greeter, PrimaryGatewayRefresher, WanJoiner
@@ -21,7 +20,6 @@ from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.dialer import Destination
 from proconsul.runtime.loops import EventLoop
-from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port
 
@@ -158,12 +156,12 @@ class Federation:
     async def _follow_gateways(self, limiter: ConnectionLimiter) -> None:
         store = self._context.store
         while True:
-            local = await run_steps(store.catalog.service_dump(MESH_GATEWAY), internal=True)
+            local = store.catalog.mesh_gateways()
             states = store.federation.all()
             # The catalog is more recent than the federation state, which comes back from the primary. But
             # after a start, the catalog may still be empty.
             catalog = local.value if local.value else None
-            await run_steps(self.locator.update(states.value, catalog), internal=True)
+            self.locator.update(states.value, catalog)
             limiter.gateways = frozenset(
                 gateway.best_address(wan=False)[0] for gateway in local.value
             )

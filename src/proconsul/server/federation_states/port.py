@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from proconsul.cluster.rate import Signal
-from proconsul.domain.answer_steps import encode_joined
-from proconsul.domain.catalog import MESH_GATEWAY, CheckServiceNode
+from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.federation import (
     FederationState,
     FederationStateQuery,
@@ -25,7 +24,6 @@ from proconsul.federation.replication import federation_state_replicator
 from proconsul.federation.replicator import ReplicationStatus
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.blocking import next_change
-from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.shared_result import SharedResult
 from proconsul.runtime.workers import load
 from proconsul.server.catalog.reconcile import server_of
@@ -34,7 +32,6 @@ from proconsul.server.network import ServerNetwork
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.defaults import STATUS_S
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps, run_to_completion
 
 if TYPE_CHECKING:
     from proconsul.federation.status import WanServer
@@ -81,7 +78,7 @@ class FederationPort:
         return self._context.store.federation.all().value
 
     def local_gateways(self) -> Sequence[CheckServiceNode]:
-        return run_to_completion(self._context.store.catalog.service_dump(MESH_GATEWAY)).value
+        return self._context.store.catalog.mesh_gateways().value
 
     # -- FederationServer ------------------------------------------------------------------
 
@@ -90,19 +87,13 @@ class FederationPort:
         before = seen()
         deadline = asyncio.get_running_loop().time() + timeout_s
         while (left := deadline - asyncio.get_running_loop().time()) > 0:
-            # This joins the gateways with their checks in steps. The catalog keeps the result for `seen`.
-            await run_steps(store.catalog.service_dump(MESH_GATEWAY), internal=True)
-            watches = (
-                store.federation.all().watch,
-                run_to_completion(store.catalog.service_dump(MESH_GATEWAY, readable=False)).watch,
-            )
+            watches = store.federation.all().watch, store.catalog.mesh_gateways().watch
             if seen() != before:
                 return
             await next_change(watches, left)
 
     async def apply_locally(self, request: FederationStateRequest) -> None:
-        encoded = await run_steps(encode_joined(request), internal=True)
-        await self._context.apply(MessageType.FEDERATION_STATE, request, encoded=encoded)
+        await self._context.apply(MessageType.FEDERATION_STATE, request)
 
     async def fetch_from_primary(self, min_index: int) -> IndexedFederationStates:
         request = DCSpecificRequest(
@@ -150,7 +141,7 @@ class FederationPort:
     def has_replication_token(self) -> bool:
         return bool(self._context.config.replication_token())
 
-    def wan_servers(self) -> Steps[Sequence[WanServer]]:
+    def wan_servers(self) -> Sequence[WanServer]:
         """Returns the servers of all datacenters, those of this one with their addresses in the LAN."""
         from proconsul.federation.status import WanServer
 
@@ -162,7 +153,6 @@ class FederationPort:
             if meta is not None and is_own == (meta.name == meta.node):
                 status = member.status.name.lower()
                 found.append(WanServer(meta.node, meta.datacenter, meta.address, status))
-            yield
         return found
 
     def is_silent(self, datacenter: str) -> bool:

@@ -14,7 +14,7 @@ from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests as m
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.bounds import excess, long_name
+from proconsul.domain.bounds import long_name
 from proconsul.domain.config_entries.services import can_read
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.filters.filter import filter_in_steps
@@ -183,7 +183,6 @@ class Intentions:
         if match is None or match.type not in {ixn.MATCH_SOURCE, ixn.MATCH_DESTINATION}:
             raise RequestError("must specify a match type of source or destination")
         entries = match.entries or []
-        refuse(excess(Entries=entries))
         if not all(call.authorizer.intention_read(entry.name) for entry in entries):
             raise PermissionDeniedError
 

@@ -27,7 +27,6 @@ from proconsul.server.reads import RequestError
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
@@ -52,7 +51,7 @@ def refuse_beside_consul(context: ServerContext) -> None:
         )
 
 
-def check_fit(store: Store, entry: c.ConfigEntry) -> Steps[None]:
+def check_fit(store: Store, entry: c.ConfigEntry) -> None:
     """Raises `RequestError` if writing this normalised entry of any kind would break an intention.
 
     To check the deletion of defaults, pass empty ones.
@@ -60,7 +59,7 @@ def check_fit(store: Store, entry: c.ConfigEntry) -> Steps[None]:
     concerned: Sequence[c.ServiceIntentionsConfigEntry | None] = ()
     match entry:
         case c.ServiceIntentionsConfigEntry():
-            yield from _check_spelling(store, entry)
+            _check_spelling(store, entry)
             concerned = [entry]
         case c.ServiceConfigEntry():
             concerned = [store.intentions.entry(entry.name)]
@@ -69,7 +68,6 @@ def check_fit(store: Store, entry: c.ConfigEntry) -> Steps[None]:
         case _:
             return
     for destination in filter(None, concerned):
-        yield
         protocol = _protocol(store, destination.name, entry)
         has_permissions = any(source.permissions for source in destination.sources or ())
         if has_permissions and protocol not in _HTTP_PROTOCOLS:
@@ -89,10 +87,9 @@ def _protocol(store: Store, service: str, proposed: c.ConfigEntry) -> str:
     return protocol_of(defaults if defaults and defaults.protocol else None, proxy)
 
 
-def _check_spelling(store: Store, entry: c.ServiceIntentionsConfigEntry) -> Steps[None]:
+def _check_spelling(store: Store, entry: c.ServiceIntentionsConfigEntry) -> None:
     """Without this check, a token for `DB` could hide a denial for `db`."""
     for source in entry.sources or ():
-        yield
         pair = completed(Intention(source_name=source.name, destination_name=entry.name))
         row = store.intentions.row_between(pair)
         if row and (row.source_name, row.destination_name) != (source.name, entry.name):
@@ -126,7 +123,7 @@ async def change_source(
     request = ConfigEntryRequest(op, context.datacenter, normalize(entry))
     if not delete:
         await run_steps(validation_steps(request.entry))
-        await run_steps(check_fit(context.store, request.entry))
+        check_fit(context.store, request.entry)
     await context.settled(MessageType.SERVICE_INTENTIONS, request)
     if not delete:
         refuse_beside_consul(context)

@@ -12,7 +12,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec import Raw
-from msgspec.structs import replace
 
 from proconsul.domain import intention as ixn
 from proconsul.domain.base import encode
@@ -25,12 +24,11 @@ from proconsul.domain.txn import TxnOp, TxnRequest
 from proconsul.federation.replicator import CANNOT_STORE, Pace, Progress, Replicator
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.replication import batches
+from proconsul.server.config_entries.replication import difference
 from proconsul.server.intentions.entries import commit_entry
 from proconsul.state.intentions import Stored
 from proconsul.state.txn import Outcome
 from proconsul.util.errors import ProconsulError
-from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, chosen, mapped
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
@@ -84,7 +82,7 @@ class IntentionReplica:
         if wanted.entries and context.has_consul_servers():
             wanted = Stored(await run_steps(as_rows(*wanted), internal=True), [])
         local = context.store.intentions.stored().value
-        gone, changed = await run_steps(_difference(local.entries, wanted.entries), internal=True)
+        gone, changed = difference(local.entries, wanted.entries)
         await self._commit_entries(c.UPSERT, changed, progress)
         await self._commit_rows(local.rows, wanted.rows, progress)
         await self._commit_entries(c.DELETE, gone, progress)
@@ -113,14 +111,10 @@ class IntentionReplica:
         If another intention now has the services of a local one, the local one is deleted first, and written
         again later. Otherwise, two intentions could not exchange their services.
         """
-        gone, changed = await run_steps(_changed_rows(local, rows), internal=True)
+        gone, changed = _changed_rows(local, rows)
         progress.begin(len(gone) + len(changed))
-        ops = await run_steps(
-            mapped(gone, lambda intention: (ixn.DELETE, intention)), internal=True
-        )
-        ops += await run_steps(
-            mapped(changed, lambda intention: (ixn.UPDATE, intention)), internal=True
-        )
+        ops = [(ixn.DELETE, intention) for intention in gone]
+        ops += [(ixn.UPDATE, intention) for intention in changed]
         for batch in batches(ops, lambda op: len(encode(op[1]))):
             await progress.apply(partial(self._apply, batch), len(batch))
             progress.log_deleted([_name(row) for op, row in batch if op == ixn.DELETE])
@@ -141,36 +135,13 @@ def _name(row: Intention) -> str:
 
 def _changed_rows(
     local: Sequence[Intention], remote: Sequence[Intention]
-) -> Steps[tuple[list[Intention], list[Intention]]]:
+) -> tuple[list[Intention], list[Intention]]:
     """Returns the rows to delete and to write."""
-    theirs, ids = dict[tuple[str, ...], str](), set[str]()
-    for row in remote:
-        theirs[row.sides] = row.id
-        ids.add(row.id)
-        yield
-    known, gone = dict[str, bytes](), list[Intention]()
-    for row in local:
-        if row.id in ids and theirs.get(row.sides, row.id) == row.id:
-            known[row.id] = row.hash
-        else:
-            gone.append(row)
-        yield
-    while theirs:  # freeing all keys at once would take long
-        theirs.popitem()
-        yield
-    return gone, (yield from chosen(remote, lambda row: known.get(row.id) != row.hash))
-
-
-def _difference(
-    local: Sequence[c.ConfigEntry], remote: Sequence[c.ConfigEntry]
-) -> Steps[tuple[list[c.ConfigEntry], list[c.ConfigEntry]]]:
-    """Returns the entries to delete and to write. An entry whose name changed its case is only written."""
-    left, changed = {}, []
-    for entry in local:
-        left[go_lower(entry.name)] = replace(entry, create_index=0, modify_index=0)
-        yield
-    for entry in remote:
-        if left.pop(go_lower(entry.name), None) != replace(entry, create_index=0, modify_index=0):
-            changed.append(entry)
-        yield
-    return list(left.values()), changed
+    theirs, ids = {row.sides: row.id for row in remote}, {row.id for row in remote}
+    kept = {
+        row.id: row.hash
+        for row in local
+        if row.id in ids and theirs.get(row.sides, row.id) == row.id
+    }
+    gone = [row for row in local if row.id not in kept]
+    return gone, [row for row in remote if kept.get(row.id) != row.hash]

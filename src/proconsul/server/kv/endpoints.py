@@ -22,7 +22,7 @@ from proconsul.server.kv.txn import Txn
 from proconsul.server.reads import RequestError, Sharing, read, scan
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.watch import QueryResult
-from proconsul.util.steps import Steps, chosen, emptied
+from proconsul.util.steps import Steps, chosen
 
 log = logging.getLogger("proconsul.server.kvs")
 
@@ -74,9 +74,7 @@ class Kvs:
             scopes = authorizer.key_scopes(request.key)
             index, rows, watch = yield from self._context.store.kv.entries(request.key, scopes)
             if not authorizer.is_unrestricted():
-                unfiltered = rows
-                rows = yield from chosen(unfiltered, lambda row: authorizer.key_read(row.key))
-                yield from emptied(unfiltered)
+                rows = yield from chosen(rows, lambda row: authorizer.key_read(row.key))
             return QueryResult(index, {"entries": rows or None}, watch)
 
         sharing = Sharing(self._reads, "List", authorizer)

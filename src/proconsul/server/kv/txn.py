@@ -8,20 +8,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import accumulate
 
-from msgspec import Raw
 from msgspec.structs import replace
 
 from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.answer_steps import encode_joined
-from proconsul.domain.base import encode, is_byte_field, is_nil
+from proconsul.domain.base import is_byte_field, is_nil
 from proconsul.domain.bounds import (
-    SETTINGS_MAX,
     excess_in_checks,
     excess_in_lookups,
     excess_in_node,
-    size_of,
-    too_long,
 )
 from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import MessageType
@@ -48,10 +43,8 @@ from proconsul.server.kv.txn_permissions import GET, TxnRights
 from proconsul.server.reads import RequestError, meta, refuse
 from proconsul.state.txn import Outcome, Results, Tree
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, mapped
+from proconsul.util.steps import Steps, chosen, mapped
 
-TEXTS_CHARS_MAX = 1 << 20
-"""The limit for a key, and for all texts of a check. It matters only if `txn_max_req_len` is raised."""
 TREES_KEYS_MAX = 200_000
 """The most keys that several `get-tree` operations of a transaction may return. One alone has no limit."""
 REPEATED_BYTES_MAX = 64 << 20
@@ -66,73 +59,42 @@ class Txn:
         self._context, self._lock_delays = context, lock_delays
 
     async def apply(self, request: TxnRequest, call: Call) -> TxnResponse:
-        encoded: dict[int, Raw] = {}
-        checked = await self._all_checked(_bounded(request.ops), encoded)
+        ops = _bounded(request.ops)
         # The turn ends before the results are filtered, because filtering may take long.
         async with self._context.large_values.turn(_value_bytes(request)):
             if not call.authorizer.is_unrestricted():
                 await self._context.settled(MessageType.TXN, request)
-            prepared, errors = self._prepared(checked, call.authorizer)
+            prepared, errors = self._prepared(ops, call.authorizer)
             if errors:
                 return TxnResponse(None, errors)
-            answer = await self._execute(request, prepared, encoded)
+            answer = await self._execute(request, prepared)
         if answer.errors:
             return TxnResponse(None, _numbered(answer.errors, prepared))
         allowed = _allowed(answer.results, call.authorizer, "is done, but ")
         return TxnResponse(await run_steps(allowed))
 
-    async def _execute(
-        self, request: TxnRequest, prepared: dict[int, TxnOp], encoded: dict[int, Raw]
-    ) -> Outcome:
+    async def _execute(self, request: TxnRequest, prepared: dict[int, TxnOp]) -> Outcome:
         """Executes the prepared operations. It does not suspend before it proposes them."""
         ops = list(prepared.values())
         self._check_trees(ops)
         if not any(map(_changes, ops)):  # anybody may send this, so it must not reach the log
             await self._context.consistent_read()
             return self._context.store.read_transaction(ops)
-        parts = [encoded.get(at, op) for at, op in prepared.items()]
-        answer = await self._context.apply(
-            MessageType.TXN, replace(request, ops=ops), encoded=encode(replace(request, ops=parts))
-        )
+        answer = await self._context.apply(MessageType.TXN, replace(request, ops=ops))
         if not isinstance(answer, Outcome):
             raise RequestError(f"unexpected return type {type(answer).__name__}")
         return answer
 
-    async def _all_checked(
-        self, ops: list[TxnOp], encoded: dict[int, Raw] | None = None
-    ) -> list[TxnOp | str]:
-        """Returns each operation with its defaults, or the error that it has.
-
-        The operations on services are also encoded, and stored in `encoded` by their position. Each may take
-        a millisecond, and nothing may suspend once the rights have been checked.
-        """
-
-        def steps() -> Steps[list[TxnOp | str]]:
-            found: list[TxnOp | str] = []
-            for at, op in enumerate(ops):
-                try:
-                    found.append(checked := (yield from self._checked(op)))
-                    if encoded is not None and op.service is not None:
-                        encoded[at] = Raw((yield from encode_joined(checked)))
-                except DomainError as error:
-                    found.append(str(error))
-                if op.kv is None:
-                    yield
-            return found
-
-        return await run_steps(steps())
-
     def _prepared(
-        self, ops: list[TxnOp | str], authorizer: Authorizer
+        self, ops: list[TxnOp], authorizer: Authorizer
     ) -> tuple[dict[int, TxnOp], list[TxnError]]:
         """Returns the operations to execute, by their place in the request, and the errors of the others."""
         prepared, errors = dict[int, TxnOp](), list[TxnError]()
         rights = TxnRights(authorizer, self._context.store)
-        for at, op in enumerate(ops):
+        for at, given in enumerate(ops):
             try:
-                if isinstance(op, str):
-                    errors.append(TxnError(at, op))
-                elif rights.keeps(op):
+                op = self._checked(given)
+                if rights.keeps(op):
                     self._check_state(op)
                     prepared[at] = op
             except DomainError as error:
@@ -140,7 +102,7 @@ class Txn:
         return prepared, errors
 
     @staticmethod
-    def _checked(op: TxnOp) -> Steps[TxnOp]:
+    def _checked(op: TxnOp) -> TxnOp:
         """Returns the operation with the defaults of a registration. Raises `RequestError`."""
         if not is_nil(op.intention):
             # Leaders write intentions to Raft directly. Consul accepts them here without checking any rights.
@@ -152,13 +114,12 @@ class Txn:
             check_node(node.node, node.id)
             refuse(excess_in_node(node))
         elif op.service is not None and op.service.verb != GET:
-            service = yield from prepared_service(op.service.service)
+            service = prepared_service(op.service.service)
             return replace(op, service=replace(op.service, service=service))
         elif op.check is not None and op.check.verb != GET:
             check = op.check.check
             check = replace(check, check_id=check.check_id or check.name)
             refuse(excess_in_checks([check]))
-            refuse(too_long("Check", size_of(check, 2 * SETTINGS_MAX).chars, TEXTS_CHARS_MAX))
             return replace(op, check=replace(op.check, check=check))
         return op
 
@@ -187,9 +148,8 @@ class Txn:
         ops = _bounded(request.ops)
         if request.require_consistent:
             await self._context.consistent_read()
-        checked = await self._all_checked(ops)
         head = meta(self._context, 0)
-        prepared, errors = self._prepared(checked, call.authorizer)
+        prepared, errors = self._prepared(ops, call.authorizer)
         errors += [TxnError(at, _WRITES) for at, op in enumerate(ops) if writes(op)]
         if errors:
             return TxnReadResponse(errors=errors, **head)
@@ -253,7 +213,6 @@ def _check_kv(op: TxnKVOp) -> None:
         raise RequestError(kv.VALUE_NO_BYTES)
     if not op.dir_ent.key and op.verb != kv.KV_DELETE_TREE:
         raise RequestError("Must provide key")
-    refuse(too_long("Key", len(op.dir_ent.key), TEXTS_CHARS_MAX))
 
 
 def _allowed(results: Results, authorizer: Authorizer, done: str = "") -> Steps[list[TxnResult]]:
@@ -266,7 +225,7 @@ def _allowed(results: Results, authorizer: Authorizer, done: str = "") -> Steps[
             else [result]
         )
         shown += yield from chosen(found, lambda row: _shown(row, authorizer))
-    if len(results) > 1 and (yield from _repeated_bytes(shown)) > REPEATED_BYTES_MAX:
+    if len(results) > 1 and _repeated_bytes(shown) > REPEATED_BYTES_MAX:
         raise RequestError(
             f"the transaction {done}reads more than {REPEATED_BYTES_MAX} bytes of values twice: "
             "read each key once"
@@ -274,14 +233,12 @@ def _allowed(results: Results, authorizer: Authorizer, done: str = "") -> Steps[
     return shown
 
 
-def _repeated_bytes(results: list[TxnResult]) -> Steps[int]:
+def _repeated_bytes(results: list[TxnResult]) -> int:
     keys, repeated = set[str](), 0
-    for count, result in enumerate(results, start=1):
+    for result in results:
         if (entry := result.kv) is not None:
             repeated += len(entry.key) + len(entry.raw_value) if entry.key in keys else 0
             keys.add(entry.key)
-        if count % (4 * ROWS_PER_STEP) == 0:
-            yield
     return repeated
 
 

@@ -20,13 +20,12 @@ from proconsul.domain.operator import AutopilotConfig
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.raft.core.replication import SILENCE_S, next_heartbeats
 from proconsul.rpc.methods import RaftStats
-from proconsul.runtime.scheduler import run_steps, throttle
+from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.catalog import reconcile
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration_ns
-from proconsul.util.steps import Steps, chosen
 from proconsul.wire.raft import Server as RaftServer
 from proconsul.wire.raft import Suffrage
 
@@ -102,7 +101,7 @@ class Autopilot:
     async def look(self, config: AutopilotConfig) -> None:
         """Asks Raft's servers how long their logs are, and updates `health`."""
         raft, views, metrics = self._raft, self._views, self._context.metrics
-        members = await self._members({peer.id for peer in raft.configuration()[0].servers})
+        members = self._members({peer.id for peer in raft.configuration()[0].servers})
         # Read this first. Writes that come while the servers answer must not make them look late.
         last_index, last_term = raft.last_index, views.log_position().last_term
         stats = await self._ask([meta for member, meta in members.values() if _known(member)])
@@ -132,11 +131,7 @@ class Autopilot:
                 log.warning("error getting server health from %s: %s", meta.name, error)
 
         async with TaskScope("autopilot") as scope:
-            tasks = []
-            for meta in servers:
-                tasks.append(scope.spawn(meta.name, throttle(ask(meta))))
-                await asyncio.sleep(0)  # each may have to connect, and there may be a hundred
-            if tasks:
+            if tasks := [scope.spawn(meta.name, throttle(ask(meta))) for meta in servers]:
                 await asyncio.wait(tasks)
         return found
 
@@ -148,7 +143,7 @@ class Autopilot:
         )
         return decode(answer, RaftStats)
 
-    async def _members(self, ids: set[str] | None = None) -> dict[str, tuple[Member, ServerMeta]]:
+    def _members(self, ids: set[str] | None = None) -> dict[str, tuple[Member, ServerMeta]]:
         """Returns the servers in the LAN pool that have not left, by ID; only those with `ids`, if given.
 
         Gossip may name thousands of servers that are not in Raft.
@@ -156,15 +151,12 @@ class Autopilot:
         members = self._gossip.lan.members()
         if ids is not None:
             wanted = {server_id.lower() for server_id in ids}
-            members = await run_steps(
-                chosen(members, lambda member: member.tags.get("id", "").lower() in wanted),
-                internal=True,
-            )
-        servers = await run_steps(reconcile.servers_of(members), internal=True)
-        staying = await run_steps(
-            chosen(servers, lambda row: row[0].status is not MemberStatus.LEFT), internal=True
-        )
-        return {row[1].id: row for row in staying}
+            members = [member for member in members if member.tags.get("id", "").lower() in wanted]
+        return {
+            meta.id: (member, meta)
+            for member, meta in reconcile.servers_of(members)
+            if member.status is not MemberStatus.LEFT
+        }
 
     # -- votes
 
@@ -187,7 +179,7 @@ class Autopilot:
         soon = voters < SERVERS_MIN and health is not None and health.healthy
         if not soon and not ap.is_stable(health, self._context.unix_ns(), config):
             return False
-        known = (await self._members({server_id})).get(server_id)
+        known = self._members({server_id}).get(server_id)
         if known is None or known[1].non_voter or not may_vote(known[1]):
             return False
         log.info("Promoting server to voter: id=%s address=%s", peer.id, peer.address)
@@ -202,7 +194,7 @@ class Autopilot:
         configuration, index = self._raft.configuration()
         voters = {peer.id for peer in configuration.servers if peer.suffrage is Suffrage.VOTER}
         healthy = {row.id for row in self.health.servers or () if row.healthy}
-        members = await self._members(voters - {self._context.config.identity.node_id})
+        members = self._members(voters - {self._context.config.identity.node_id})
         for _, server in members.values():
             others = voters - {server.id}
             if not may_vote(server) and 2 * len(others & healthy) > len(others):
@@ -219,10 +211,10 @@ class Autopilot:
         if not config.cleanup_dead_servers:
             return
         peers = self._raft.configuration()[0].servers
-        failed, nonvoters = await self._failed(peers)
+        failed, nonvoters = self._failed(peers)
         for member in nonvoters:
             await self._force_leave(member)
-        stale = await self._stale(peers)
+        stale = self._stale(peers)
         dead = len(failed) + len(stale)
         voters = sum(peer.suffrage is Suffrage.VOTER for peer in peers)
         if not dead:
@@ -237,24 +229,24 @@ class Autopilot:
             log.info("Attempting removal of stale server: id=%s address=%s", peer.id, peer.address)
             await self._raft.remove_server(peer.id, self._deadline())
 
-    async def _failed(self, peers: tuple[RaftServer, ...]) -> tuple[list[Member], list[Member]]:
+    def _failed(self, peers: tuple[RaftServer, ...]) -> tuple[list[Member], list[Member]]:
         """Returns the failed members in two lists: voters, and servers without a vote."""
         nonvoters = {peer.id for peer in peers if peer.suffrage is not Suffrage.VOTER}
-        servers = (await self._members()).values()
-        failed = await run_steps(
-            chosen(servers, lambda row: row[0].status is MemberStatus.FAILED), internal=True
-        )
+        servers = self._members().values()
+        failed = [row for row in servers if row[0].status is MemberStatus.FAILED]
         return (
             [member for member, meta in failed if meta.id not in nonvoters],
             [member for member, meta in failed if meta.id in nonvoters],
         )
 
-    async def _stale(self, peers: tuple[RaftServer, ...]) -> list[RaftServer]:
+    def _stale(self, peers: tuple[RaftServer, ...]) -> list[RaftServer]:
         """Returns the servers that gossip has not known for `ROUND_S` seconds.
 
         If all servers restart together, one of them may lead before it has found the others.
         """
-        unknown = await run_steps(_unknown(peers, self._gossip.lan.members()), internal=True)
+        known = list(filter(None, map(reconcile.server_of, self._gossip.lan.members())))
+        ids, addresses = {meta.id for meta in known}, {host_port(meta.address) for meta in known}
+        unknown = [peer for peer in peers if peer.id not in ids and peer.address not in addresses]
         now = asyncio.get_running_loop().time()
         self._stale_since = {p.id: self._stale_since.get(p.id, now) for p in unknown}
         return [p for p in unknown if now - self._stale_since[p.id] >= ROUND_S]
@@ -269,17 +261,6 @@ class Autopilot:
     @staticmethod
     def _deadline() -> float:
         return asyncio.get_running_loop().time() + CHANGE_S
-
-
-def _unknown(peers: tuple[RaftServer, ...], members: list[Member]) -> Steps[list[RaftServer]]:
-    """Returns the peers for which no server in gossip has the same ID or address."""
-    ids, addresses = set[str](), set[str]()
-    for member in members:
-        if (meta := reconcile.server_of(member)) is not None:
-            ids.add(meta.id)
-            addresses.add(host_port(meta.address))
-        yield
-    return [peer for peer in peers if peer.id not in ids and peer.address not in addresses]
 
 
 def _known(member: Member) -> bool:

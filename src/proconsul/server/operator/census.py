@@ -16,9 +16,7 @@ from proconsul.gossip.core.serf import Member, MemberStatus, QueryParams
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, Cost, Endpoint, UnknownMethod
-from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.shared_result import SharedResult, Spawn
-from proconsul.util.steps import Steps, mapped, ordered
 
 PAGES_MAX = 10
 PAGE_S = 2.0
@@ -40,10 +38,10 @@ class CertificateCensus:
         if not call.authorizer.operator_read():
             raise PermissionDeniedError('the token needs operator = "read"')
         await asyncio.sleep(0)  # `Forwarder.try_call` gives up here, before anything is sent
-        return await run_steps(_visible(await self._agents.get(), call.authorizer))
+        return _visible(await self._agents.get(), call.authorizer)
 
     async def _ask_all(self) -> list[held.AgentCertificates]:
-        members, pages, expected = await run_steps(_expected(self._lan.members()))
+        members, pages, expected = _expected(self._lan.members())
         self._agents.fresh_s = max(KEPT_S_MIN, len(members) / AGENTS_PER_S)
         clock = asyncio.get_running_loop().time
         deadline = clock() + ALL_PAGES_S
@@ -52,10 +50,10 @@ class CertificateCensus:
                 held.QUERY, bytes([number]), QueryParams(timeout_s=PAGE_S), enough=expected
             )
             expected = len(result.responses)
-            most = await run_steps(_add_pages(result.responses, pages))
+            most = _add_pages(result.responses, pages)
             if number + 1 >= most or clock() > deadline:
                 break
-        return await run_steps(mapped(members, lambda name: _joined(name, pages.get(name))))
+        return [_joined(name, pages.get(name)) for name in members]
 
     def endpoints(self, router: Router) -> list[Endpoint]:
         """The part of `Internal` that is about certificates."""
@@ -77,7 +75,7 @@ class CertificateCensus:
         ]
 
 
-def _expected(members: list[Member]) -> Steps[tuple[list[str], dict[str, list[held.Page]], int]]:
+def _expected(members: list[Member]) -> tuple[list[str], dict[str, list[held.Page]], int]:
     """Returns the sorted names of all agents that have not left, and two results about proconsul agents.
 
     These are an empty list of pages for each of them, and the number of those that are alive.
@@ -89,11 +87,10 @@ def _expected(members: list[Member]) -> Steps[tuple[list[str], dict[str, list[he
             if "proconsul" in member.tags:
                 pages[member.name] = []
                 alive += member.status is MemberStatus.ALIVE
-        yield
-    return (yield from ordered(names)), pages, alive
+    return sorted(names), pages, alive
 
 
-def _add_pages(responses: dict[str, bytes], pages: dict[str, list[held.Page]]) -> Steps[int]:
+def _add_pages(responses: dict[str, bytes], pages: dict[str, list[held.Page]]) -> int:
     """Adds the answers to `pages`. Returns the largest number of pages that an agent has."""
     most = 0
     for node, data in responses.items():
@@ -101,7 +98,6 @@ def _add_pages(responses: dict[str, bytes], pages: dict[str, list[held.Page]]) -
             page = msgspec.msgpack.decode(data, type=held.Page)
             pages.setdefault(node, []).append(page)
             most = max(most, page.pages)
-        yield
     return most
 
 
@@ -113,7 +109,7 @@ def _joined(node: str, pages: list[held.Page] | None) -> held.AgentCertificates:
     return held.AgentCertificates(node, rows, "" if is_complete else held.INCOMPLETE)
 
 
-def _visible(agents: list[held.AgentCertificates], authorizer: Authorizer) -> Steps[held.Census]:
+def _visible(agents: list[held.AgentCertificates], authorizer: Authorizer) -> held.Census:
     shown = []
     for agent in agents:
         if authorizer.node_read(agent.node):
@@ -123,5 +119,4 @@ def _visible(agents: list[held.AgentCertificates], authorizer: Authorizer) -> St
                 if row.kind != held.LEAF or authorizer.service_read(row.name)
             ]
             shown.append(held.AgentCertificates(agent.node, rows, agent.problem))
-        yield
     return held.Census(shown)

@@ -14,12 +14,10 @@ from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS
 from proconsul.gossip.core.serf import Member
 from proconsul.gossip.pool import GossipPool
 from proconsul.raft.node import RaftNode
-from proconsul.runtime.scheduler import run_steps
 from proconsul.server.catalog import reconcile
 from proconsul.server.config import ServerConfig
 from proconsul.state.store import Store
 from proconsul.util.address import host_port
-from proconsul.util.steps import chosen
 
 log = logging.getLogger("proconsul.server")
 
@@ -61,7 +59,7 @@ class RaftMembers:
 
     async def joined(self, meta: ServerMeta) -> None:
         """Makes sure that Raft has a server that is alive, with this ID and address."""
-        if not await self._has_room(meta):
+        if not self._has_room(meta):
             return
         servers = self._raft.configuration()[0].servers
         address = self._address(meta)
@@ -71,7 +69,7 @@ class RaftMembers:
             if known.id == meta.id and known.address == address:
                 return
             if known.id != meta.id and known.address == address:
-                other = await self._alive(known.id)
+                other = self._alive(known.id)
                 current = self._address(other) if other is not None else None
                 if is_known and current == address:
                     return  # one of the two is gone, and gossip will notice soon
@@ -88,7 +86,7 @@ class RaftMembers:
         for other in displaced:
             await self.joined(other)  # its address may be free now
 
-    async def _has_room(self, meta: ServerMeta) -> bool:
+    def _has_room(self, meta: ServerMeta) -> bool:
         """Returns False, and logs the reason, if the server must not be added."""
         servers, address = self._raft.configuration()[0].servers, self._address(meta)
         if len(servers) >= SERVERS_MAX and not any(
@@ -105,10 +103,7 @@ class RaftMembers:
             other = reconcile.server_of(member) if "bootstrap" in member.tags else None
             return other is not None and other.id != meta.id
 
-        rivals = await run_steps(
-            chosen(self._lan.members() if meta.bootstrap else (), is_rival), internal=True
-        )
-        if rivals:
+        if meta.bootstrap and any(map(is_rival, self._lan.members())):
             log.error(
                 "Two nodes are in bootstrap mode. Only one node should be in bootstrap mode, "
                 "not adding Raft peer: node_to_add=%s",
@@ -121,8 +116,8 @@ class RaftMembers:
         is_self = meta.id == self._config.identity.node_id
         return host_port(self._config.rpc_advertise if is_self else meta.address)
 
-    async def _alive(self, server_id: str) -> ServerMeta | None:
-        owner = await run_steps(reconcile.live_owner(server_id, self._lan.members()), internal=True)
+    def _alive(self, server_id: str) -> ServerMeta | None:
+        owner = reconcile.live_owner(server_id, self._lan.members())
         return reconcile.server_of(owner) if owner is not None else None
 
     async def _move(self, server_id: str, address: str | None, taken: set[str]) -> bool:
@@ -151,10 +146,6 @@ class RaftMembers:
         if server_id == self._config.identity.node_id:
             return
         is_known = any(known.id == server_id for known in self._raft.configuration()[0].servers)
-        if (
-            is_known
-            and await run_steps(reconcile.live_owner(server_id, self._lan.members()), internal=True)
-            is None
-        ):
+        if is_known and reconcile.live_owner(server_id, self._lan.members()) is None:
             log.info("removing server by ID: id=%s", server_id)
             await self._raft.remove_server(server_id, self._deadline())

@@ -22,10 +22,9 @@ from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.filtering import allowed_instances, readable_services
 from proconsul.server.catalog.near import nearest_first
 from proconsul.server.context import ServerContext
-from proconsul.server.queries.selection import node_first, selected, shuffled
+from proconsul.server.queries.selection import node_first, selected
 from proconsul.server.reads import meta
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps
 from proconsul.util.throttle import News
 
 log = logging.getLogger("proconsul.prepared_query")
@@ -67,7 +66,7 @@ class Execution:
     ) -> q.PreparedQueryExecuteResponse:
         query = await self.resolved(request)
         answer = await self._here(query, request.connect, request.token)
-        rows = await self._sorted(request, query, answer.nodes or [])
+        rows = self._sorted(request, query, answer.nodes or [])
         if request.limit > 0:
             rows = rows[: request.limit]
         answer = replace(answer, nodes=rows)
@@ -94,22 +93,19 @@ class Execution:
         if authorizer is None:
             await _in_a_task()
             authorizer = await self._tokens.resolve(token)
-
-        def found() -> Steps[list[CheckServiceNode]]:
-            readable = readable_services(authorizer)
-            rows = yield from selected(context.store, query, readable, connect=connect)
-            rows = yield from allowed_instances(rows, authorizer)
-            return (yield from shuffled(rows, context.rng))
-
+        readable = readable_services(authorizer)
+        rows = await run_steps(selected(context.store, query, readable, connect=connect))
+        rows = await run_steps(allowed_instances(rows, authorizer))
+        context.rng.shuffle(rows)
         return q.PreparedQueryExecuteResponse(
             service=query.service.service,
-            nodes=q.InAnyOrder(await run_steps(found())),
+            nodes=q.InAnyOrder(rows),
             dns=query.dns,
             datacenter=context.datacenter,
             **meta(context, 0),
         )
 
-    async def _sorted(
+    def _sorted(
         self,
         request: q.PreparedQueryExecuteRequest,
         query: q.PreparedQuery,
@@ -118,15 +114,13 @@ class Execution:
         """Sorts rows by their distance to the node that the request or the query names, if any."""
         source = request.source
         datacenter = source.datacenter or request.agent.datacenter
-        node = await self._near(source.node or query.service.near, source, request.agent)
+        node = self._near(source.node or query.service.near, source, request.agent)
         if not node or datacenter != self._context.datacenter:
             return rows
-        rows = await run_steps(
-            nearest_first(self._context.store, node, rows, lambda row: row.node.node)
-        )
+        rows = nearest_first(self._context.store, node, rows, lambda row: row.node.node)
         return node_first(node, rows)
 
-    async def _near(self, node: str, source: QuerySource, agent: QuerySource) -> str:
+    def _near(self, node: str, source: QuerySource, agent: QuerySource) -> str:
         if node == AGENT:
             return agent.node
         if node != ADDRESS:

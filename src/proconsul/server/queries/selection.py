@@ -3,26 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from operator import itemgetter
-from typing import TypeVar
 
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.mesh_rules import is_terminating
 from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
-from proconsul.state.catalog_results import has_meta, tags_cost
+from proconsul.state.catalog_results import has_meta
 from proconsul.state.store import Store
-from proconsul.util.clock import Rng
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import (
-    ROWS_PER_STEP,
-    SORTED_AT_ONCE,
     Steps,
-    chosen_by_cost,
-    mapped,
-    ordered,
+    chosen,
 )
-
-T = TypeVar("T")
 
 FIRST_WITHIN = 10
 """The requested node is put first only if it is among so many."""
@@ -38,40 +29,12 @@ def selected(
     )
     if not found.value:
         return []
-
-    def cost(row: CheckServiceNode) -> int:
-        return 2 * len(row.checks or ()) + (tags_cost(row.service.tags) if wanted.tags else 0)
-
-    selector = yield from selector_for(wanted)
-    rows = yield from chosen_by_cost(found.value, selector.selects, cost)
+    selector = Selector(wanted)
+    rows = yield from chosen(found.value, selector.selects)
     if (wanted.connect or connect) and any(map(is_terminating, rows)):
         behind = yield from store.catalog.check_service_nodes(wanted.service)
         return selector.without_failing_gateways(rows, behind.value or [])
     return rows
-
-
-def selector_for(query: ServiceQuery) -> Steps[Selector]:
-    """Returns the selector of a query, which may have thousands of tags."""
-    required, excluded = set[str](), set[str]()
-    for at, tag in enumerate(query.tags or (), 1):
-        if tag.startswith("!"):
-            excluded.add(go_lower(tag[1:]))
-        else:
-            required.add(go_lower(tag))
-        if not at % ROWS_PER_STEP:
-            yield
-    return Selector(query, required, excluded)
-
-
-def shuffled(rows: list[T], rng: Rng) -> Steps[list[T]]:
-    """Returns `rows` in random order."""
-    if len(rows) <= SORTED_AT_ONCE:
-        rows = list(rows)
-        rng.shuffle(rows)
-        return rows
-    drawn = yield from mapped(rows, lambda row: (rng.random(), row))
-    drawn = yield from ordered(drawn, key=itemgetter(0))
-    return [row for _, row in drawn]
 
 
 class Selector:
@@ -79,10 +42,11 @@ class Selector:
 
     __slots__ = ("_excluded", "_ignored", "_query", "_required")
 
-    def __init__(self, query: ServiceQuery, required: set[str], excluded: set[str]) -> None:
-        """The tags are in lower case, and the excluded ones have no `!`."""
+    def __init__(self, query: ServiceQuery) -> None:
         self._query, self._ignored = query, set(query.ignore_check_ids or ())
-        self._required, self._excluded = required, excluded
+        tags = [go_lower(tag) for tag in query.tags or ()]
+        self._required = {tag for tag in tags if not tag.startswith("!")}
+        self._excluded = {tag[1:] for tag in tags if tag.startswith("!")}
 
     def selects(self, row: CheckServiceNode) -> bool:
         """Returns True if the instance is healthy enough, and has the metadata and the tags.

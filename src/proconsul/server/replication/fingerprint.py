@@ -16,7 +16,7 @@ from msgspec import Struct
 from proconsul.domain import connect as ca
 from proconsul.domain.acl.types import ID_SECRET, ACLToken
 from proconsul.domain.base import bytes_of
-from proconsul.domain.errors import ACL_DISABLED
+from proconsul.domain.errors import ACL_DISABLED, CONNECT_DISABLED
 from proconsul.state.store import Store
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
@@ -28,7 +28,6 @@ Read: TypeAlias = Callable[..., Awaitable[Any]]
 ROW_ID = "proconsul:primary-fingerprint"
 """The fingerprint is a row among the CA provider's states, which Consul stores without interpreting it."""
 _ROOTS_MAX = 128
-_CONNECT_DISABLED = "Connect must be enabled"
 
 
 class Fingerprint(Struct, frozen=True):
@@ -130,7 +129,7 @@ async def unless_disabled(read: Read, method: str, **fields: Any) -> Any:
     try:
         return await read(method, **fields)
     except ProconsulError as error:
-        if ACL_DISABLED in str(error) or _CONNECT_DISABLED in str(error):
+        if ACL_DISABLED in str(error) or CONNECT_DISABLED in str(error):
             return None
         raise
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from proconsul.domain import options as o
 from proconsul.domain import session as s
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.bounds import excess, long_name, size_of, too_long
+from proconsul.domain.bounds import long_name
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.rpc.methods import METHODS
@@ -26,8 +26,6 @@ from proconsul.util.goduration import format_duration_ns, parse_duration_ns
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, chosen
 
-SESSION_CHARS_MAX = 256 * 1024
-"""The limit for all texts of a session together, such as its name and the IDs of its checks."""
 TTL_NS_MAX = 24 * 3600 * 1_000_000_000
 
 
@@ -67,15 +65,7 @@ class Sessions:
 
     def _completed(self, session: s.Session) -> s.Session:
         """Returns the session with its defaults and a new ID. All servers have to apply the same ID."""
-        refuse(
-            excess(
-                NodeChecks=session.node_checks,
-                ServiceChecks=session.service_checks,
-                Checks=session.checks,
-            )
-            or long_name(TTL=session.ttl)
-            or too_long("Session", size_of(session).chars, SESSION_CHARS_MAX)
-        )
+        refuse(long_name(TTL=session.ttl))
         behavior = session.behavior or s.BEHAVIOR_RELEASE
         if behavior not in {s.BEHAVIOR_RELEASE, s.BEHAVIOR_DELETE}:
             raise RequestError(f"Invalid Behavior setting '{behavior}'")

@@ -10,12 +10,11 @@ import logging
 
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import SESSION_DESTROY, Session, SessionRequest
-from proconsul.runtime.scheduler import checkpoint, run_steps
+from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration
-from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.server.session")
 
@@ -42,20 +41,14 @@ class SessionTimers:
         async with TaskScope("sessions") as scope:
             self._scope = scope
             try:
-                await run_steps(self._time_all(), internal=True)
+                for session in self._context.store.sessions.all().value:
+                    self.reset(session)
                 await asyncio.Event().wait()
             finally:
                 self._scope = None
                 for timer in self._timers.values():
                     timer.cancel()
                 self._timers.clear()
-
-    def _time_all(self) -> Steps[None]:
-        sessions = self._context.store.sessions
-        for session in sessions.all().value:
-            if sessions.get(session.id).value is not None:  # it may have ended meanwhile
-                self.reset(session)
-            yield
 
     def reset(self, session: Session) -> None:
         """Gives a session its whole time to live again, if it has one."""

@@ -66,7 +66,7 @@ def test_a_repeated_id_is_answered_once(acl: AclInMemory) -> None:
         len(run_to_completion(acl.system.rows.by_ids(TOKENS, [IDS[0], IDS[0].upper()] * 99)).value)
         == 1
     )
-    assert run_to_completion(rows_of_token(["a"] * 28_000, {"a": "policy"})) == ["policy"]
+    assert rows_of_token(["a"] * 28_000, {"a": "policy"}) == ["policy"]
 
 
 def test_a_caller_without_rights_does_not_learn_whether_an_accessor_exists(

@@ -16,7 +16,6 @@ from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.catalog import reconcile
 from proconsul.server.tags import server_tags
 from proconsul.state.fsm import Fsm
-from proconsul.util.steps import run_to_completion
 
 CONFIG = server_config("s1", bootstrap_expect=3)
 
@@ -60,7 +59,7 @@ def test_a_copy_of_a_machine_does_not_take_its_place_in_the_catalog() -> None:
 
     asyncio.run(run())
     members = [original, copy]
-    assert [member for member, _ in run_to_completion(reconcile.servers_of(members))] == [original]
+    assert [member for member, _ in reconcile.servers_of(members)] == [original]
     named = {member.name: member for member in members}
     assert reconcile.original_of(copy, named.get, state.store) is original
     assert reconcile.original_of(original, named.get, state.store) is None
@@ -123,8 +122,8 @@ def test_what_members_need_written() -> None:
         back = reconcile.alive(member, store, "dc1")
         assert back is not None
         assert (back.node_meta, back.tagged_addresses) == ({"a": "b"}, {"wan": "192.0.2.1"})
-        assert run_to_completion(reconcile.reaped_nodes(store, lambda _name: True)) == []
-        assert run_to_completion(reconcile.reaped_nodes(store, lambda _name: False)) == ["s1"]
+        assert reconcile.reaped_nodes(store, lambda _name: True) == []
+        assert reconcile.reaped_nodes(store, lambda _name: False) == ["s1"]
         gone = reconcile.gone("s1", store, "dc1")
         assert gone is not None
         await state.apply(MessageType.DEREGISTER, gone)
@@ -165,15 +164,15 @@ def test_a_machine_keeps_its_new_name_while_gossip_still_believes_in_the_old_one
             request = reconcile.alive(member, state.store, "dc1")
             assert request is not None
             assert await state.apply(MessageType.REGISTER, request) is None
-        assert run_to_completion(reconcile.succeeded_names(members, state.store)) == {"old"}
+        assert reconcile.succeeded_names(members, state.store) == {"old"}
 
     asyncio.run(run())
 
 
 def test_what_became_of_a_name_in_other_letters_is_no_matter_of_the_live_node() -> None:
     alive, gone = _server("web-1"), _member("WEB-1", {}, MemberStatus.LEFT)
-    assert run_to_completion(reconcile.is_renamed(gone.name, [gone, alive]))
-    assert not run_to_completion(reconcile.is_renamed(gone.name, [gone, _server("web-2")]))
+    assert reconcile.is_renamed(gone.name, [gone, alive])
+    assert not reconcile.is_renamed(gone.name, [gone, _server("web-2")])
 
 
 def test_names_that_differ_only_in_case_are_found_until_they_are_reaped() -> None:

@@ -87,7 +87,7 @@ def test_entries_come_in_an_order_in_which_each_is_valid() -> None:
     server: Any = Secondary()
     status = copy(server, rows)
     kinds = [request.entry.kind for _, request in server.applied]
-    assert kinds == [one.kind for one in run_to_completion(in_order(rows))]
+    assert kinds == [one.kind for one in in_order(rows)]
     assert kinds[:3] == ["service-defaults", "service-resolver", "service-splitter"]
     assert status.lag == 0
     server.applied.clear()

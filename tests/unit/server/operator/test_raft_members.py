@@ -16,7 +16,6 @@ from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.catalog import reconcile
 from proconsul.server.operator.raft_members import RaftMembers
 from proconsul.server.tags import server_tags
-from proconsul.util.steps import run_to_completion
 from proconsul.wire.raft import Configuration, Server, Suffrage
 
 
@@ -174,7 +173,7 @@ def test_a_server_under_a_new_name_is_not_removed_for_its_old_one(status: Member
     server = _Server([one, new, old], [_peer(one), _peer(new)])
     asyncio.run(_rules(server).left(_meta(old)))
     assert server.done == []
-    assert [m.name for m, _ in run_to_completion(reconcile.servers_of([new, old, one]))] == [
+    assert [m.name for m, _ in reconcile.servers_of([new, old, one])] == [
         "renamed",
         "s1",
     ]
