@@ -139,7 +139,9 @@ def test_a_session_gives_back_all_its_locks(behavior: str, locks: list[tuple[str
         for at, (key, session) in enumerate(locks, start=3):
             write = kv.lock if session else kv.set_entry
             made.write(at, partial(_swapped, write, DirEntry(key=key, session=session)))
-        assert made.kv.entries("a").index  # the newest index of every chunk is known
+        assert run_to_completion(
+            made.kv.entries("a")
+        ).index  # the newest index of every chunk is known
         return made
 
     def one_by_one(tx: Transaction) -> None:

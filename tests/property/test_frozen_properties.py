@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from proconsul.domain.catalog import DeregisterRequest, HealthCheck, NodeService, RegisterRequest
 from proconsul.domain.kv import DirEntry, KVSRequest, TombstoneRequest
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.state import catalog_queries, catalog_results, snapshot
+from proconsul.state import catalog_results, kv, snapshot
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
@@ -91,14 +91,10 @@ def test_a_snapshot_is_of_one_moment(
 _QUERIES: dict[str, Callable[[Store], Steps[QueryResult[Any]]]] = {
     "entries": lambda store: store.kv.entries("k"),
     "keys": lambda store: store.kv.keys("", "1"),
-    "nodes": lambda store: store.catalog.nodes(),
     "services": lambda store: store.catalog.services(),
     "service nodes": lambda store: store.catalog.service_nodes("a"),
     "instances": lambda store: store.catalog.check_service_nodes("a"),
     "all instances": lambda store: store.catalog.service_dump(),
-    "checks of a service": lambda store: store.catalog.service_checks("a"),
-    "checks": lambda store: store.catalog.checks_in_state("any"),
-    "dump": lambda store: store.catalog.node_dump(),
 }
 
 
@@ -120,9 +116,8 @@ def test_a_query_in_steps_gives_what_it_would_have_given_at_once(
     before: list[bytes], meanwhile: list[tuple[bytes, list[str]]]
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        for module in (steps, catalog_queries, catalog_results):
+        for module in (steps, kv, catalog_results):
             patch.setattr(module, "ROWS_PER_STEP", 1)
-        patch.setattr(steps, "SORTED_AT_ONCE", 2)
         fsm = Fsm()
         for index, command in enumerate(before, start=2):
             fsm.apply(index, command)
@@ -143,15 +138,6 @@ def test_a_query_in_steps_gives_what_it_would_have_given_at_once(
                     running.remove((query, expected))
         for query, expected in running:
             assert run_to_completion(query)[:2] == expected[:2]
-
-
-@settings(max_examples=200, deadline=None)
-@given(st.lists(st.tuples(st.integers(0, 9), st.integers(0, 99)), max_size=60))
-def test_sorting_in_steps_is_sorting(rows: list[tuple[int, int]]) -> None:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(steps, "SORTED_AT_ONCE", 16)
-        by_first = run_to_completion(steps.ordered(rows, key=lambda row: row[0]))
-        assert by_first == sorted(rows, key=lambda row: row[0])
 
 
 _SERVICE = NodeService(id="a", service="a", port=80)

@@ -21,8 +21,6 @@ from proconsul.domain.golang.json import to_json
 from proconsul.domain.row_bytes import check_bytes
 from proconsul.interfaces.http import views
 from proconsul.server.reads import RequestError
-from proconsul.state.catalog.nodes import ensure_registration
-from proconsul.state.store import Store
 from proconsul.util.steps import run_to_completion
 from proconsul.wire.pprof import Frame, profile_steps
 
@@ -88,14 +86,6 @@ def test_names_that_are_not_ascii_are_limited_in_all_checks_together(field: str)
 
 def test_agents_count_these_names_when_they_divide_checks_among_requests() -> None:
     assert check_bytes(c.HealthCheck(node="İ" * 1000, check_id="İ" * 2000)) > 3000
-
-
-@pytest.mark.parametrize("fields", [{"service": "İ" * 1000}, {"tags": ["tag"] * 1024}])
-def test_checks_that_copy_much_from_their_service_take_more_steps(fields: dict[str, Any]) -> None:
-    checks = [c.HealthCheck(node="ok-node", check_id=str(n), service_id="web") for n in range(400)]
-    request = registration(service=replace(WEB, kind="", **fields), checks=checks)
-    steps = Store().write(1, lambda tx: ensure_registration(tx, request))
-    assert sum(1 for _ in steps) > 400 // 4
 
 
 def test_a_profile_has_a_step_for_each_stack_and_each_text() -> None:

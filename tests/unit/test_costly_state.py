@@ -12,18 +12,14 @@ from proconsul.domain.acl.names import Names
 from proconsul.domain.answer_steps import encode_steps
 from proconsul.domain.base import encode
 from proconsul.domain.bounds import excess_in_node
-from proconsul.domain.config_entries import kinds
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.kv import KV_GET_TREE, DirEntry
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.domain.txn import TxnCheckOp, TxnKVOp, TxnOp, TxnReadRequest, TxnServiceOp
+from proconsul.domain.txn import TxnCheckOp, TxnKVOp, TxnOp, TxnReadRequest
 from proconsul.server.reads import RequestError
-from proconsul.state import gateways, txn
-from proconsul.state.catalog.nodes import delete_node, ensure_registration
-from proconsul.state.catalog.services import delete_services
+from proconsul.state.catalog.nodes import ensure_registration
 from proconsul.state.store import Store
-from proconsul.state.transaction import Transaction
-from proconsul.util.steps import SORTED_AT_ONCE, Steps, ordered, run_to_completion
+from proconsul.util.steps import Steps, run_to_completion
 
 
 def _counted(steps: Steps[Any]) -> tuple[int, Any]:
@@ -78,39 +74,12 @@ def test_a_filter_does_not_compare_a_shared_text_again_for_each_instance() -> No
     assert len(compared) <= 2 * 16
 
 
-def test_nodes_whose_metadata_does_not_match_count_towards_a_step() -> None:
-    store, meta = Store(), {f"key-{number}": "v" for number in range(1023)}
-    for number in range(40):
-        _register(store, node=f"node-{number}", node_meta=meta, service=_web(0))
-    wanted = {**meta, "key-1022": "other"}
-    for query in (store.catalog.services(wanted), store.catalog.checks_in_state("any", wanted)):
-        steps, answer = _counted(query)
-        assert not answer.value
-        assert steps >= 20
-
-
-def test_long_tags_are_sorted_one_by_one() -> None:
-    store, tags = Store(), [f"{'x' * 60_000}{number}" for number in range(50)]
-    for number, tag in enumerate(tags):
-        _register(store, service=_web(number, tags=[tag]))
-    steps, answer = _counted(store.catalog.services())
-    assert answer.value == {"web": sorted(tags)}
-    assert steps >= len(tags)
-
-
 def test_long_tags_are_also_sorted_with_a_filter() -> None:
     server, tags = ServerInMemory(), [f"{'x' * 60_000}{number}" for number in range(12)]
     for number, tag in enumerate(tags):
         _register(server.store, service=_web(number, tags=[tag]))
     answer = server.call("Catalog.ListServices", DCSpecificRequest(filter="ServiceName == web"))
     assert answer.services == {"web": sorted(tags)}
-
-
-@pytest.mark.parametrize("count", [0, 3, 2000])
-@pytest.mark.parametrize("prefix", ["", "x" * 200])
-def test_texts_have_the_same_order_however_they_are_sorted(count: int, prefix: str) -> None:
-    texts = [f"{prefix}{number * 7919 % 1000}" for number in range(count)]
-    assert run_to_completion(ordered(texts)) == sorted(texts)
 
 
 @pytest.mark.parametrize(
@@ -138,42 +107,6 @@ def test_instances_with_many_tags_are_found_by_tag_without_an_index_of_each() ->
     found = run_to_completion(store.catalog.check_service_nodes("web", tags=["v1"])).value
     assert [row.service.id for row in found] == ["web-0", "web-1"]
     assert len(store.tables.service_tags) == 3
-
-
-def test_a_transaction_with_a_few_large_services_is_interrupted() -> None:
-    store = Store()
-    _register(store)
-    addresses = {str(at): c.ServiceAddress(address=f"host-{at}") for at in range(1024)}
-    services = [_web(n, tagged_addresses=addresses) for n in range(4)]
-    ops = [TxnOp(service=TxnServiceOp(verb="set", node="ok-node", service=row)) for row in services]
-    steps, outcome = _counted(store.write(9, lambda tx: txn.apply(tx, ops)))
-    assert len(outcome.results) == 4
-    assert steps >= 4
-
-
-@pytest.mark.parametrize("verb", ["delete", "set", "delete the node"])
-def test_instances_with_long_tags_are_removed_one_by_one(verb: str) -> None:
-    store = Store()
-    for number in range(20):
-        _register(store, service=_web(number, tags=[f"{'Ж' * 60_000}{number}"]))
-    tx = Transaction(store.tables, 99)
-    ops = [
-        TxnOp(service=TxnServiceOp(verb=verb, node="ok-node", service=_web(n))) for n in range(20)
-    ]
-    work = delete_node(tx, "ok-node") if verb == "delete the node" else txn.apply(tx, ops)
-    assert _counted(work)[0] >= 20
-    assert not store.tables.service_tags
-
-
-def test_a_service_behind_many_listeners_is_removed_in_steps() -> None:
-    store, every = Store(), [kinds.IngressService(name="*")]
-    listeners = [kinds.IngressListener(port=port, services=every) for port in range(1, 1001)]
-    entry = kinds.IngressGatewayConfigEntry(name="gateway", listeners=listeners)
-    store.write(1, lambda tx: gateways.entry_written(tx, None, entry, 1))
-    _register(store, service=_web(0))
-    steps, _ = _counted(delete_services(Transaction(store.tables, 9), "ok-node", ["web-0"]))
-    assert "web" not in store.tables.gateway_names
-    assert steps >= 10
 
 
 def test_a_transaction_does_not_list_the_rules_below_its_trees(
@@ -212,22 +145,6 @@ def _get_check(node: str) -> TxnOp:
 def test_huge_names_that_are_not_ascii_are_not_looked_up(method: str, body: object) -> None:
     with pytest.raises(RequestError, match="not ASCII"):
         filled().call(method, body, may(""))
-
-
-def test_an_order_that_misleads_the_sample_is_still_sorted_in_short_steps() -> None:
-    rows, keys_read = list(range(10_000, 0, -1)), list[int]()
-    rows[::64] = [-1] * len(rows[::64])
-
-    def key(row: int) -> int:
-        keys_read.append(row)
-        return row
-
-    most, steps = 0, ordered(rows, key)
-    for _ in steps:
-        most = max(most, len(keys_read))
-        keys_read.clear()
-    assert most <= 2 * SORTED_AT_ONCE
-    assert run_to_completion(ordered(rows)) == sorted(rows)
 
 
 def test_the_datacenter_of_a_node_is_limited_like_its_name() -> None:

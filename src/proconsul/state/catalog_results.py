@@ -5,6 +5,7 @@ These functions know nothing of indexes and watches.
 
 from __future__ import annotations
 
+import heapq
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import TypeVar
@@ -27,6 +28,9 @@ from proconsul.util.steps import (
 )
 
 T = TypeVar("T")
+
+TAGS_SORTED_MAX = 50_000
+"""`sorted` holds the GIL, so sorting the millions of tags that one service can have would also stop Raft."""
 
 
 def has_meta(meta: dict[str, str] | None, wanted: dict[str, str] | None) -> bool:
@@ -55,7 +59,19 @@ def tags_by_service(
         unique[name].update(tags or ())
         if count % ROWS_PER_STEP == 0:
             yield
-    return dict((yield from mapped(sorted(unique), lambda name: (name, sorted(unique[name])))))
+    found = {}
+    for name in sorted(unique):
+        union = list(unique.pop(name))
+        if len(union) <= TAGS_SORTED_MAX:
+            found[name] = sorted(union)
+        else:
+            runs = []
+            for start in range(0, len(union), TAGS_SORTED_MAX):
+                runs.append(sorted(union[start : start + TAGS_SORTED_MAX]))
+                yield
+            found[name] = yield from mapped(heapq.merge(*runs), str)
+        yield
+    return found
 
 
 def in_order(rows: dict[str, T]) -> list[T]:

@@ -41,7 +41,7 @@ def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) 
         return tables.config_entries.get(entry_key(wanted, of))
 
     entries = ChainEntries.of(lookup)
-    services, gateways = _concerned(tables, kind, name, proposed)
+    services, gateways = affected_chains(tables, kind, name, proposed)
     chains = {}
     for service in sorted(services, key=lambda other: (other != name, other)):
         try:
@@ -78,7 +78,7 @@ def _check_other_gateway(tables: Tables, kind: str, name: str) -> None:
         )
 
 
-def _concerned(
+def affected_chains(
     tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None
 ) -> tuple[set[str], list[c.IngressGatewayConfigEntry]]:
     """The services whose chains, and the ingress gateways whose listeners, a change may break."""

@@ -58,20 +58,19 @@ class GatewayQueries:
             yield
         return QueryResult(index, rows, self._catalog.merged(watch, watches))
 
-    def services_of(self, gateway: str) -> Steps[QueryResult[list[GatewayService]]]:
+    def services_of(self, gateway: str) -> QueryResult[list[GatewayService]]:
         """Returns the services behind a gateway. A wildcard means all that have the listener's protocol."""
         t, name = self._tables(), go_lower(gateway)
         index = max(t.max_index(GATEWAY_SERVICES), 1)
         watch = Watch(self._watches, (GATEWAY_SERVICES,))
         entries = self._protocol(name)  # all entries have the same index and watch
-        stored, rows, uses_entries = dict(t.gateway_services), [], False
+        stored, rows, uses_entries = t.gateway_services, [], False
         for key in sorted(key for key in stored if key[0] == name and key[1] != WILDCARD):
             row = stored[key]
             is_wildcard = row.gateway_kind == INGRESS_GATEWAY and row.from_wildcard
             uses_entries |= is_wildcard
             if not is_wildcard or self._protocol(row.service.name).value == row.protocol:
                 rows.append(row)
-            yield
         if uses_entries:
             index, watch = max(index, entries.index), watch.merged(entries.watch)
         return QueryResult(index, rows, watch)

@@ -143,25 +143,29 @@ class WatchRegistry:
         self._keep_changes(touched)
         if trees:
             self._kv_known_since = self.version
+        if not self._by_key:
+            return
+        keys = self._concerned(touched, trees)
         if trees or len(touched) * (1 + len(self._prefix_lengths)) > _KEYS_PER_STEP:
-            self.run(self._fired(touched, trees))
-        elif self._by_key:
-            woken: dict[_Registration, None] = {}
-            for key in self._concerned(touched, ()) if self._prefix_lengths else touched:
-                if waiting := self._by_key.get(key):
-                    woken.update(waiting)
-            if woken:
-                self.run(self._wake(woken))
+            self.run(self._wake(keys))
+        elif watched := [key for key in keys if key in self._by_key]:
+            self.run(self._wake(watched))
 
-    def _fired(self, touched: Iterable[Hashable], trees: Sequence[SortedRows[Any]]) -> Steps[None]:
+    def _wake(self, keys: Iterable[Hashable]) -> Steps[None]:
         """Wakes the callers in steps. Those that begin to wait meanwhile may be woken, too, and ask again."""
         woken: dict[_Registration, None] = {}
-        for count, key in enumerate(self._concerned(touched, trees), start=1):
+        for count, key in enumerate(keys, start=1):
             if waiting := self._by_key.get(key):
                 woken.update(waiting)
             if count % _KEYS_PER_STEP == 0:
                 yield
-        yield from self._wake(woken)
+        for count, registration in enumerate(woken, start=1):
+            # It may have been cancelled, or woken by a later commit.
+            if (callback := registration.callback) is not None:
+                self.unregister(registration)
+                callback()
+            if count % ROWS_PER_STEP == 0:
+                yield
 
     def _concerned(
         self, touched: Iterable[Hashable], trees: Sequence[SortedRows[Any]]
@@ -224,20 +228,8 @@ class WatchRegistry:
         self._changed.clear()
         self._kv_changed.clear()
         self._known_since = self.version
-        woken: dict[_Registration, None] = {}
-        for waiting in self._by_key.values():
-            woken.update(waiting)
-        if woken:
-            self.run(self._wake(woken))
-
-    def _wake(self, woken: dict[_Registration, None]) -> Steps[None]:
-        for count, registration in enumerate(woken, start=1):
-            callback = registration.callback
-            if callback is not None:  # neither cancelled nor woken by a later commit meanwhile
-                self.unregister(registration)
-                callback()
-            if count % ROWS_PER_STEP == 0:
-                yield
+        if self._by_key:
+            self.run(self._wake(list(self._by_key)))
 
     def _count_prefix(self, key: Hashable, change: int) -> None:
         if not (isinstance(key, tuple) and key[0] == _KV_PREFIX):

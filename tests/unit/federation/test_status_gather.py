@@ -39,7 +39,6 @@ from proconsul.rpc.errors import TransportError
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps
 
 Address = tuple[str, int]
 
@@ -75,8 +74,7 @@ class Looker:
             self.datacenter, "consul", DirectDialer(None), self.locator, self.connect, Metrics()
         )
 
-    def wan_servers(self) -> Steps[Sequence[WanServer]]:
-        yield
+    def wan_servers(self) -> Sequence[WanServer]:
         return self.members
 
     def is_silent(self, datacenter: str) -> bool:

@@ -1,4 +1,4 @@
-"""Requests whose parts multiply with each other or with the state are refused, or answered in steps."""
+"""Requests whose parts multiply with each other or with the state are refused."""
 
 from __future__ import annotations
 
@@ -12,26 +12,24 @@ from proconsul.domain import catalog as c
 from proconsul.domain import coordinate as co
 from proconsul.domain import kv, txn
 from proconsul.domain import options as o
-from proconsul.domain import prepared_query as q
 from proconsul.domain import session as s
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.bounds import excess_in_node, excess_in_service
+from proconsul.domain.config_entries.forms import from_map
+from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.definitions import ServiceDefinition
+from proconsul.domain.errors import DomainError
 from proconsul.domain.registration import service_problem
 from proconsul.domain.validate import free_form_problem
 from proconsul.rpc.shared_reads import SharedReads
-from proconsul.server.catalog import endpoints, reconcile
-from proconsul.server.queries.selection import selected
+from proconsul.server.catalog import endpoints
+from proconsul.server.config_entries import admission
 from proconsul.server.reads import RequestError
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps, run_to_completion
+from proconsul.util.steps import run_to_completion
 
 WEB = c.NodeService(id="web", service="web")
 LONG = "x" * 3000
-
-
-def steps_of(steps: Steps[Any]) -> int:
-    return sum(1 for _ in steps)
 
 
 @pytest.mark.parametrize(
@@ -70,12 +68,6 @@ def test_long_tags_many_checks_and_kinds_of_later_versions_are_accepted() -> Non
 def test_what_other_rows_repeat_is_limited(fields: dict[str, Any], text: str) -> None:
     with pytest.raises(RequestError, match=text):
         ServerInMemory().call("Catalog.Register", registration(**fields))
-
-
-def test_a_session_has_a_limited_size() -> None:
-    request = s.SessionRequest(op="create", session=s.Session(node="n", checks=[LONG] * 100))
-    with pytest.raises(RequestError, match="Session: 300001 characters"):
-        ServerInMemory().call("Session.Apply", request)
 
 
 def test_known_mesh_gateways_may_change_when_no_more_are_admitted(
@@ -140,68 +132,37 @@ def test_errors_do_not_repeat_long_texts() -> None:
     assert problem == f"Config.{LONG[:128]}[1] is null: leave it out"
 
 
-@pytest.fixture(scope="module")
-def large() -> ServerInMemory:
-    """One node has 3,000 instances of `web` with a check each, and 20 of `tagged` with 1,000 tags each."""
-    server, tags = ServerInMemory(), [str(number) for number in range(1000)]
-    services = [replace(WEB, id=f"w{number}") for number in range(3000)]
-    services += [
-        c.NodeService(id=f"t{number}", service="tagged", tags=tags) for number in range(20)
-    ]
-    for service in services:
-        check = c.HealthCheck(check_id=service.id, service_id=service.id, status=c.PASSING)
-        server.call("Catalog.Register", registration(service=service, check=check))
-    return server
-
-
-def test_one_large_node_is_read_in_steps(large: ServerInMemory) -> None:
-    rows = large.store.catalog
-    for steps in (
-        rows.node_services("ok-node"),
-        rows.node_checks("ok-node"),
-        rows.node_dump("ok-node"),
-        rows.checks_in_state(c.ANY_STATE),
-        rows.service_dump(),
-        rows.service_nodes("web"),
-    ):
-        assert steps_of(steps) > 40
-
-
-def test_a_hidden_node_is_not_sorted(large: ServerInMemory) -> None:
-    assert steps_of(large.store.catalog.node_services("ok-node", lambda _node: False)) == 0
-    assert steps_of(large.store.catalog.node_checks("ok-node", readable=False)) == 0
-
-
-def test_a_large_node_is_read_as_it_was_at_the_first_step(large: ServerInMemory) -> None:
-    steps = large.store.catalog.node_dump("ok-node")
-    next(steps)
-    large.call("Catalog.Deregister", c.DeregisterRequest(node="ok-node", service_id="w999"))
-    (node,) = run_to_completion(steps).value
-    assert len(node.services or ()) == len(node.checks or ()) == 3020
-
-
-def test_instances_with_many_tags_are_compared_a_few_at_a_time(large: ServerInMemory) -> None:
-    run_to_completion(large.store.catalog.check_service_nodes("tagged"))
-    query = q.PreparedQuery(service=q.ServiceQuery(service="tagged", tags=["!x", "7"] * 4000))
-    assert steps_of(large.store.catalog.check_service_nodes("tagged", tags=["7"])) >= 10
-    assert steps_of(selected(large.store, query, lambda _name: True, connect=False)) >= 10
-    assert (
-        len(run_to_completion(selected(large.store, query, lambda _name: True, connect=False)))
-        == 20
-    )
-
-
-def test_the_leader_looks_for_reaped_nodes_in_steps() -> None:
-    server = ServerInMemory()
-    for number in range(1000):
-        check = c.HealthCheck(check_id=c.SERF_CHECK_ID)
-        server.call("Catalog.Register", registration(node=f"n{number}", check=check))
-    assert steps_of(reconcile.reaped_nodes(server.store, lambda _name: True)) > 15
-
-
 def test_too_many_texts_are_refused_before_they_are_measured() -> None:
     unmeasurable: Any = None
     meta = dict.fromkeys(map(str, range(1025)), unmeasurable)
     assert excess_in_node(c.Node(meta=meta)) == "Meta: 1025 are too many, at most 1024 are allowed"
     problem = excess_in_service(replace(WEB, tags=[unmeasurable] * 1025))
     assert problem == "Tags: 1025 are too many, at most 1024 are allowed"
+
+
+def test_a_session_may_depend_on_thousands_of_checks() -> None:
+    server, names = ServerInMemory(), [f"{number:0150}" for number in range(2000)]
+    checks = [c.HealthCheck(check_id=name, status=c.PASSING) for name in names]
+    server.call("Catalog.Register", registration(checks=checks))
+    session = s.Session(node="ok-node", node_checks=names)
+    assert server.call("Session.Apply", s.SessionRequest(op="create", session=session))
+
+
+def test_one_entry_cannot_make_the_state_machine_compile_many_large_chains(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(admission, "LOOKUPS_MAX", 200)
+    server = ServerInMemory()
+
+    def redirect(name: str, target: str) -> None:
+        entry = from_map(
+            {"Kind": "service-resolver", "Name": name, "Redirect": {"Service": target}}
+        )
+        server.call("ConfigEntry.Apply", ConfigEntryRequest("upsert", "dc1", entry))
+
+    for number in range(20):
+        redirect(f"hop{number}", f"hop{number + 1}")
+        redirect(f"caller{number}", "hub")
+    with pytest.raises(DomainError, match='21 discovery chains that depend on "hub" are too large'):
+        redirect("hub", "hop0")
+    redirect("hub", "hop20")

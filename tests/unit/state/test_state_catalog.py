@@ -16,11 +16,11 @@ from proconsul.domain.catalog import (
     ServiceAddress,
 )
 from proconsul.domain.messages import MessageType, encode_command
+from proconsul.state import catalog_results
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.watch import QueryResult
 from proconsul.testing.durations import assert_brief
-from proconsul.util import distinct
 from proconsul.util.steps import Steps, run_to_completion
 
 ID_1 = "abcd0001-0000-4000-8000-000000000000"
@@ -135,22 +135,14 @@ def test_instances_are_found_by_the_addresses_that_they_have_now(world: World) -
     assert (nodes("1.1.1.1"), nodes("2.2.2.2"), nodes("9.9.9.9")) == (["m"], ["n"], [])
 
 
-def test_a_million_tags_are_collected_in_short_steps(
+def test_tags_that_are_sorted_in_batches_are_in_order_and_distinct(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A writer of one service can give each of its instances a thousand tags."""
-    for number in range(40):
-        tags = [f"{number}-{tag}" for tag in range(1000)]
-        world.register("n", NodeService(id=f"w{number}", service="web", tags=tags))
-    assert len(run_to_completion(world.catalog.services()).value["web"]) == 40_000
-
-    def sorted_at_once(rows: list[str]) -> Steps[list[str]]:
-        yield from ()
-        return sorted(rows)
-
-    monkeypatch.setattr(distinct, "ordered", sorted_at_once)
-    steps_of_collecting = sum(1 for _ in world.catalog.services())
-    assert steps_of_collecting >= 40 / 4, "those of four instances at a time"
+    monkeypatch.setattr(catalog_results, "TAGS_SORTED_MAX", 7)
+    tags = list(map(str, range(100)))
+    for number in range(10):
+        world.register("n", NodeService(id=f"w{number}", service="web", tags=tags[number::5]))
+    assert run_to_completion(world.catalog.services()).value == {"web": sorted(tags)}
 
 
 def test_a_tag_that_is_asked_for_thousands_of_times_is_looked_for_once(world: World) -> None:

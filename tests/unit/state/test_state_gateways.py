@@ -44,7 +44,7 @@ class World:
         self.apply(MessageType.DEREGISTER, DeregisterRequest(node="n", service_id=name))
 
     def behind(self, gateway: str) -> dict[str, tuple[int, bool, int, int]]:
-        rows = run_to_completion(self.fsm.store.gateways.services_of(gateway)).value
+        rows = self.fsm.store.gateways.services_of(gateway).value
         return {
             f"{r.service.name}:{r.port}": (r.port, r.from_wildcard, r.create_index, r.modify_index)
             for r in rows
@@ -65,7 +65,7 @@ def test_wildcards_lead_to_what_is_there_and_to_what_comes() -> None:
         "old:0": (0, False, written, written),
         "web:0": (0, True, written, written),
     }
-    answer = run_to_completion(w.fsm.store.gateways.services_of("exit"))
+    answer = w.fsm.store.gateways.services_of("exit")
     w.register("new")
     assert w.behind("exit")["new:0"] == (0, True, w.index, w.index)
     fired: list[int] = []
@@ -98,10 +98,10 @@ def test_an_equal_entry_changes_nothing_and_another_one_everything() -> None:
     assert w.behind("exit") == before
     w.entry(EXIT | {"Services": [{"Name": "other"}]})
     assert w.behind("exit") == {"other:0": (0, False, w.index, w.index)}
-    index = run_to_completion(w.fsm.store.gateways.services_of("exit")).index
+    index = w.fsm.store.gateways.services_of("exit").index
     w.entry(EXIT, "delete")
     assert w.names("exit") == []
-    assert run_to_completion(w.fsm.store.gateways.services_of("exit")).index > index
+    assert w.fsm.store.gateways.services_of("exit").index > index
 
 
 def test_gateways_answer_for_their_services() -> None:

@@ -202,7 +202,7 @@ def test_a_tree_in_a_transaction_is_what_the_operation_saw(world: World) -> None
     tree = response.results[1]
     assert isinstance(tree, Tree)
     world.apply(MessageType.KVS, KVSRequest(op="set", dir_ent=DirEntry.of("a/3", b"3")))
-    assert [one.kv.key for one in run_to_completion(tree.results()) if one.kv] == ["a/1"]
+    assert list(tree.rows) == ["a/1"]
 
 
 @pytest.mark.parametrize(

@@ -40,9 +40,7 @@ class Gateways:
             raise PermissionDeniedError
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
-            index, rows, watch = yield from self._context.store.gateways.services_of(
-                request.service_name
-            )
+            index, rows, watch = self._context.store.gateways.services_of(request.service_name)
             shown = yield from chosen(rows, lambda row: _sees_names(authorizer, row))
             # Consul answers null only if ACLs are off and there are no services.
             is_null = not rows and authorizer.is_unrestricted()
@@ -70,7 +68,7 @@ class Gateways:
         self, gateway: str, authorizer: Authorizer
     ) -> Steps[QueryResult[dict[str, Any]]]:
         store = self._context.store
-        index, services, watch = yield from store.gateways.services_of(gateway)
+        index, services, watch = store.gateways.services_of(gateway)
         watches = []
         rows: list[ServiceInfo] = []
         for service in services:

@@ -20,12 +20,17 @@ from proconsul.domain.discovery_chain.graph import (
 )
 from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.server.acl.filtering import require
+from proconsul.state.config_graph import affected_chains
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
+from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps
 
 OF_CHAINS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
 OF_SERVICES = (c.SERVICE_DEFAULTS, *OF_CHAINS)
+LOOKUPS_MAX = 500_000
+"""The limit for all chains that the state machine compiles for one change, which it does synchronously.
+Thousands of small entries may each lead to the same large chain."""
 
 
 def require_for_entries(store: Store, service: str, allows: Callable[[str], bool]) -> None:
@@ -42,13 +47,19 @@ def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = Fal
     if entry.kind not in OF_SERVICES:
         return
 
+    lookups = 0
+
     def lookup(kind: str, name: str) -> c.ConfigEntry | None:
+        nonlocal lookups
+        lookups += 1
         if kind == entry.kind and go_lower(name) == go_lower(entry.name):
             return None if deleted else entry
         return store.config_entries.find(kind, name)
 
     entries = ChainEntries.of(lookup)
-    for service in store.config_entries.leading_to(entry.name):
+    compiled, _ = affected_chains(store.tables, entry.kind, entry.name, None)
+    indirect = set(store.config_entries.leading_to(entry.name)) - compiled
+    for service in [*sorted(compiled), *sorted(indirect)]:
         graph = Graph(service, "dc1", entries, effort_max=EFFORT_MAX)
         try:
             yield from graph.spend_on_routes((yield from graph.assemble()))
@@ -56,4 +67,9 @@ def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = Fal
             raise
         except ChainError:
             pass
+        if lookups > LOOKUPS_MAX and service in compiled:
+            raise ChainTooLargeError(
+                f"the {len(compiled)} discovery chains that depend on {go_quote(entry.name)} are too large "
+                "together: simplify or delete entries that refer to it"
+            )
         yield

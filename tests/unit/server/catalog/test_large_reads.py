@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
-import time
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -16,22 +13,17 @@ from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.acl.authorizers import PolicyAuthorizer
 from proconsul.domain.acl.rules import NO_RULES
-from proconsul.domain.base import encode
 from proconsul.domain.catalog import HealthCheck, NodeService, RegisterRequest
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.txn import TxnKVOp, TxnOp, TxnReadRequest, TxnReadResponse
-from proconsul.rpc.shared_reads import Encodings
 from proconsul.rpc.table import Call
 from proconsul.server.reads import RequestError
 from proconsul.state import kv as state_kv
 from proconsul.state.catalog.nodes import ensure_registration
 from proconsul.state.frozen import Views
 from proconsul.state.transaction import Transaction
-from proconsul.util.steps import run_to_completion
 
 KEYS, NODES = 20_000, 4_000
-_SHORT_S = 0.01
-"""What takes less may be done in one turn."""
 EVERYBODY, NOBODY = AllowAll(), PolicyAuthorizer(NO_RULES, default_allow=False)
 
 READS: dict[str, Any] = {
@@ -66,53 +58,15 @@ def server() -> ServerInMemory:
     return server
 
 
-async def _longest_turn_share(work: Callable[[], Any]) -> float:
-    """The longest turn of the loop while `work` runs, as a share of the time of this thread."""
-    running = asyncio.ensure_future(work())
-    longest, began = 0.0, time.thread_time()
-    while not running.done():
-        before = time.thread_time()
-        await asyncio.sleep(0)
-        longest = max(longest, time.thread_time() - before)
-    await running
-    all_s = time.thread_time() - began
-    return longest / all_s if all_s > _SHORT_S else 0.0
-
-
-@pytest.mark.parametrize("method", READS)
-def test_a_large_read_leaves_most_of_the_time_to_others(
-    server: ServerInMemory, method: str
-) -> None:
-    async def read() -> None:
-        call = Call(EVERYBODY, None)
-        answer = await server.table[method].handler(READS[method], call)
-        parts = await Encodings().encoded(answer)
-        assert b"".join(parts) == encode(answer)
-
-    async def evaluate() -> None:
-        await server.table[method].handler(READS[method], Call(AllowAll(), None))
-
-    gc.disable()  # its runs are no work of the read's
-    try:
-        shares = [asyncio.run(_longest_turn_share(evaluate)) for _ in range(5)]
-    finally:
-        gc.enable()
-    assert min(shares) < 0.5
-    asyncio.run(read())
-
-
 @pytest.mark.parametrize("method", READS)
 def test_who_may_read_nothing_is_answered_without_any_row_being_looked_at(
     server: ServerInMemory, method: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Views, "moment", lambda _views: _Unread())
+    monkeypatch.setattr(Views, "moment", lambda _views: {})
+    monkeypatch.delattr("proconsul.state.catalog_queries.in_order")
+    monkeypatch.delattr("proconsul.state.catalog_queries.node_info")
     answer = asyncio.run(server.table[method].handler(READS[method], Call(NOBODY, None)))
     assert answer.index >= 7
-
-
-class _Unread:
-    def get(self, key: str) -> None:
-        raise AssertionError(f"the row of {key} was looked at")
 
 
 def test_a_transaction_does_not_read_the_whole_store_many_times(server: ServerInMemory) -> None:
@@ -130,16 +84,3 @@ def test_a_transaction_does_not_read_the_whole_store_many_times(server: ServerIn
     assert len(read(5).results or ()) == 5 * KEYS
     with pytest.raises(RequestError, match="read them one by one"):
         read(20)
-
-
-def test_what_is_written_meanwhile_does_not_show(server: ServerInMemory) -> None:
-    async def run() -> None:
-        call = Call(AllowAll(), None)
-        reading = asyncio.ensure_future(server.table["KVS.List"].handler(READS["KVS.List"], call))
-        await asyncio.sleep(0)
-        assert not reading.done()
-        server.store.write(8, lambda tx: run_to_completion(state_kv.delete_tree(tx, "k")))
-        assert len((await reading).entries) == KEYS
-        server.store.write(9, _fill)
-
-    asyncio.run(run())

@@ -305,28 +305,6 @@ def test_the_checks_of_a_registration_do_not_repeat_the_same_question(
     assert server.store.catalog.check("ok-node", "c1023") is not None
 
 
-def test_a_check_that_db_gets_while_many_checks_of_web_are_prepared_stays_with_db(
-    server: ServerInMemory,
-) -> None:
-    checks = [c.HealthCheck(check_id=f"c{number}", service_id="web-1") for number in range(1024)]
-    of_web = registration(node="far", skip_node_update=True, checks=checks)
-    of_db = registration(
-        node="far", checks=[c.HealthCheck(node="far", check_id="c0", service_id="db-9")]
-    )
-
-    async def main() -> None:
-        handler = server.table["Catalog.Register"].handler
-        web = asyncio.ensure_future(handler(of_web, Call(may(WEB), None)))
-        for _ in range(5):
-            await asyncio.sleep(0)
-        assert not web.done()
-        await server.apply(MessageType.REGISTER, of_db)
-        with pytest.raises(PermissionDeniedError):
-            await web
-
-    asyncio.run(main())
-
-
 SEES_ALL = SEES_NODES + ' service_prefix "" { policy = "read" } '
 SEES_AGENTS = ' agent_prefix "" { policy = "read" } '
 

@@ -29,7 +29,6 @@ from proconsul.rpc.table import EndpointTable
 from proconsul.server.config_entries.endpoints import config_entries
 from proconsul.server.intentions.endpoints import intentions
 from proconsul.server.reads import RequestError
-from proconsul.util.steps import run_to_completion
 
 SERVICE = {"Kind": "service-defaults", "Name": "ok-web", "Protocol": "http"}
 EXIT = {"Kind": "terminating-gateway", "Name": "ok-exit",
@@ -392,7 +391,7 @@ def test_the_many_services_of_a_gateway_are_read_in_steps_and_watched_together()
     server, woken = MeshServerInMemory(), list[bool]()
     server.write(EXIT | {"Services": [{"Name": f"s{number}"} for number in range(500)]})
     assert sum(1 for _ in server.store.gateways.services_of("ok-exit")) > 7
-    first = run_to_completion(server.store.gateways.services_of("ok-exit")).watch
+    first = server.store.gateways.services_of("ok-exit").watch
     watch = server.store.catalog.merged(first, [first] * 500)
     assert len(watch._keys) < 10
     watch.add(lambda: woken.append(True))

@@ -24,7 +24,6 @@ from proconsul.server.config_entries.replication import (
     replicator,
 )
 from proconsul.state.errors import StateError
-from proconsul.util.steps import run_to_completion
 
 
 def entry(kind: str, name: str, **fields: Any) -> ConfigEntry:
@@ -69,9 +68,9 @@ def test_only_what_differs_is_written() -> None:
         entry("service-defaults", "b", Protocol="http"),
         entry("service-defaults", "c"),
     ]
-    gone, changed = run_to_completion(difference(ours, theirs))
+    gone, changed = difference(ours, theirs)
     assert (gone, [one.name for one in changed]) == ([], ["b", "c"])
-    gone, changed = run_to_completion(difference(theirs, ours[:1]))
+    gone, changed = difference(theirs, ours[:1])
     assert ([one.name for one in gone], changed) == (["b", "c"], [])
 
 
