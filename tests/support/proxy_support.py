@@ -25,7 +25,6 @@ from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.intention import IndexedIntentionMatches
 from proconsul.envoy.resources import ResourceSet
 from proconsul.runtime.scope import TaskScope
-from proconsul.util.steps import run_to_completion
 
 SURROUNDINGS = Surroundings("dc1", ("consul",), "10.0.0.1", False, lambda _sidecar: ())
 
@@ -34,9 +33,7 @@ def chain_of(service: str, *entries: Any, mode: str = "") -> chains.CompiledDisc
     """Returns the chain that the servers of dc1 compile from these config entries."""
     by_name = {(entry.kind, entry.name): entry for entry in entries}
     request = chains.CompileRequest(service, "dc1", "t.consul", "dc1", mode)
-    return run_to_completion(
-        compile_chain(request, chains.ChainEntries.of(lambda *key: by_name.get(key)))
-    )
+    return compile_chain(request, chains.ChainEntries.of(lambda *key: by_name.get(key)))
 
 
 def sidecar_row(service: str, host: str, **fields: Any) -> c.CheckServiceNode:

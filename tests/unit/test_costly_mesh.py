@@ -22,7 +22,7 @@ from proconsul.domain.config_entries.validation import (
     validate,
     validation_steps,
 )
-from proconsul.domain.discovery_chain.graph import EFFORT_MAX, ChainTooLargeError, Graph
+from proconsul.domain.discovery_chain.graph import COST_MAX, ChainTooLargeError, Graph
 from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.gateways import GatewayService
 from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
@@ -126,10 +126,10 @@ def test_the_splits_behind_each_route_count_towards_the_size_of_a_chain() -> Non
         (c.SERVICE_SPLITTER, "web"): c.ServiceSplitterConfigEntry(splits=splits),
     }
     entries = ChainEntries.of(lambda kind, name: stored.get((kind, name)))
-    graph = Graph("web", "dc1", entries, effort_max=EFFORT_MAX)
-    start = run_to_completion(graph.assemble())
+    graph = Graph("web", "dc1", entries, cost_max=COST_MAX)
+    start = graph.assemble()
     with pytest.raises(ChainTooLargeError):
-        run_to_completion(graph.spend_on_routes(start))
+        graph.spend_on_routes(start)
 
 
 def test_splicing_gives_the_bytes_and_the_version_of_protobuf() -> None:

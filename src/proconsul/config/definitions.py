@@ -129,7 +129,7 @@ def without_later_settings(
     service: Mapping[str, Any], source: str, warnings: list[str]
 ) -> Mapping[str, Any]:
     """Returns the definition without the unknown settings. Raises SettingError."""
-    known = run_to_completion(without_later_fields(service))
+    known = without_later_fields(service)
     if known.unsupported:
         path, remedy = next(iter(known.unsupported.items()))
         raise SettingError(

@@ -24,7 +24,6 @@ from proconsul.domain.intention_permissions import IntentionPermission
 from proconsul.domain.mesh_requests import IntentionMatchEntry
 from proconsul.domain.options import QueryMeta, WriteRequest
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
 
 ALLOW, DENY = intention_permissions.ALLOW, intention_permissions.DENY
@@ -289,13 +288,11 @@ class Ranked:
         return [self.all[place] for place in sorted(places)]
 
 
-def ranked(intentions: Iterable[Intention]) -> Steps[Ranked]:
+def ranked(intentions: Iterable[Intention]) -> Ranked:
     """Sorts intentions by precedence, like Consul's `IntentionPrecedenceSorter`."""
     found = Ranked()
-    for count, intention in enumerate((yield from ordered(list(intentions), key=_rank)), start=1):
+    for intention in sorted(intentions, key=_rank):
         found.add(intention)
-        if count % ROWS_PER_STEP == 0:
-            yield
     return found
 
 

@@ -16,7 +16,6 @@ from proconsul.domain import intention as ixn
 from proconsul.domain.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.intention import Intention
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import ROWS_PER_STEP, Steps
 
 _ID_NAMESPACE = uuid.UUID("5f0c1e52-7b0d-4c56-9a53-1d6f3b8e2a47")
 
@@ -52,13 +51,9 @@ def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -
     return ixn.with_hash(ixn.completed(intention))
 
 
-def intentions_of(entry: ServiceIntentionsConfigEntry) -> Steps[list[Intention]]:
+def intentions_of(entry: ServiceIntentionsConfigEntry) -> list[Intention]:
     """Returns all sources of an entry as intentions."""
-    intentions = []
-    for source in entry.sources or ():
-        intentions.append(intention_of(entry, source))
-        yield
-    return intentions
+    return [intention_of(entry, source) for source in entry.sources or ()]
 
 
 def source_of(intention: Intention) -> SourceIntention:
@@ -74,24 +69,17 @@ def source_of(intention: Intention) -> SourceIntention:
     )
 
 
-def merged(rows: Iterable[Intention], sources: Iterable[Intention]) -> Steps[list[Intention]]:
+def merged(rows: Iterable[Intention], sources: Iterable[Intention]) -> list[Intention]:
     """Returns the intentions that apply. A source hides the row between the same two services."""
-    by_sides = {}
-    for count, intention in enumerate((*rows, *sources), start=1):
-        if not intention.is_foreign:
-            by_sides[intention.sides] = intention
-        if count % ROWS_PER_STEP == 0:
-            yield
+    by_sides = {row.sides: row for row in (*rows, *sources) if not row.is_foreign}
     return list(by_sides.values())
 
 
 def as_rows(
     rows: Iterable[Intention], entries: Iterable[ServiceIntentionsConfigEntry]
-) -> Steps[list[Intention]]:
+) -> list[Intention]:
     """Returns both forms as rows that Consul 1.8 can store. Sources with permissions become denials."""
-    sources = []
-    for entry in entries:
-        for source in entry.sources or ():
-            sources.append(replace(intention_of(entry, source), permissions=UNSET))
-            yield
-    return (yield from merged(rows, sources))
+    sources = [
+        replace(source, permissions=UNSET) for entry in entries for source in intentions_of(entry)
+    ]
+    return merged(rows, sources)

@@ -10,7 +10,6 @@ from collections.abc import Container, Iterable, Mapping
 from typing import Any, NamedTuple, TypeAlias
 
 from proconsul.domain.golang.decode import has_too_many_fields
-from proconsul.util.steps import ROWS_PER_STEP, Steps, run_to_completion
 
 WITHOUT_EFFECT = {
     "locality": "instances nearby are not preferred by region and zone",
@@ -75,22 +74,22 @@ _CONSEQUENCES = {
 _LATER = _tree((*_REMEDIES, *_CONSEQUENCES))
 
 
-def without_later_fields(service: Mapping[str, Any]) -> Steps[Known]:
+def without_later_fields(service: Mapping[str, Any]) -> Known:
     """Removes fields that can be ignored, and fields that request nothing."""
     wanted: set[str] = set()
-    rest = yield from _cut(service, _LATER, wanted, _REMEDIES)
+    rest = _cut(service, _LATER, wanted, _REMEDIES)
     idle = [f"{path} ({text})" for path, text in _CONSEQUENCES.items() if path in wanted]
     unsupported = {path: text for path, text in _REMEDIES.items() if path in wanted}
-    return Known((yield from _with_one_port(rest)), idle, unsupported)
+    return Known(_with_one_port(rest), idle, unsupported)
 
 
 def without_field(service: Mapping[str, Any], path: str) -> tuple[Mapping[str, Any], bool]:
     """Returns the definition without a field, and whether the field requested something."""
     wanted: set[str] = set()
-    return run_to_completion(_cut(service, _tree([path]), wanted, ())), bool(wanted)
+    return _cut(service, _tree([path]), wanted, ()), bool(wanted)
 
 
-def _with_one_port(service: Mapping[str, Any]) -> Steps[Mapping[str, Any]]:
+def _with_one_port(service: Mapping[str, Any]) -> Mapping[str, Any]:
     """Replaces a list of `ports` by `port`: the given one, or else the default one in the list."""
     key = next((key for key in service if key.lower() == "ports"), "")
     ports = service.get(key)
@@ -103,7 +102,6 @@ def _with_one_port(service: Mapping[str, Any]) -> Steps[Mapping[str, Any]]:
         named = {name.lower(): value for name, value in port.items()}
         if not at or (named.get("default") and not default.get("default")):
             default = named
-        yield
     found = {name: value for name, value in service.items() if name != key}
     if default.get("port") and not any(found.get(name) for name in ("port", "Port")):
         found = {name: value for name, value in found.items() if name != "Port"}
@@ -111,34 +109,28 @@ def _with_one_port(service: Mapping[str, Any]) -> Steps[Mapping[str, Any]]:
     return found
 
 
-def _asks(value: Any) -> bool:
+def _has_effect(value: Any) -> bool:
     if isinstance(value, Mapping):  # Go's encoder also writes fields that are not set
         return any(value.values())
     return bool(value) and not (isinstance(value, str) and value in _ORDINARY)
 
 
-def _cut(value: Any, paths: _Paths, wanted: set[str], kept: Container[str]) -> Steps[Any]:
+def _cut(value: Any, paths: _Paths, wanted: set[str], kept: Container[str]) -> Any:
     """Returns `value` without the fields of `paths`. Searches the items of lists, too.
 
     The paths of fields that request something are added to `wanted`. Such a field is not removed if its
     path is in `kept`.
     """
     if isinstance(value, list):
-        items = []
-        for item in value:
-            items.append((yield from _cut(item, paths, wanted, kept)))
-            yield
-        return items
+        return [_cut(item, paths, wanted, kept) for item in value]
     if not isinstance(value, Mapping):
         return value
     rest = {}
-    for at, (key, item) in enumerate(value.items(), 1):
-        if not at % ROWS_PER_STEP:
-            yield
+    for key, item in value.items():
         below = paths.get(key.lower().replace("_", ""))
         if not isinstance(below, str):
-            rest[key] = item if below is None else (yield from _cut(item, below, wanted, kept))
-        elif _asks(item):
+            rest[key] = item if below is None else _cut(item, below, wanted, kept)
+        elif _has_effect(item):
             wanted.add(below)
             if below in kept:
                 rest[key] = item

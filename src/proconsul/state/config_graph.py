@@ -16,7 +16,6 @@ from proconsul.domain.discovery_chain.types import RESOLVER, ChainEntries
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables, entry_key
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import run_to_completion
 
 _OF_CHAINS = (
     c.ServiceRouterConfigEntry,
@@ -102,7 +101,7 @@ def compiled(service: str, entries: ChainEntries) -> tuple[str, str]:
     if not service:
         raise StateError("serviceName is required")
     graph = Graph(service, _DATACENTER, entries)
-    start = run_to_completion(graph.assemble())
+    start = graph.assemble()
     return graph.protocol, start.type
 
 

@@ -81,13 +81,11 @@ class IntentionQueries:
         converted, sources = {}, []
         for entry in entries:
             key = (generation, entry.name, entry.modify_index)
-            converted[key] = self._sources.get(key) or (yield from intentions_of(entry))
+            converted[key] = self._sources.get(key) or intentions_of(entry)
             sources += converted[key]
             yield
         self._sources = converted
-        self._ranked = yield from ixn.ranked(
-            (yield from merged(rows, sources)) if sources else rows
-        )
+        self._ranked = ixn.ranked(merged(rows, sources) if sources else rows)
         self._ranked_version = version
         return answer._replace(value=self._ranked)
 

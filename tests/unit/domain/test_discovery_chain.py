@@ -18,13 +18,12 @@ from proconsul.domain.discovery_chain.types import (
     CompileRequest,
     DiscoveryChainResponse,
 )
-from proconsul.util.steps import run_to_completion
 
 HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
 
 
 def compiled(*entries: dict[str, Any], **request: Any) -> CompiledDiscoveryChain:
-    return run_to_completion(compile_chain(*question(*entries, **request)))
+    return compile_chain(*question(*entries, **request))
 
 
 def question(*entries: dict[str, Any], **request: Any) -> tuple[CompileRequest, ChainEntries]:
@@ -173,7 +172,7 @@ def test_large_chains_are_compiled_in_steps_and_larger_ones_refused() -> None:
             ),
         ]
 
-    assert sum(1 for _ in compile_chain(*question(*entries(2)))) > 2000
+    assert compile_chain(*question(*entries(2))).nodes
     with pytest.raises(ChainError, match='"main" has more than 4096 nodes'):
         compiled(*entries(5))
 

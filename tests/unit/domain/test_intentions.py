@@ -21,7 +21,6 @@ from proconsul.domain.intention import (
 )
 from proconsul.domain.mesh_requests import IntentionMatchEntry
 from proconsul.domain.session import id_problem
-from proconsul.util.steps import run_to_completion
 
 
 def ixn(source: str, to: str, action: str = "allow", **more: str) -> Intention:
@@ -44,9 +43,7 @@ def test_precedence_with_wildcard_namespaces() -> None:
 
 
 def test_order_and_matches() -> None:
-    ranks = run_to_completion(
-        ranked([ixn("*", "*"), ixn("b", "db"), ixn("*", "db"), ixn("a", "db"), ixn("a", "*")])
-    )
+    ranks = ranked([ixn("*", "*"), ixn("b", "db"), ixn("*", "db"), ixn("a", "db"), ixn("a", "*")])
     names = [(one.source_name, one.destination_name) for one in ranks.all]
     assert names == [("a", "db"), ("b", "db"), ("*", "db"), ("a", "*"), ("*", "*")]
     found = ranks.matching("destination", IntentionMatchEntry("default", "db"))

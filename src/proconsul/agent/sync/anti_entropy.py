@@ -25,7 +25,6 @@ from proconsul.domain import errors
 from proconsul.domain.catalog import Node
 from proconsul.domain.options import NodeSpecificRequest
 from proconsul.rpc.caller import RpcCaller
-from proconsul.runtime.scheduler import run_steps
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
 
@@ -204,11 +203,9 @@ class AntiEntropy:
         self._state.node_in_sync = remote.node is not None and _is_same(
             remote.node, self._writer.node
         )
-        await run_steps(
-            compare_services(self._state, {s.id: s for s in remote.services or ()}), internal=True
-        )
+        compare_services(self._state, {s.id: s for s in remote.services or ()})
         by_id = {check.check_id: check for check in checks.health_checks or ()}
-        await run_steps(compare_checks(self._state, by_id), internal=True)
+        compare_checks(self._state, by_id)
 
 
 def _is_same(row: Node, mine: NodeIdentity) -> bool:

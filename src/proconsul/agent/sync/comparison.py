@@ -9,14 +9,12 @@ import msgspec
 
 from proconsul.agent.services.local import LocalState
 from proconsul.domain.catalog import CONSUL_SERVICE, SERF_CHECK_ID, HealthCheck, NodeService
-from proconsul.util.steps import Steps
 
 
-def compare_services(state: LocalState, remote: dict[str, NodeService]) -> Steps[None]:
+def compare_services(state: LocalState, remote: dict[str, NodeService]) -> None:
     """`remote`: the catalog's services of this node, by ID."""
     entries = state.service_entries()
     for service_id, service in remote.items():
-        yield
         entry = entries.get(service_id)
         if entry is None:
             if service_id != CONSUL_SERVICE:  # the leader registers it
@@ -29,7 +27,6 @@ def compare_services(state: LocalState, remote: dict[str, NodeService]) -> Steps
             state.adopt_tags(service_id, service.tags)
         entry.in_sync = entry.service.is_same(_without_defaults(service, entry.service))
     for service_id, entry in list(entries.items()):
-        yield
         if service_id not in remote:
             # ACLs may hide the service from the list, so its removal has to be sent at least once.
             if entry.deleted and entry.in_sync:
@@ -38,11 +35,10 @@ def compare_services(state: LocalState, remote: dict[str, NodeService]) -> Steps
                 entry.in_sync = False
 
 
-def compare_checks(state: LocalState, remote: dict[str, HealthCheck]) -> Steps[None]:
+def compare_checks(state: LocalState, remote: dict[str, HealthCheck]) -> None:
     """`remote`: the catalog's checks of this node, by ID."""
     entries = state.check_entries()
     for check_id, check in remote.items():
-        yield
         entry = entries.get(check_id)
         if entry is None:
             if check_id != SERF_CHECK_ID:
@@ -56,7 +52,6 @@ def compare_checks(state: LocalState, remote: dict[str, HealthCheck]) -> Steps[N
             theirs = msgspec.structs.replace(check, output=entry.check.output)
         entry.in_sync = entry.check.is_same(theirs)
     for check_id, entry in list(entries.items()):
-        yield
         if check_id not in remote:
             if entry.deleted and entry.in_sync:
                 state.forget_check(entry)

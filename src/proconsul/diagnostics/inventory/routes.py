@@ -170,7 +170,7 @@ def _by_chain(origin: Datacenter, route: Route) -> Steps[Route]:
         override_mesh_gateway=route.wanted.gateway_mode,
         override_protocol=route.wanted.protocol,
     )
-    chain = yield from compile_chain(request, ChainEntries.of(origin.entry))
+    chain = compile_chain(request, ChainEntries.of(origin.entry))
     nodes, targets = chain.nodes or {}, chain.targets or {}
     reached = {chain.start_node}
     for node in nodes.values():

@@ -17,7 +17,7 @@ from proconsul.domain.config_entries.kinds import (
 from proconsul.domain.config_entries.normal import normal_weight
 from proconsul.domain.discovery_chain import types as t
 from proconsul.domain.discovery_chain.graph import (
-    EFFORT_MAX,
+    COST_MAX,
     HTTP_PROTOCOLS,
     NO_RESOLVER,
     ChainError,
@@ -26,7 +26,6 @@ from proconsul.domain.discovery_chain.graph import (
     Target,
 )
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, mapped, ordered
 
 CONNECT_TIMEOUT_NS = 5_000_000_000
 NODES_MAX = 4096
@@ -40,13 +39,8 @@ Splits: TypeAlias = dict[str, list[t.DiscoverySplit]]
 """The splits by the key of their splitter."""
 
 
-def compile_chain(
-    request: t.CompileRequest, entries: t.ChainEntries
-) -> Steps[t.CompiledDiscoveryChain]:
-    """Returns the chain of `request.service`. Raises `ChainError`.
-
-    `entries` must not change before the last step.
-    """
+def compile_chain(request: t.CompileRequest, entries: t.ChainEntries) -> t.CompiledDiscoveryChain:
+    """Returns the chain of `request.service`. Raises `ChainError`."""
     override = request.override_protocol
     graph = Graph(
         request.service,
@@ -54,22 +48,22 @@ def compile_chain(
         entries,
         plain=bool(override) and override not in HTTP_PROTOCOLS,
         nodes_max=NODES_MAX,
-        effort_max=2 * EFFORT_MAX,  # the leader's check does not count the merging of splits
+        cost_max=2 * COST_MAX,  # the leader's check does not count the merging of splits
     )
-    start = yield from graph.assemble()
-    splits = yield from _merged_splits(request.service, graph)
-    nodes, targets = {}, {}
-    for key in (yield from ordered(list((yield from _reachable(start, splits))))):
-        nodes[key] = _shown_node(graph.nodes[key], splits.get(key), request, entries)
-        yield
-    for key in (yield from ordered(list(graph.targets))):
-        targets[key] = _shown_target(graph.targets[key], request, entries)
-        yield
+    start = graph.assemble()
+    splits = _merged_splits(request.service, graph)
+    nodes = {
+        key: _shown_node(graph.nodes[key], splits.get(key), request, entries)
+        for key in sorted(_reachable(start, splits))
+    }
+    targets = {
+        key: _shown_target(graph.targets[key], request, entries) for key in sorted(graph.targets)
+    }
     return t.CompiledDiscoveryChain(
         service_name=request.service,
         namespace=DEFAULT_NAMESPACE,
         datacenter=request.datacenter,
-        customization_hash=(yield from _customization(request, entries, graph)),
+        customization_hash=_customization(request, entries, graph),
         protocol=override or graph.protocol,
         start_node=start.key,
         nodes=nodes,
@@ -77,14 +71,13 @@ def compile_chain(
     )
 
 
-def _merged_splits(service: str, graph: Graph) -> Steps[Splits]:
+def _merged_splits(service: str, graph: Graph) -> Splits:
     """Returns the splits of all splitters, merged so that none leads to another splitter."""
-    splits: Splits = {}
-    for node in graph.nodes.values():
-        if node.type == t.SPLITTER:
-            splits[node.key] = yield from mapped(
-                node.splits, lambda to: t.DiscoverySplit(normal_weight(to[0].weight), to[1])
-            )
+    splits = {
+        node.key: [t.DiscoverySplit(normal_weight(split.weight), key) for split, key in node.splits]
+        for node in graph.nodes.values()
+        if node.type == t.SPLITTER
+    }
     count, changed = 0, True
     while changed:
         changed = False
@@ -98,14 +91,11 @@ def _merged_splits(service: str, graph: Graph) -> Steps[Splits]:
                         f"discovery chain {go_quote(service)} splits requests into more than "
                         f"{SPLITS_MAX} parts"
                     )
-                splits[key] = yield from _merged(own, splits, graph)
-            yield
+                splits[key] = _merged(own, splits, graph)
     return splits
 
 
-def _merged(
-    own: list[t.DiscoverySplit], splits: Splits, graph: Graph
-) -> Steps[list[t.DiscoverySplit]]:
+def _merged(own: list[t.DiscoverySplit], splits: Splits, graph: Graph) -> list[t.DiscoverySplit]:
     """Returns `own`, with the splits of each splitter in place of the split that leads to it."""
     merged: list[t.DiscoverySplit] = []
     for split in own:
@@ -114,20 +104,15 @@ def _merged(
         for inner in splits.get(split.next_node, ()):
             weight = normal_weight(split.weight * inner.weight / 100)
             merged.append(t.DiscoverySplit(weight, inner.next_node))
-            graph.spend(len(inner.next_node) // 4)  # the answer repeats the key
-            if len(merged) % ROWS_PER_STEP == 0:
-                yield
-        if len(merged) % ROWS_PER_STEP == 0:
-            yield
+            graph.spend(len(inner.next_node) // 4)  # the response repeats the key
     return merged
 
 
-def _reachable(start: Node, splits: Splits) -> Steps[set[str]]:
+def _reachable(start: Node, splits: Splits) -> set[str]:
     """Returns the keys of the nodes that remain after merging."""
     found = {start.key, *(key for _, key in start.routes)}
     for key in found & splits.keys():
         found.update(split.next_node for split in splits[key])
-        yield
     return found
 
 
@@ -201,7 +186,7 @@ def _is_default(resolver: ServiceResolverConfigEntry) -> bool:
     )
 
 
-def _customization(request: t.CompileRequest, entries: t.ChainEntries, graph: Graph) -> Steps[str]:
+def _customization(request: t.CompileRequest, entries: t.ChainEntries, graph: Graph) -> str:
     """Returns a hash of the overrides that changed the chain; "" if none did."""
     mode, timeout_ns = request.override_mesh_gateway, request.override_connect_timeout_ns
 
@@ -211,12 +196,12 @@ def _customization(request: t.CompileRequest, entries: t.ChainEntries, graph: Gr
     def has_other_timeout(target: Target) -> bool:
         return _timeout_ns(entries.resolver(target.service) or NO_RESOLVER) != timeout_ns
 
-    targets = list(graph.targets.values())
+    targets = graph.targets.values()
     has_other_protocol = graph.is_reduced or request.override_protocol != graph.protocol
     used = (
-        mode if mode and (yield from chosen(targets, has_other_mode)) else "",
+        mode if mode and any(map(has_other_mode, targets)) else "",
         request.override_protocol if has_other_protocol else "",
-        timeout_ns if timeout_ns > 0 and (yield from chosen(targets, has_other_timeout)) else 0,
+        timeout_ns if timeout_ns > 0 and any(map(has_other_timeout, targets)) else 0,
     )
     return customization_hash(*used) if any(used) else ""
 
@@ -230,12 +215,12 @@ def customization_hash(gateway_mode: str, protocol: str, connect_timeout_ns: int
     Proxies use it in the names of clusters. If it differed from the hash of Consul's servers, every proxy
     would rebuild its clusters when it connects to another server. Settings without an override are "" or 0.
     """
-    gateway = _struct("MeshGatewayConfig", (("Mode", _text(gateway_mode)),))
+    gateway = _struct("MeshGatewayConfig", (("Mode", _string(gateway_mode)),))
     whole = _struct(
         "",
         (
             ("OverrideMeshGateway", gateway),
-            ("OverrideProtocol", _text(protocol)),
+            ("OverrideProtocol", _string(protocol)),
             ("OverrideConnectTimeout", _number(connect_timeout_ns)),
         ),
     )
@@ -249,7 +234,7 @@ def _fnv1(data: bytes) -> int:
     return value
 
 
-def _text(value: str) -> int:
+def _string(value: str) -> int:
     return _fnv1(value.encode("utf-8", "surrogateescape"))
 
 
@@ -258,7 +243,7 @@ def _number(value: int) -> int:
 
 
 def _struct(name: str, fields: tuple[tuple[str, int], ...]) -> int:
-    found = _text(name)
+    found = _string(name)
     for field, value in fields:
-        found ^= _fnv1(_text(field).to_bytes(8, "little") + value.to_bytes(8, "little"))
+        found ^= _fnv1(_string(field).to_bytes(8, "little") + value.to_bytes(8, "little"))
     return found

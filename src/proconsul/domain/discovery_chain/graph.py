@@ -3,7 +3,7 @@
 A router leads to splitters or resolvers, a splitter to other splitters or to resolvers, and a resolver to a
 target and its failover targets. This is the first half of Consul's `agent/consul/discoverychain/compile.go`.
 The state checks the graph at every change of a config entry, so this module contains only the part that can
-fail. `compile` creates the API's answer from the graph.
+fail. `compile` creates the API's response from the graph.
 """
 
 from __future__ import annotations
@@ -29,16 +29,15 @@ from proconsul.domain.config_entries.services import protocol_of
 from proconsul.domain.discovery_chain.types import RESOLVER, ROUTER, SPLITTER, ChainEntries
 from proconsul.domain.errors import DomainError
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Effort, Steps, TooCostlyError
 
 HTTP_PROTOCOLS = frozenset({"http", "http2", "grpc"})
 """The protocols whose requests can be routed and split."""
 NO_RESOLVER = ServiceResolverConfigEntry()
 """Used for services without a resolver."""
-EFFORT_MAX = 4_000_000
-"""Suffices for about 25,000 steps to a target or splitter. Routes, failovers and redirects multiply."""
-_STEP_UNITS = 128
-"""The `Effort` of one such step, in addition to the length of its name."""
+COST_MAX = 4_000_000
+"""Suffices for about 25,000 edges to a target or splitter. Routes, failovers and redirects multiply."""
+_EDGE_COST = 128
+"""The cost of one such edge, in addition to the length of its name."""
 
 
 class ChainError(DomainError):
@@ -96,10 +95,10 @@ class Graph:
         *,
         plain: bool = False,
         nodes_max: int = sys.maxsize,
-        effort_max: int = sys.maxsize,
+        cost_max: int = sys.maxsize,
     ) -> None:
         self._service, self._datacenter, self._entries = service, datacenter, entries
-        self._plain, self._nodes_max, self._effort = plain, nodes_max, Effort(effort_max)
+        self._plain, self._nodes_max, self._cost_left = plain, nodes_max, cost_max
         self._default_protocol = protocol_of(None, entries.proxy)
         self._splitters: dict[str, Node] = {}
         self._resolvers: dict[str, Node] = {}
@@ -112,10 +111,10 @@ class Graph:
         self.is_reduced = False
         """True if `plain` has omitted something."""
 
-    def assemble(self) -> Steps[Node]:
+    def assemble(self) -> Node:
         """Adds all nodes and returns the first. Raises `ChainError`."""
-        start = yield from self._start()
-        yield from self._refuse_circles(start)
+        start = self._start()
+        self._refuse_cycles(start)
         has_http_nodes = start.type == ROUTER or bool(self._splitters)
         if has_http_nodes and self.protocol not in HTTP_PROTOCOLS:
             raise ChainError(
@@ -125,28 +124,26 @@ class Graph:
             )
         return start
 
-    def spend(self, units: int) -> bool:
-        """Counts work on this chain. Returns True if it is time to `yield`. Raises `ChainTooLargeError`."""
-        try:
-            return self._effort.spend(units)
-        except TooCostlyError:
+    def spend(self, cost: int) -> None:
+        """Counts work on this chain. Raises `ChainTooLargeError` when it exceeds `cost_max`."""
+        self._cost_left -= cost
+        if self._cost_left < 0:
             raise ChainTooLargeError(
                 f"discovery chain {go_quote(self._service)} is too large: use fewer routes, splits, "
                 "redirects or failover datacenters"
-            ) from None
+            )
 
-    def spend_on_routes(self, start: Node) -> Steps[None]:
+    def spend_on_routes(self, start: Node) -> None:
         """Counts the splits behind each route, since Envoy repeats them. Raises `ChainTooLargeError`."""
         for _, key in start.routes:
-            self.spend(_STEP_UNITS * len(self.nodes[key].splits))
-            yield
+            self.spend(_EDGE_COST * len(self.nodes[key].splits))
 
-    def _start(self) -> Steps[Node]:
+    def _start(self) -> Node:
         router = self._entries.router(self._service)
         if router is not None and self._plain:
             router, self.is_reduced = None, True
         if router is None:
-            return (yield from self._split_or_resolve(self._service))
+            return self._split_or_resolve(self._service)
         node, routes = Node(ROUTER, f"{router.name}.{DEFAULT_NAMESPACE}"), []
         self._record_protocol(router.name)
         for route in (*(router.routes or ()), _default_route(router)):
@@ -154,20 +151,19 @@ class Graph:
             service = to.service or self._service
             if to.service_subset:
                 target = self._target(service, to.service_subset, to.namespace)
-                following = yield from self._resolve(target)
+                following = self._resolve(target)
             else:
-                following = yield from self._split_or_resolve(service, to.namespace)
+                following = self._split_or_resolve(service, to.namespace)
             routes.append((route, following.key))
-            yield
         node.routes = routes
         self.nodes[node.key] = node
         return node
 
-    def _split_or_resolve(self, service: str, namespace: str = "") -> Steps[Node]:
-        splitter = yield from self._split(service)
-        return splitter or (yield from self._resolve(self._target(service, "", namespace)))
+    def _split_or_resolve(self, service: str, namespace: str = "") -> Node:
+        splitter = self._split(service)
+        return splitter or self._resolve(self._target(service, "", namespace))
 
-    def _split(self, service: str) -> Steps[Node | None]:
+    def _split(self, service: str) -> Node | None:
         """Returns the service's splitter, if it has one.
 
         Adds all nodes after it, depth first as in Consul.
@@ -188,15 +184,14 @@ class Graph:
                     path += self._add_splitter(other)
                 following = self._splitters.get(other)
             if following is None:
-                following = yield from self._resolve(self._target(other, split.service_subset))
+                following = self._resolve(self._target(other, split.service_subset))
             splits.append((split, following.key))
-            self.spend(_STEP_UNITS + len(other))
+            self.spend(_EDGE_COST + len(other))
             if len(self.nodes) > self._nodes_max:
                 raise ChainError(
                     f"discovery chain {go_quote(self._service)} has more than "
                     f"{self._nodes_max} nodes"
                 )
-            yield
         return self._splitters.get(service)
 
     def _add_splitter(self, service: str) -> list[_Unfinished]:
@@ -212,7 +207,7 @@ class Graph:
         node.splits = splits = list[tuple[ServiceSplit, str]]()
         return [(service, iter(splitter.splits or ()), splits)]
 
-    def _refuse_circles(self, start: Node) -> Steps[None]:
+    def _refuse_cycles(self, start: Node) -> None:
         """Refuses splitters that lead back to themselves. Each node is checked once."""
         done: set[str] = set()
         path = {start.key: self._splitters_behind(start)}
@@ -224,11 +219,10 @@ class Graph:
                 continue
             key = path[at].pop()
             if key in path:
-                circle = " -> ".join((*path, key))
-                raise ChainError(f"detected circular reference: [{circle}]")
+                cycle = " -> ".join((*path, key))
+                raise ChainError(f"detected circular reference: [{cycle}]")
             if key not in done:
                 path[key] = self._splitters_behind(self.nodes[key])
-            yield
 
     def _splitters_behind(self, node: Node) -> list[str]:
         """Returns the keys of the splitters to which a node leads."""
@@ -252,11 +246,10 @@ class Graph:
     def _target(self, service: str, subset: str = "", namespace: str = "") -> Target:
         return Target(service, subset, namespace or DEFAULT_NAMESPACE, self._datacenter)
 
-    def _resolve(self, target: Target, *, is_failover: bool = False) -> Steps[Node]:
+    def _resolve(self, target: Target, *, is_failover: bool = False) -> Node:
         history: dict[str, None] = {}
         while True:
-            if self.spend(_STEP_UNITS + len(target.id)):
-                yield
+            self.spend(_EDGE_COST + len(target.id))
             if target.id in self._resolvers:
                 return self._resolvers[target.id]
             self._record_protocol(target.service)
@@ -265,8 +258,8 @@ class Graph:
             if onward is None:
                 break
             if target.id in history:
-                circle = " -> ".join([*history, target.id])
-                raise ChainError(f"detected circular resolver redirect: [{circle}]")
+                cycle = " -> ".join([*history, target.id])
+                raise ChainError(f"detected circular resolver redirect: [{cycle}]")
             history[target.id] = None
             target = onward
         if resolver is not None or target.subset:
@@ -276,7 +269,7 @@ class Graph:
         if not is_failover:
             self.nodes[node.key] = self._resolvers[target.id] = node
             if resolver is not None and resolver.failover:
-                yield from self._fail_over(node, target, resolver.failover)
+                self._fail_over(node, target, resolver.failover)
         return node
 
     def _check_end(self, target: Target, resolver: ServiceResolverConfigEntry) -> None:
@@ -303,7 +296,7 @@ class Graph:
 
     def _fail_over(
         self, node: Node, target: Target, failovers: dict[str, ServiceResolverFailover]
-    ) -> Steps[None]:
+    ) -> None:
         to = failovers.get(target.subset, failovers.get(WILDCARD))
         if to is None:
             return
@@ -311,9 +304,9 @@ class Graph:
         for datacenter in to.datacenters or ("",):
             other = _rewritten(target, to, datacenter)
             if other.id != target.id:
-                found += [(yield from self._resolve(other, is_failover=True)).name]
-            elif self.spend(_STEP_UNITS):
-                yield
+                found.append(self._resolve(other, is_failover=True).name)
+            else:
+                self.spend(_EDGE_COST)
 
 
 def _default_route(router: ServiceRouterConfigEntry) -> ServiceRoute:

@@ -158,7 +158,7 @@ def _definition(body: bytes) -> Steps[tuple[ServiceDefinition, list[str]]]:
     """Returns the valid definition, and the names of fields without effect. Raises `HttpError`, too."""
     value, idle = (yield from object_steps(body)), list[str]()
     if isinstance(value, dict):
-        value, idle, _ = yield from without_later_fields(value)
+        value, idle, _ = without_later_fields(value)
     definition = yield from definition_steps(value)
     if problem := (yield from service_problem(definition)):
         raise bad_request(problem)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.discovery_chain.graph import (
-    EFFORT_MAX,
+    COST_MAX,
     ChainError,
     ChainTooLargeError,
     Graph,
@@ -60,9 +60,9 @@ def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = Fal
     compiled, _ = affected_chains(store.tables, entry.kind, entry.name, None)
     indirect = set(store.config_entries.leading_to(entry.name)) - compiled
     for service in [*sorted(compiled), *sorted(indirect)]:
-        graph = Graph(service, "dc1", entries, effort_max=EFFORT_MAX)
+        graph = Graph(service, "dc1", entries, cost_max=COST_MAX)
         try:
-            yield from graph.spend_on_routes((yield from graph.assemble()))
+            graph.spend_on_routes(graph.assemble())
         except ChainTooLargeError:
             raise
         except ChainError:

@@ -7,7 +7,6 @@ from typing import Any
 from proconsul.domain.bounds import long_name
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.discovery_chain.compile import compile_chain
-from proconsul.domain.discovery_chain.graph import ChainError
 from proconsul.domain.discovery_chain.types import (
     ChainEntries,
     CompileRequest,
@@ -22,7 +21,6 @@ from proconsul.server.config_entries.admission import require_for_entries
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, refuse, scan
 from proconsul.state.watch import QueryResult
-from proconsul.util.steps import Steps
 
 
 class DiscoveryChain:
@@ -46,38 +44,25 @@ class DiscoveryChain:
         )
         store = self._context.store
 
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
-            while True:
-                require_for_entries(store, request.name, call.authorizer.service_read)
-                found = store.config_entries.get(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
-                watch = found.watch.merged(store.connect.config().watch)
-                index = max(found.index, store.connect.trust_domain_index)
-                problem, fields = None, dict[str, Any]()
-                entries = ChainEntries.of(store.config_entries.find)
-                try:
-                    fields = yield from self._compiled(request, entries)
-                except ChainError as error:
-                    problem = error
-                now = store.config_entries.get(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
-                if now.index != found.index:
-                    continue  # an entry has changed in the meantime
-                if problem is not None:
-                    raise problem
-                return QueryResult(index, fields, watch)
+        def query() -> QueryResult[dict[str, Any]]:
+            require_for_entries(store, request.name, call.authorizer.service_read)
+            found = store.config_entries.get(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
+            watch = found.watch.merged(store.connect.config().watch)
+            index = max(found.index, store.connect.trust_domain_index)
+            entries = ChainEntries.of(store.config_entries.find)
+            return QueryResult(index, self._compiled(request, entries), watch)
 
         sharing = Sharing(self._reads, "Get", call.authorizer)
         return await scan(self._context, request, sharing, query, DiscoveryChainResponse)
 
-    def _compiled(
-        self, request: DiscoveryChainRequest, entries: ChainEntries
-    ) -> Steps[dict[str, Any]]:
+    def _compiled(self, request: DiscoveryChainRequest, entries: ChainEntries) -> dict[str, Any]:
         config = self._context.store.connect.config().value
         if config is None:
             raise RequestError("no cluster ca config setup")
         if not config.cluster_id:
             raise RequestError("no cluster trust domain setup")
         here = self._context.datacenter
-        compiled = yield from compile_chain(
+        compiled = compile_chain(
             CompileRequest(
                 service=request.name,
                 datacenter=request.evaluate_in_datacenter or here,

@@ -22,7 +22,6 @@ from proconsul.domain.intention_entries import as_rows
 from proconsul.domain.messages import MessageType
 from proconsul.domain.txn import TxnOp, TxnRequest
 from proconsul.federation.replicator import CANNOT_STORE, Pace, Progress, Replicator
-from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.replication import batches
 from proconsul.server.config_entries.replication import difference
 from proconsul.server.intentions.entries import commit_entry
@@ -80,7 +79,7 @@ class IntentionReplica:
                 "none are copied: they have no ID, as in a primary that runs Consul 1.9 or later"
             )
         if wanted.entries and context.has_consul_servers():
-            wanted = Stored(await run_steps(as_rows(*wanted), internal=True), [])
+            wanted = Stored(as_rows(*wanted), [])
         local = context.store.intentions.stored().value
         gone, changed = difference(local.entries, wanted.entries)
         await self._commit_entries(c.UPSERT, changed, progress)
