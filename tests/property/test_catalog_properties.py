@@ -29,6 +29,7 @@ from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.store import Store
 from proconsul.state.tables import EXTINCTION, Tables
 from proconsul.state.transaction import Transaction
+from proconsul.util.steps import run_to_completion
 
 _SETTINGS = settings(max_examples=150, deadline=None)
 

@@ -25,8 +25,8 @@ from proconsul.domain.federation import (
 from proconsul.federation.anti_entropy import (
     FederationStateAntiEntropy,
     are_same,
-    ordered,
     prune,
+    sort_gateways,
 )
 from proconsul.federation.locator import GatewayLocator
 from proconsul.federation.replication import diff, federation_state_replicator
@@ -34,7 +34,6 @@ from proconsul.federation.replicator import Pace, Replicator
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import run_to_completion
 
 LOCAL = ("10.2.0.1", 8443)
 QUICK = Pace(rounds_per_s=1000.0, applies_per_s=1000.0)
@@ -289,7 +288,7 @@ def test_order_and_outputs_of_checks_are_no_change() -> None:
     one = gateway_node(("10.0.0.1", 1), node="a", output="ok 12:00")
     two = gateway_node(("10.0.0.2", 1), node="b")
     other = gateway_node(("10.0.0.1", 1), node="a", output="ok 12:01")
-    assert run_to_completion(ordered([two, one, two])) == [one, two]
+    assert sort_gateways([two, one, two]) == [one, two]
     assert are_same([two, one], [other, two])
     assert not are_same([one], [gateway_node(("10.0.0.1", 1), node="a", status="x")])
     assert not are_same([one], [])
