@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proconsul.federation.locator import (
+    ADDRESSES_MAX,
     FAILURE_MEMORY_S,
     REPLICATION_FAILURES_BEFORE_BYPASS,
     Gateway,
@@ -19,7 +20,6 @@ from proconsul.federation.locator import (
     addresses,
     usable,
 )
-from proconsul.util.steps import run_to_completion
 
 LOCAL = ("10.2.0.1", 8443)
 WAN = ("198.51.100.1", 443)
@@ -69,7 +69,7 @@ def test_first_state_configured_addresses_alone() -> None:
 def test_second_state_replicated_addresses_and_configured_ones() -> None:
     it = locator()
     it.set_fallback([FALLBACK, WAN])
-    run_to_completion(it.update(primary_state()))
+    it.update(primary_state())
     assert {(g.address, g.source) for g in it.known("dc1")} == {
         (WAN, Source.REPLICATED),
         (FALLBACK, Source.CONFIGURED),
@@ -80,7 +80,7 @@ def test_second_state_replicated_addresses_and_configured_ones() -> None:
 def test_third_state_local_gateways_first() -> None:
     it = locator()
     it.set_fallback([FALLBACK])
-    run_to_completion(it.update(primary_state(), [gateway_node(LOCAL)]))
+    it.update(primary_state(), [gateway_node(LOCAL)])
     assert it.candidates("dc1", 0)[0] == Gateway(LOCAL, Source.CATALOG)
     assert it.candidates("dc3", 0) == [Gateway(LOCAL, Source.CATALOG)]
     assert it.in_normal_state
@@ -89,23 +89,21 @@ def test_third_state_local_gateways_first() -> None:
 
 def test_a_restarted_server_starts_with_stored_states() -> None:
     it = locator()
-    run_to_completion(it.update([*primary_state(), state("dc2", gateway_node(LOCAL))]))
+    it.update([*primary_state(), state("dc2", gateway_node(LOCAL))])
     assert it.in_normal_state
     assert it.candidates("dc1", 0)[0].source is Source.CATALOG
 
 
 def test_the_catalog_is_preferred_to_our_own_federation_state() -> None:
     it = locator()
-    run_to_completion(
-        it.update([state("dc2", gateway_node(("10.2.0.9", 1)))], [gateway_node(LOCAL)])
-    )
+    it.update([state("dc2", gateway_node(("10.2.0.9", 1)))], [gateway_node(LOCAL)])
     assert [g.address for g in it.candidates("dc3", 0)] == [LOCAL]
 
 
 def test_a_leader_bypasses_local_gateways_after_three_failures() -> None:
     it = locator()
     it.set_fallback([FALLBACK])
-    run_to_completion(it.update(primary_state(), [gateway_node(LOCAL)]))
+    it.update(primary_state(), [gateway_node(LOCAL)])
     it.set_leader(True)
     for _ in range(REPLICATION_FAILURES_BEFORE_BYPASS - 1):
         it.replication_failed()
@@ -122,7 +120,7 @@ def test_a_leader_bypasses_local_gateways_after_three_failures() -> None:
 
 def test_followers_stay_with_local_gateways() -> None:
     it = locator()
-    run_to_completion(it.update(primary_state(), [gateway_node(LOCAL)]))
+    it.update(primary_state(), [gateway_node(LOCAL)])
     for _ in range(10):
         it.replication_failed()
     assert it.in_normal_state
@@ -133,9 +131,7 @@ def test_followers_stay_with_local_gateways() -> None:
 def test_in_the_primary_everything_goes_by_local_gateways() -> None:
     it = locator("dc1")
     it.set_fallback([FALLBACK])
-    run_to_completion(
-        it.update([*primary_state(), state("dc2", gateway_node(LOCAL))], [gateway_node(LOCAL)])
-    )
+    it.update([*primary_state(), state("dc2", gateway_node(LOCAL))], [gateway_node(LOCAL)])
     assert it.candidates("dc2", 0) == [Gateway(LOCAL)]
     assert it.candidates("dc1", 0) == [Gateway(LOCAL)]
     assert it.in_normal_state
@@ -144,7 +140,7 @@ def test_in_the_primary_everything_goes_by_local_gateways() -> None:
 def test_failed_gateways_are_tried_last_until_they_work_or_time_passes() -> None:
     it = locator()
     nodes = [gateway_node((f"10.2.0.{i}", 1), node=f"g{i}") for i in range(4)]
-    run_to_completion(it.update([], nodes))
+    it.update([], nodes)
     one, two, *_ = (Gateway((f"10.2.0.{i}", 1)) for i in range(4))
     it.failed(one, "dc3", 100.0, "refused")
     it.failed(two, "dc3", 101.0, "refused")
@@ -158,9 +154,7 @@ def test_failed_gateways_are_tried_last_until_they_work_or_time_passes() -> None
 
 def test_equals_are_drawn_at_random() -> None:
     it = locator()
-    run_to_completion(
-        it.update([], [gateway_node((f"10.2.0.{i}", 1), node=f"g{i}") for i in range(3)])
-    )
+    it.update([], [gateway_node((f"10.2.0.{i}", 1), node=f"g{i}") for i in range(3)])
     assert len({it.candidates("dc3", 0)[0] for _ in range(100)}) == 3
 
 
@@ -171,8 +165,8 @@ def test_every_change_is_told_and_nothing_else() -> None:
     it.set_fallback([FALLBACK])
     it.set_fallback([FALLBACK])
     assert len(told) == 1, "a secondary without local gateways waits for exactly this"
-    run_to_completion(it.update(primary_state(), [gateway_node(LOCAL)]))
-    run_to_completion(it.update(primary_state(), [gateway_node(LOCAL)]))
+    it.update(primary_state(), [gateway_node(LOCAL)])
+    it.update(primary_state(), [gateway_node(LOCAL)])
     assert len(told) == 2
 
 
@@ -180,7 +174,7 @@ def test_decisions_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     it = locator()
     with caplog.at_level(logging.INFO, "proconsul.gateway_locator"):
         for _ in range(3):
-            run_to_completion(it.update(primary_state(), [gateway_node(LOCAL)]))
+            it.update(primary_state(), [gateway_node(LOCAL)])
             it.replication_succeeded()
     reasons = [r for r in caplog.messages if "through our local mesh gateways" in r]
     assert len(reasons) == 1
@@ -229,7 +223,7 @@ def test_candidates_are_always_exactly_the_known_gateways(steps: list, target: s
                     (it.worked if value else it.failed)(
                         gateway, target, *(() if value else (float(now), "refused"))
                     )
-        run_to_completion(it.update(primary, local))
+        it.update(primary, local)
         found = it.candidates(target, now)
         assert sorted(found, key=str) == sorted(it.known(target), key=str)
         assert len({(g.address, g.source) for g in found}) == len(found)
@@ -237,3 +231,10 @@ def test_candidates_are_always_exactly_the_known_gateways(steps: list, target: s
         assert failed == sorted(failed)
         if target != "dc1":
             assert all(g.source is Source.CATALOG for g in found)
+
+
+def test_only_so_many_gateways_of_a_datacenter_are_used() -> None:
+    gateways = [gateway_node(("10.0.0.1", port), node=f"g{port}") for port in range(1, 1001)]
+    locator = GatewayLocator("dc2", "dc1", random.Random(1))
+    locator.update([state("dc1", *gateways)])
+    assert len(locator.known("dc1")) == ADDRESSES_MAX

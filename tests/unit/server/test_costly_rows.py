@@ -15,15 +15,11 @@ from proconsul.domain import options as o
 from proconsul.domain import session as s
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.bounds import excess_in_node, excess_in_service
-from proconsul.domain.config_entries.forms import from_map
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.definitions import ServiceDefinition
-from proconsul.domain.errors import DomainError
 from proconsul.domain.registration import service_problem
 from proconsul.domain.validate import free_form_problem
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.server.catalog import endpoints
-from proconsul.server.config_entries import admission
 from proconsul.server.reads import RequestError
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import run_to_completion
@@ -146,23 +142,3 @@ def test_a_session_may_depend_on_thousands_of_checks() -> None:
     server.call("Catalog.Register", registration(checks=checks))
     session = s.Session(node="ok-node", node_checks=names)
     assert server.call("Session.Apply", s.SessionRequest(op="create", session=session))
-
-
-def test_one_entry_cannot_make_the_state_machine_compile_many_large_chains(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(admission, "LOOKUPS_MAX", 200)
-    server = ServerInMemory()
-
-    def redirect(name: str, target: str) -> None:
-        entry = from_map(
-            {"Kind": "service-resolver", "Name": name, "Redirect": {"Service": target}}
-        )
-        server.call("ConfigEntry.Apply", ConfigEntryRequest("upsert", "dc1", entry))
-
-    for number in range(20):
-        redirect(f"hop{number}", f"hop{number + 1}")
-        redirect(f"caller{number}", "hub")
-    with pytest.raises(DomainError, match='21 discovery chains that depend on "hub" are too large'):
-        redirect("hub", "hop0")
-    redirect("hub", "hop20")

@@ -12,7 +12,6 @@ from proconsul.federation import status
 from proconsul.rpc.outages import PROBED_MAX, Outages
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.bootstrap import Bootstrapper
-from proconsul.util.steps import mapped, run_to_completion
 
 
 def test_servers_that_join_together_are_looked_at_once_and_too_many_begin_no_cluster() -> None:
@@ -46,7 +45,7 @@ def test_only_so_many_failed_datacenters_are_probed() -> None:
 
 
 def test_the_status_report_has_all_known_datacenters_and_only_so_many_others() -> None:
-    servers = mapped(range(1000), lambda n: status.WanServer("s", f"dc{n}", ("::1", 1), "alive"))
-    found = run_to_completion(status._by_datacenter(servers, {"dc999"}))
+    servers = [status.WanServer("s", f"dc{n}", ("::1", 1), "alive") for n in range(1000)]
+    found = status._by_datacenter(servers, {"dc999"})
     assert len(found) == 1 + status.STRANGERS_MAX
     assert len(found["dc999"]) == 1

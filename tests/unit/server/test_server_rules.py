@@ -130,16 +130,6 @@ def test_the_wan_is_for_servers() -> None:
     assert wan_merge([client]) == "Member 'c' is not a server"
 
 
-def _restore(fsm: RaftFsm, snapshot: bytes) -> None:
-    steps = fsm.restore(io.BytesIO(snapshot))
-    while True:
-        try:
-            next(steps)
-        except StopIteration as done:
-            done.value()
-            return
-
-
 def test_large_restores_are_frozen(monkeypatch: pytest.MonkeyPatch) -> None:
     from proconsul.server import fsm as module
 
@@ -149,11 +139,11 @@ def test_large_restores_are_frozen(monkeypatch: pytest.MonkeyPatch) -> None:
     asyncio.run(state.apply(MessageType.REGISTER, c.RegisterRequest(node="n", address="10.0.0.1")))
     snapshot = b"".join(state.fsm.snapshot())
     other = RaftFsm()
-    _restore(other, snapshot)
+    other.restore(io.BytesIO(snapshot))()
     assert other.store.catalog.node("n").value is not None
     assert not frozen
     monkeypatch.setattr(module, "FREEZE_BYTES_MIN", 10)
-    _restore(other, snapshot)
+    other.restore(io.BytesIO(snapshot))()
     assert frozen == [1]
 
 

@@ -21,10 +21,8 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import Scope
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.source import StoreSource
 from proconsul.state.fsm import Fsm
-from proconsul.state.table import ROLES
 from proconsul.telemetry.metrics import Metrics
 
 CALLS_MAX = 8000
@@ -93,14 +91,6 @@ def test_a_large_token_is_resolved_in_small_steps(
     assert not rights.key_read("other")
 
 
-def test_roles_with_many_links_are_listed_in_small_steps() -> None:
-    world = World()
-    ids = [link.id for link in world.roles(20)]
-    rows = world.fsm.store.acl
-    for steps in (rows.all(ROLES), rows.by_ids(ROLES, ids)):
-        assert sum(1 for _ in steps) >= len(ids)
-
-
 def test_rights_that_changed_during_a_resolution_are_not_remembered() -> None:
     async def scene() -> None:
         world = World()
@@ -151,9 +141,3 @@ def test_the_scopes_are_the_outermost_readable_rules_below_the_prefix(seed: int)
         ]
         whole = [Scope(prefix, is_prefix=True)]
         assert rights.key_scopes(prefix) == (whole if rights.key_read(f"{prefix}x") else outermost)
-
-
-def test_rules_for_prefixes_without_keys_are_not_passed_in_one_step() -> None:
-    world, scopes = World(), [Scope(f"{number:04}/", is_prefix=True) for number in range(5000)]
-    listed = world.fsm.store.kv.entries("", scopes)
-    assert asyncio.run(Calls().most_in_a_turn(lambda: run_steps(listed))) < CALLS_MAX

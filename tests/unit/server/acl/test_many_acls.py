@@ -17,10 +17,8 @@ from proconsul.domain.base import NIL
 from proconsul.domain.federation import raw_time
 from proconsul.domain.messages import MessageType
 from proconsul.rpc.table import Call
-from proconsul.runtime import slices
 from proconsul.server.acl.checks import rows_of_token
 from proconsul.server.acl.legacy import Legacy
-from proconsul.server.acl.replicated import Tokens as ReplicatedTokens
 from proconsul.server.acl.replication import difference
 from proconsul.server.acl.tokens import Tokens
 from proconsul.state.table import TOKENS
@@ -45,20 +43,14 @@ def acl() -> AclInMemory:
     return acl
 
 
-def test_lists_batches_and_the_duties_of_the_leader_take_steps(acl: AclInMemory) -> None:
+def test_lists_batches_and_the_comparison_with_the_primary_take_steps(acl: AclInMemory) -> None:
     rows = acl.system.rows
     for steps in (
         rows.all(TOKENS),
         rows.by_ids(TOKENS, IDS),
-        rows.expired_tokens(local=False, now_ns=0, limit=1),
-        ReplicatedTokens(acl.server).mine(),
         difference([], [(one, NIL) for one in IDS]),
     ):
         assert steps_of(steps) > 30
-
-
-def test_tokens_are_not_searched_for_old_ones_if_all_have_an_accessor(acl: AclInMemory) -> None:
-    assert steps_of(acl.system.rows.tokens_to_upgrade(1)) == 0
 
 
 def test_a_repeated_id_is_answered_once(acl: AclInMemory) -> None:
@@ -87,18 +79,3 @@ def test_the_rules_of_a_legacy_token_are_parsed_once(monkeypatch: pytest.MonkeyP
     assert acl.system.resolver._parsed
     monkeypatch.delattr(resolver, "rules_in_steps")
     assert asyncio.run(legacy.get_policy(request, NOBODY)) == first
-
-
-def test_a_duty_lets_others_run_between_its_slices(
-    acl: AclInMemory, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(slices, "SLICE_S", 0.0)
-
-    async def turns() -> int:
-        duty, count = asyncio.ensure_future(slices.in_slices(acl.system.rows.all(TOKENS))), 0
-        while not duty.done():
-            await asyncio.sleep(0)
-            count += 1
-        return count
-
-    assert asyncio.run(turns()) > 30

@@ -23,9 +23,10 @@ from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.discovery_chain.graph import ChainError, Graph
 from proconsul.domain.discovery_chain.types import ChainEntries
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.rpc.table import EndpointTable
+from proconsul.server.config_entries import admission
 from proconsul.server.config_entries.endpoints import config_entries
 from proconsul.server.intentions.endpoints import intentions
 from proconsul.server.reads import RequestError
@@ -387,13 +388,32 @@ def test_many_names_do_not_multiply_the_intentions_with_wildcards() -> None:
         server.call("Intention.Match", m.IntentionQueryRequest(match=match))
 
 
-def test_the_many_services_of_a_gateway_are_read_in_steps_and_watched_together() -> None:
+def test_the_many_services_of_a_gateway_are_watched_together() -> None:
     server, woken = MeshServerInMemory(), list[bool]()
     server.write(EXIT | {"Services": [{"Name": f"s{number}"} for number in range(500)]})
-    assert sum(1 for _ in server.store.gateways.services_of("ok-exit")) > 7
     first = server.store.gateways.services_of("ok-exit").watch
     watch = server.store.catalog.merged(first, [first] * 500)
     assert len(watch._keys) < 10
     watch.add(lambda: woken.append(True))
     server.call("Catalog.Register", registration(service=c.NodeService(service="s7")))
     assert woken
+
+
+def test_one_entry_cannot_make_the_state_machine_compile_many_large_chains(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(admission, "LOOKUPS_MAX", 200)
+    server = MeshServerInMemory()
+
+    def redirect(name: str, target: str) -> None:
+        entry = from_map(
+            {"Kind": "service-resolver", "Name": name, "Redirect": {"Service": target}}
+        )
+        server.call("ConfigEntry.Apply", ConfigEntryRequest("upsert", "dc1", entry))
+
+    for number in range(20):
+        redirect(f"hop{number}", f"hop{number + 1}")
+        redirect(f"caller{number}", "hub")
+    with pytest.raises(DomainError, match='21 discovery chains that depend on "hub" are too large'):
+        redirect("hub", "hop0")
+    redirect("hub", "hop20")

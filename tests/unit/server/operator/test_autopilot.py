@@ -9,7 +9,6 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from busiest_turn import Lines
 from msgspec.structs import replace
 from server_support import running, server_config
 
@@ -20,7 +19,6 @@ from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.raft.core.types import NotLeader
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.methods import RaftStats
-from proconsul.runtime import slices
 from proconsul.server import gossip
 from proconsul.server.config import ServerConfig
 from proconsul.server.operator import autopilot
@@ -317,16 +315,6 @@ def test_with_default_timings_four_idle_servers_are_healthy_and_all_vote(
                 timely = timely + 1 if contact_s <= 0.2 else 0
 
     asyncio.run(run())
-
-
-def test_thousands_of_invented_servers_are_looked_through_in_slices(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    own, lines = _member("s1"), Lines()
-    monkeypatch.setattr(slices, "time", SimpleNamespace(perf_counter=lines.clock))
-    invented = [replace(own, name=f"x{n}", tags={**own.tags, "id": f"x{n}"}) for n in range(1000)]
-    cluster = _Cluster([own, *invented], [_peer(own)])
-    assert asyncio.run(lines.busiest_turn(_pilot(cluster).prune(cluster.settings))) < 5000
 
 
 def _consul(name: str, version: str) -> Member:

@@ -19,8 +19,7 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import Session, SessionRequest
 from proconsul.rpc.table import Call, EndpointTable
-from proconsul.runtime.scheduler import run_steps
-from proconsul.server.queries.endpoints import prepared_queries
+from proconsul.server.queries.endpoints import PreparedQueries, prepared_queries
 from proconsul.server.queries.execution import QueryNotFoundError
 from proconsul.server.reads import RequestError
 from proconsul.util.errors import ProconsulError
@@ -232,14 +231,12 @@ def test_a_query_that_changes_hands_while_a_template_is_checked_is_not_overwritt
     query_id = server.create(name="ok-x", template=template)
     stored = server.store.queries.get(query_id).value
     assert stored is not None
-    run = run_steps
 
-    async def slowly(steps: Any) -> Any:
+    async def slowly(*_: Any) -> None:
         renamed = q.PreparedQueryRequest(op=q.UPDATE, query=replace(stored, name="db"))
         await server.apply(MessageType.PREPARED_QUERY, renamed)
-        return await run(steps)
 
-    monkeypatch.setattr(server.scheduler, "run", slowly)
+    monkeypatch.setattr(PreparedQueries, "_check_template", slowly)
     with pytest.raises(PermissionDeniedError):
         server.call(
             "PreparedQuery.Apply", q.PreparedQueryRequest(op=q.UPDATE, query=stored), only_ok()
