@@ -29,7 +29,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc.table import Method
 from proconsul.testing.ports import free_port
 
 pytestmark = pytest.mark.peer
@@ -188,9 +188,9 @@ class BackedAgent(FakeAgent):
         super().__init__(immediate=False)
         self._port = port
 
-    async def rpc(self, method: str, request: Any) -> Any:
+    async def rpc(self, method: Method, request: Any) -> Any:
         with socket.create_connection(("127.0.0.1", self._port), timeout=60) as peer:
-            header = msgpack.packb({"ServiceMethod": method, "Seq": 0}, use_bin_type=False)
+            header = msgpack.packb({"ServiceMethod": method.name, "Seq": 0}, use_bin_type=False)
             peer.sendall(b"\x00" + header + encode(request))
             raw = b""
             while True:
@@ -206,7 +206,7 @@ class BackedAgent(FakeAgent):
                 break
         if found[b"Error"]:
             raise DomainError(found[b"Error"].decode())
-        return decode(raw[at : unpacker.tell()], METHODS[method].response)
+        return decode(raw[at : unpacker.tell()], method.response)
 
 
 def ours(consul: Consul, method: str, target: str, body: str = "") -> Answer:

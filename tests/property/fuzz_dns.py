@@ -18,6 +18,7 @@ from proconsul.domain.query_template import (
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.net import dns_exchange, dns_resolver
+from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import WireError
 from proconsul.util.steps import run_to_completion
@@ -52,13 +53,13 @@ def _dns_server() -> Callable[[bytes], object]:
         metrics = Metrics()
         cache: Any = None
 
-        def try_rpc(self, method: str, _request: Any) -> Any:
+        def try_rpc(self, method: Method, _request: Any) -> Any:
             raise WireError(f"no {method}")
 
         def state_version(self) -> int:
             return 0
 
-        async def rpc(self, _method: str, _request: Any) -> Any: ...
+        async def rpc(self, _method: Method, _request: Any) -> Any: ...
 
     settings = DnsSettings("dc1", "here", (b"consul",), (b"alt",))
 

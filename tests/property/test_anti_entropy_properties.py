@@ -16,6 +16,7 @@ from proconsul.agent.services.local import LocalState, LocalStateError
 from proconsul.agent.sync import anti_entropy
 from proconsul.agent.sync.anti_entropy import AntiEntropy
 from proconsul.domain import catalog as c
+from proconsul.rpc.table import Method
 
 SERVICES, CHECKS = ("a", "b", "c"), ("x", "y", "z")
 STATES = (c.PASSING, c.WARNING, c.CRITICAL)
@@ -41,7 +42,7 @@ STEPS = st.one_of(
 class _SlowCatalog(FakeCatalog):
     """Answers only after a turn of the loop, so that things happen while calls are under way."""
 
-    async def call(self, method: str, request: object) -> object:
+    async def call(self, method: Method, request: object) -> object:
         await asyncio.sleep(0)
         result = await super().call(method, request)
         await asyncio.sleep(0)

@@ -117,4 +117,4 @@ def test_every_change_of_a_result_reaches_its_watchers_and_caches(
         run_state_machine_as_test(machine, settings=_SETTINGS)  # type: ignore[no-untyped-call]
         number += 1
     print({name: counts[name] for name in ("histories", "writes", "restores")})
-    print("results that never changed:", sorted(set(BLOCKING) - counts.keys()))
+    print("results that never changed:", sorted(set(BLOCKING) - counts.keys(), key=str))

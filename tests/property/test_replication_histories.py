@@ -34,6 +34,8 @@ from proconsul.domain.messages import MessageType, encode_command
 from proconsul.federation.replicator import FOREIGN_PRIMARY
 from proconsul.pki.certificates import key_pem_of
 from proconsul.pki.mesh_keys import generate
+from proconsul.rpc import methods
+from proconsul.rpc.methods import METHODS
 from proconsul.state.config_graph import compiled
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import POLICIES, ROLES
@@ -131,7 +133,7 @@ class History:
                 run_to_completion(
                     compiled(service, ChainEntries.of(trial.store.config_entries.find))
                 )
-            method = "ConfigEntry.Apply" if op == "upsert" else "ConfigEntry.Delete"
+            method = methods.CONFIG_ENTRY_APPLY if op == "upsert" else methods.CONFIG_ENTRY_DELETE
             await self.pair.primary.call(method, request)
 
     async def entries(self) -> None:
@@ -162,7 +164,7 @@ class History:
             destination_name=rng.choice(SERVICES),
             action=rng.choice(("allow", "deny")),
         )
-        await primary.rpc("Intention.Apply", op=op, intention=row)
+        await primary.rpc(methods.INTENTION_APPLY, op=op, intention=row)
 
     def links(self, table: Any) -> list[t.ACLLink]:
         row = self.pair.primary.store.acl.by_name(table, self.rng.choice(("a", "ab", "c"))).value
@@ -174,10 +176,10 @@ class History:
         row_id = next((link.id for link in self.links(table)), "")
         rpc, noun = self.pair.primary.rpc, table.noun
         if row_id and self.rng.random() < 0.3:
-            await rpc(f"ACL.{noun.title()}Delete", **{f"{noun}_id": row_id})
+            await rpc(METHODS[f"ACL.{noun.title()}Delete"], **{f"{noun}_id": row_id})
         else:
             row = replace(row, id=row_id, name=name, description=description)
-            await rpc(f"ACL.{noun.title()}Set", **{noun: row})
+            await rpc(METHODS[f"ACL.{noun.title()}Set"], **{noun: row})
 
     async def policy(self) -> None:
         await self.named_row(POLICIES, t.ACLPolicy(rules=self.rng.choice(WEAK_RULES[:2])))
@@ -190,20 +192,20 @@ class History:
         rng, primary = self.rng, self.pair.primary
         accessor = rng.choice(self.ids[:2])
         if create := rng.random() < 0.7:
-            await primary.rpc("ACL.TokenDelete", token_id=accessor)
+            await primary.rpc(methods.ACL_TOKEN_DELETE, token_id=accessor)
         secret = rng.choice(self.ids[2:]) if create else ""
         row = t.ACLToken(accessor_id=accessor, secret_id=secret, roles=self.links(ROLES))
-        await primary.rpc("ACL.TokenSet", acl_token=row, create=create)
+        await primary.rpc(methods.ACL_TOKEN_SET, acl_token=row, create=create)
 
     async def federation_state(self) -> None:
         op = self.rng.choice(("upsert", "upsert", "delete"))
         state = FederationState(self.rng.choice(("dc1", "dc3")))
-        await self.pair.primary.rpc("FederationState.Apply", op=op, state=state)
+        await self.pair.primary.rpc(methods.FEDERATION_STATE_APPLY, op=op, state=state)
 
     async def rotate(self) -> None:
         settings = {**ca_config.DEFAULTS, "PrivateKey": key_pem_of(generate())}
         config = CAConfiguration(provider="consul", config=settings)
-        await self.pair.primary.rpc("ConnectCA.ConfigurationSet", config=config)
+        await self.pair.primary.rpc(methods.CONNECT_CA_CONFIGURATION_SET, config=config)
 
     # -- faults
 
@@ -224,7 +226,7 @@ class History:
         if self.tokens and rng.random() < 0.5:
             pair.token, policy = self.tokens[-1]
             for rules in (RULES, rng.choice(WEAK_RULES), RULES):
-                await pair.primary.rpc("ACL.PolicySet", policy=replace(policy, rules=rules))
+                await pair.primary.rpc(methods.ACL_POLICY_SET, policy=replace(policy, rules=rules))
                 await pair.primary.write("service-defaults", "solo")
                 await asyncio.sleep(2 if rules == RULES else 0)
         else:
@@ -253,7 +255,7 @@ class History:
         self.is_foreign = False
         self.observe(pair.primary)
         if follows:
-            assert await pair.secondary.rpc("Operator.FollowPrimary")
+            assert await pair.secondary.rpc(methods.OPERATOR_FOLLOW_PRIMARY)
             self.backup = pair.primary.backup()
 
     async def heal(self) -> None:

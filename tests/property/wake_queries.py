@@ -8,19 +8,21 @@ from wake_commands import IDS, KEYS, TREES
 
 from proconsul.domain import mesh_requests as mr
 from proconsul.domain.options import QueryMeta
+from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
+from proconsul.rpc.table import Method
 
 NEVER_BLOCK = frozenset({
-    "Txn.Read", "ACL.PolicyResolve", "ACL.RoleResolve", "ACL.GetPolicy",
-    "PreparedQuery.Explain", "PreparedQuery.Execute", "PreparedQuery.ExecuteRemote",
+    methods.TXN_READ, methods.ACL_POLICY_RESOLVE, methods.ACL_ROLE_RESOLVE, methods.ACL_GET_POLICY,
+    methods.PREPARED_QUERY_EXPLAIN, methods.PREPARED_QUERY_EXECUTE, methods.PREPARED_QUERY_EXECUTE_REMOTE,
 })  # fmt: skip
 """Their responses have the field for an index, but they ignore that of the request, as in Consul."""
 BLOCKING = [
-    name
-    for name, method in METHODS.items()
+    method
+    for method in METHODS.values()
     if method.is_read
     and QueryMeta in getattr(method.response, "__mro__", ())
-    and name not in NEVER_BLOCK
+    and method not in NEVER_BLOCK
 ]
 
 
@@ -40,69 +42,69 @@ _INSTANCES = [
 ]
 _WEB = [mr.IntentionMatchEntry("default", "web")]
 
-FIELDS: dict[str, list[dict[str, Any]]] = {
-    "Catalog.ListNodes": [{}, _ZONE],
-    "Catalog.ListServices": [{}, _ZONE, {"filter": 'NodeMeta.zone == "a"'}],
-    "Catalog.ServiceList": _ALL,
-    "Catalog.ServiceNodes": [*_INSTANCES, {"service_address": "10.1.1.1"}],
-    "Catalog.NodeServices": _NODES_AND_IDS,
-    "Catalog.NodeServiceList": _NODES,
-    "Catalog.GatewayServices": _each("service_name", "gw", "gw2"),
-    "Health.ChecksInState": [*_each("state", "any", "passing"), {"state": "any", **_ZONE}],
-    "Health.NodeChecks": _NODES,
-    "Health.ServiceChecks": _SERVICES,
-    "Health.ServiceNodes": [*_INSTANCES, *_each("service_name", "web", "db", ingress=True)],
-    "KVS.Get": _each("key", *KEYS[:2]),
-    "KVS.List": _each("key", *TREES),
-    "KVS.ListKeys": _each("prefix", "", "cfg/", "cfg/app/", separator="/"),
-    "Session.Get": _each("session_id", IDS[0]),
-    "Session.List": _ALL,
-    "Session.NodeSessions": _NODES,
-    "Internal.NodeInfo": _NODES,
-    "Internal.NodeDump": _ALL,
-    "Internal.ServiceDump": [
+FIELDS: dict[Method, list[dict[str, Any]]] = {
+    methods.CATALOG_LIST_NODES: [{}, _ZONE],
+    methods.CATALOG_LIST_SERVICES: [{}, _ZONE, {"filter": 'NodeMeta.zone == "a"'}],
+    methods.CATALOG_SERVICE_LIST: _ALL,
+    methods.CATALOG_SERVICE_NODES: [*_INSTANCES, {"service_address": "10.1.1.1"}],
+    methods.CATALOG_NODE_SERVICES: _NODES_AND_IDS,
+    methods.CATALOG_NODE_SERVICE_LIST: _NODES,
+    methods.CATALOG_GATEWAY_SERVICES: _each("service_name", "gw", "gw2"),
+    methods.HEALTH_CHECKS_IN_STATE: [*_each("state", "any", "passing"), {"state": "any", **_ZONE}],
+    methods.HEALTH_NODE_CHECKS: _NODES,
+    methods.HEALTH_SERVICE_CHECKS: _SERVICES,
+    methods.HEALTH_SERVICE_NODES: [*_INSTANCES, *_each("service_name", "web", "db", ingress=True)],
+    methods.KVS_GET: _each("key", *KEYS[:2]),
+    methods.KVS_LIST: _each("key", *TREES),
+    methods.KVS_LIST_KEYS: _each("prefix", "", "cfg/", "cfg/app/", separator="/"),
+    methods.SESSION_GET: _each("session_id", IDS[0]),
+    methods.SESSION_LIST: _ALL,
+    methods.SESSION_NODE_SESSIONS: _NODES,
+    methods.INTERNAL_NODE_INFO: _NODES,
+    methods.INTERNAL_NODE_DUMP: _ALL,
+    methods.INTERNAL_SERVICE_DUMP: [
         {},
         {"mesh_since": 0},
         *_each("service_kind", "", "mesh-gateway", use_service_kind=True),
     ],
-    "Internal.GatewayServiceDump": _each("service_name", "gw", "gw2"),
-    "Coordinate.ListNodes": _ALL,
-    "Coordinate.Node": _NODES,
-    "FederationState.Get": _each("datacenter", "dc2"),
-    "FederationState.List": _ALL,
-    "FederationState.ListMeshGateways": _ALL,
-    "Operator.Usage": _ALL,
-    "ACL.TokenRead": [
+    methods.INTERNAL_GATEWAY_SERVICE_DUMP: _each("service_name", "gw", "gw2"),
+    methods.COORDINATE_LIST_NODES: _ALL,
+    methods.COORDINATE_NODE: _NODES,
+    methods.FEDERATION_STATE_GET: _each("datacenter", "dc2"),
+    methods.FEDERATION_STATE_LIST: _ALL,
+    methods.FEDERATION_STATE_LIST_MESH_GATEWAYS: _ALL,
+    methods.OPERATOR_USAGE: _ALL,
+    methods.ACL_TOKEN_READ: [
         {"token_id": IDS[0], "token_id_type": "accessor"},
         {"token_id": "restricted", "token_id_type": "secret"},
     ],
-    "ACL.TokenList": [{}, {"policy": IDS[0]}, {"role": IDS[0]}],
-    "ACL.TokenBatchRead": _each("accessor_ids", list(IDS)),
-    "ACL.PolicyRead": [{"policy_id": IDS[0]}, {"policy_name": "a"}],
-    "ACL.PolicyList": _ALL,
-    "ACL.PolicyBatchRead": _each("policy_ids", list(IDS)),
-    "ACL.RoleRead": [{"role_id": IDS[0]}, {"role_name": "a"}],
-    "ACL.RoleList": [{}, {"policy": IDS[0]}],
-    "ACL.RoleBatchRead": _each("role_ids", list(IDS)),
-    "ACL.BindingRuleRead": _each("binding_rule_id", IDS[0]),
-    "ACL.BindingRuleList": _ALL,
-    "ACL.AuthMethodRead": _each("auth_method_name", "a"),
-    "ACL.AuthMethodList": _ALL,
-    "ACL.Get": _each("acl", "legacy"),
-    "ACL.List": _ALL,
-    "ConnectCA.Roots": _ALL,
-    "DiscoveryChain.Get": _each("name", "web"),
-    "ConfigEntry.Get": _each("kind", "service-defaults", "service-intentions", name="web"),
-    "ConfigEntry.List": _each("kind", "", "service-resolver", "service-intentions"),
-    "ConfigEntry.ListAll": _ALL,
-    "ConfigEntry.ResolveServiceConfig": _each("name", "web", upstreams=["db"]),
-    "Intention.Get": _each("intention_id", IDS[0]),
-    "Intention.List": [{}, {"stored_intentions": True}],
-    "Intention.Match": _each(
+    methods.ACL_TOKEN_LIST: [{}, {"policy": IDS[0]}, {"role": IDS[0]}],
+    methods.ACL_TOKEN_BATCH_READ: _each("accessor_ids", list(IDS)),
+    methods.ACL_POLICY_READ: [{"policy_id": IDS[0]}, {"policy_name": "a"}],
+    methods.ACL_POLICY_LIST: _ALL,
+    methods.ACL_POLICY_BATCH_READ: _each("policy_ids", list(IDS)),
+    methods.ACL_ROLE_READ: [{"role_id": IDS[0]}, {"role_name": "a"}],
+    methods.ACL_ROLE_LIST: [{}, {"policy": IDS[0]}],
+    methods.ACL_ROLE_BATCH_READ: _each("role_ids", list(IDS)),
+    methods.ACL_BINDING_RULE_READ: _each("binding_rule_id", IDS[0]),
+    methods.ACL_BINDING_RULE_LIST: _ALL,
+    methods.ACL_AUTH_METHOD_READ: _each("auth_method_name", "a"),
+    methods.ACL_AUTH_METHOD_LIST: _ALL,
+    methods.ACL_GET: _each("acl", "legacy"),
+    methods.ACL_LIST: _ALL,
+    methods.CONNECT_CA_ROOTS: _ALL,
+    methods.DISCOVERY_CHAIN_GET: _each("name", "web"),
+    methods.CONFIG_ENTRY_GET: _each("kind", "service-defaults", "service-intentions", name="web"),
+    methods.CONFIG_ENTRY_LIST: _each("kind", "", "service-resolver", "service-intentions"),
+    methods.CONFIG_ENTRY_LIST_ALL: _ALL,
+    methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG: _each("name", "web", upstreams=["db"]),
+    methods.INTENTION_GET: _each("intention_id", IDS[0]),
+    methods.INTENTION_LIST: [{}, {"stored_intentions": True}],
+    methods.INTENTION_MATCH: _each(
         "match", *(mr.IntentionQueryMatch(side, _WEB) for side in ("source", "destination"))
     ),
-    "PreparedQuery.Get": _each("query_id", IDS[0]),
-    "PreparedQuery.List": _ALL,
+    methods.PREPARED_QUERY_GET: _each("query_id", IDS[0]),
+    methods.PREPARED_QUERY_LIST: _ALL,
 }
 
 PATHS = (

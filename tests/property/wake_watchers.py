@@ -20,7 +20,7 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.messages import MessageType as Type
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
 
@@ -88,21 +88,21 @@ class WatchedServer:
             self._authorizer,
         )
         self._queries = [
-            (name, METHODS[name].request(**{"datacenter": "dc1", "token": self._token, **fields}))
-            for name in BLOCKING
-            for fields in FIELDS[name]
+            (method, method.request(**{"datacenter": "dc1", "token": self._token, **fields}))
+            for method in BLOCKING
+            for fields in FIELDS[method]
         ]
         self._watchers = [
-            [Watcher(call, request) for call in self._calls(name)]
-            for name, request in self._queries
+            [Watcher(call, request) for call in self._calls(method)]
+            for method, request in self._queries
         ]
         self._results = [Result(0, None)] * len(self._queries)
-        self.changed: set[str] = set()
+        self.changed: set[Method] = set()
         """The methods whose results a write has changed."""
         for command in _first_commands(rules or ""):
             self.commit(command)
 
-    def _calls(self, method: str) -> list[Call]:
+    def _calls(self, method: Method) -> list[Call]:
         async def cached(request: Any) -> Any:
             return (await self._cache.get(_CACHED[method], request))[0]
 

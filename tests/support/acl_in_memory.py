@@ -12,6 +12,7 @@ from endpoint_support import ServerInMemory
 from proconsul.acl.settings import AclSettings
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
+from proconsul.rpc.table import Method
 from proconsul.server.acl.source import resolver
 from proconsul.server.acl.system import AclSystem
 
@@ -45,6 +46,6 @@ class AclInMemory:
         self.system = AclSystem(self.server, resolver(self.server))
         self.system.resolver.forget = lambda _noun, row_id: self.forgotten.append(row_id)  # type: ignore[method-assign]
 
-    async def _call_datacenter(self, method: str, datacenter: str, _request: Any) -> str:
+    async def _call_datacenter(self, method: Method, datacenter: str, _request: Any) -> str:
         self.elsewhere.append((method, datacenter))
         return "remote"

@@ -21,6 +21,8 @@ from proconsul.federation.replicator import Source
 from proconsul.pki.ca import Subject, leaf_request
 from proconsul.pki.certificates import key_pem_of
 from proconsul.pki.mesh_keys import generate
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.secondary import SecondaryCa
 from proconsul.server.ca.signing import LeafSigner
@@ -82,11 +84,11 @@ class Datacenter:
             trust_domain=domain, active_root_id=active, roots=roots, index=index
         )
 
-    async def call_datacenter(self, method: str, _datacenter: str, request: Any) -> Any:
+    async def call_datacenter(self, method: Method, _datacenter: str, request: Any) -> Any:
         primary = self.remote
-        if method == "ConnectCA.Roots":
+        if method == methods.CONNECT_CA_ROOTS:
             return await primary.roots(request)
-        assert method == "ConnectCA.SignIntermediate"
+        assert method == methods.CONNECT_CA_SIGN_INTERMEDIATE
         if primary.refusal is not None:
             raise primary.refusal
         return await primary.ca.provider().sign_intermediate(request.csr)

@@ -15,8 +15,9 @@ from proconsul.domain.acl.authorizer import AllowAll, Authorizer, Scope
 from proconsul.domain.acl.authorizers import PolicyAuthorizer, authorizer
 from proconsul.domain.acl.rules import parse_rules
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
+from proconsul.rpc import methods
 from proconsul.rpc.blocking import BlockingLimits
-from proconsul.rpc.table import Call, EndpointTable
+from proconsul.rpc.table import Call, EndpointTable, Method
 from proconsul.server.catalog.endpoints import catalog
 from proconsul.server.config import ServerConfig
 from proconsul.server.federation_states.endpoints import federation_states
@@ -150,7 +151,7 @@ class ServerInMemory:
             raise result
         return result
 
-    def call(self, method: str, request: Any, may: Authorizer | None = None) -> Any:
+    def call(self, method: Method, request: Any, may: Authorizer | None = None) -> Any:
         endpoint = self.table[method]
         if endpoint.prepare is not None:
             request = endpoint.prepare(request)
@@ -181,7 +182,7 @@ def filled() -> ServerInMemory:
             )
             service = c.NodeService(id=name, service=name, port=80, tags=["v1"])
             server.call(
-                "Catalog.Register",
+                methods.CATALOG_REGISTER,
                 registration(node=node, service=service, check=check, node_meta={"zone": node}),
             )
     return server

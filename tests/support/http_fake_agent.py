@@ -16,6 +16,8 @@ from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.acl.authorizers import NOBODY
 from proconsul.domain.definitions import UnknownIdError
 from proconsul.domain.errors import DomainError, NoPathToDatacenterError
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics
 
 META = {"index": 7, "known_leader": True}
@@ -36,12 +38,16 @@ class FakeAgent:
         self.access = self.guarded = self.membership = self
         self.cancelled = 0
 
-    def try_rpc(self, method: str, request: Any) -> Any | None:
-        if not self.immediate or method not in {"KVS.Get", "KVS.List"} or request.min_query_index:
+    def try_rpc(self, method: Method, request: Any) -> Any | None:
+        if (
+            not self.immediate
+            or method not in {methods.KVS_GET, methods.KVS_LIST}
+            or request.min_query_index
+        ):
             return None
         return self._answer(method, request)
 
-    async def rpc(self, method: str, request: Any) -> Any:
+    async def rpc(self, method: Method, request: Any) -> Any:
         try:
             while getattr(request, "min_query_index", 0) >= self.index:
                 await self.changed.wait()
@@ -50,20 +56,20 @@ class FakeAgent:
             raise
         return self._answer(method, request)
 
-    def _answer(self, method: str, request: Any) -> Any:
+    def _answer(self, method: Method, request: Any) -> Any:
         self.calls.append((method, request))
         if getattr(request, "datacenter", "") == "nope":
             raise NoPathToDatacenterError
-        if method == "KVS.Get":
+        if method == methods.KVS_GET:
             found = self.entries.get(request.key)
             return kv.IndexedDirEntries(entries=[found] if found else None, **self._meta())
-        if method == "KVS.List":
+        if method == methods.KVS_LIST:
             found = [e for k, e in sorted(self.entries.items()) if k.startswith(request.key)]
             return kv.IndexedDirEntries(entries=found or None, **self._meta())
-        if method == "KVS.ListKeys":
+        if method == methods.KVS_LIST_KEYS:
             keys = [k for k in sorted(self.entries) if k.startswith(request.prefix)]
             return kv.IndexedKeyList(keys=keys or None, **self._meta())
-        if method == "KVS.Apply":
+        if method == methods.KVS_APPLY:
             return self._apply(request)
         answer = self.answers[method]
         if isinstance(answer, Exception):

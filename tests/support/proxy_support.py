@@ -24,6 +24,8 @@ from proconsul.domain.discovery_chain.compile import compile_chain
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.intention import IndexedIntentionMatches
 from proconsul.envoy.resources import ResourceSet
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 
 SURROUNDINGS = Surroundings("dc1", ("consul",), "10.0.0.1", False, lambda _sidecar: ())
@@ -55,13 +57,15 @@ class Servers:
         self.unsigned: dict[str, Exception] = {}
         """The errors of services that get no certificate."""
         self._changed, self.index = asyncio.Event(), 10
-        self.set("ConnectCA.Roots", IndexedCARoots(trust_domain="t.consul"))
-        self.set("FederationState.ListMeshGateways", c.DatacenterIndexedCheckServiceNodes())
-        self.set("Internal.ServiceDump", c.ServiceDump())
-        self.set("ConfigEntry.List", IndexedConfigEntries())
-        self.set("ConfigEntry.ResolveServiceConfig", ServiceConfigResponse())
-        self.set("Intention.Match", IndexedIntentionMatches(matches=[[]]))
-        self.set("ACL.TokenRead", ACLTokenResponse())
+        self.set(methods.CONNECT_CA_ROOTS, IndexedCARoots(trust_domain="t.consul"))
+        self.set(
+            methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, c.DatacenterIndexedCheckServiceNodes()
+        )
+        self.set(methods.INTERNAL_SERVICE_DUMP, c.ServiceDump())
+        self.set(methods.CONFIG_ENTRY_LIST, IndexedConfigEntries())
+        self.set(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, ServiceConfigResponse())
+        self.set(methods.INTENTION_MATCH, IndexedIntentionMatches(matches=[[]]))
+        self.set(methods.ACL_TOKEN_READ, ACLTokenResponse())
         self.set("consul.dc1", c.IndexedCheckServiceNodes())
 
     def set(self, name: str, answer: Any) -> None:
@@ -71,8 +75,12 @@ class Servers:
         self._changed.set()
         self._changed = asyncio.Event()
 
-    async def call(self, method: str, request: Any) -> Any:
-        is_health = method == "Health.ServiceNodes"
+    def __call__(self, method: Method, request: Any) -> Any:
+        """Looks `call` up every time, because tests replace it."""
+        return self.call(method, request)
+
+    async def call(self, method: Method, request: Any) -> Any:
+        is_health = method == methods.HEALTH_SERVICE_NODES
         name = f"{request.service_name}.{request.datacenter}" if is_health else method
         if (specific := f"{method} {getattr(request, 'name', '')}") in self.answers:
             name = specific

@@ -24,11 +24,11 @@ from proconsul.domain import intention as ixn
 from proconsul.domain.acl import types as t
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.messages import MessageType
+from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
-from proconsul.rpc.methods import METHODS
-from proconsul.rpc.table import EndpointTable
+from proconsul.rpc.table import EndpointTable, Method
 from proconsul.server.acl.endpoints import access_control
 from proconsul.server.acl.source import resolver
 from proconsul.server.ca.endpoints import certificate_authority
@@ -129,38 +129,40 @@ class Datacenter(ServerInMemory):
             kind: loop.status.problem for kind, loop in self.loops.items() if loop.status.problem
         }
 
-    async def rpc(self, method: str, **fields: Any) -> Any:
+    async def rpc(self, method: Method, **fields: Any) -> Any:
         fields = {"datacenter": self.datacenter, "token": MASTER, **fields}
-        return await self.call(method, METHODS[method].request(**fields))
+        return await self.call(method, method.request(**fields))
 
     async def write(self, kind: str, name: str, **fields: Any) -> None:
         entry = from_map({"Kind": kind, "Name": name, **fields})
-        await self.rpc("ConfigEntry.Apply", op="upsert", entry=entry)
+        await self.rpc(methods.CONFIG_ENTRY_APPLY, op="upsert", entry=entry)
 
     async def delete(self, kind: str, name: str) -> None:
         await self.rpc(
-            "ConfigEntry.Delete", op="delete", entry=from_map({"Kind": kind, "Name": name})
+            methods.CONFIG_ENTRY_DELETE, op="delete", entry=from_map({"Kind": kind, "Name": name})
         )
 
     async def deny(self, source: str, destination: str) -> None:
         row = ixn.Intention(source_name=source, destination_name=destination, action="deny")
-        await self.rpc("Intention.Apply", op=ixn.CREATE, intention=row)
+        await self.rpc(methods.INTENTION_APPLY, op=ixn.CREATE, intention=row)
 
     async def new_token(self, rules: str, **fields: Any) -> tuple[str, t.ACLPolicy]:
         """Returns the secret of a token that has a new policy through a role, and that policy."""
         name = self._pair.new_id()
         policy = await self.rpc(
-            "ACL.PolicySet", policy=t.ACLPolicy(name=name, rules=rules, **fields)
+            methods.ACL_POLICY_SET, policy=t.ACLPolicy(name=name, rules=rules, **fields)
         )
         role = await self.rpc(
-            "ACL.RoleSet", role=t.ACLRole(name=name, policies=[t.ACLLink(policy.id)])
+            methods.ACL_ROLE_SET, role=t.ACLRole(name=name, policies=[t.ACLLink(policy.id)])
         )
-        token = await self.rpc("ACL.TokenSet", acl_token=t.ACLToken(roles=[t.ACLLink(role.id)]))
+        token = await self.rpc(
+            methods.ACL_TOKEN_SET, acl_token=t.ACLToken(roles=[t.ACLLink(role.id)])
+        )
         return token.secret_id, policy
 
     # -- in place of the rest of a server
 
-    def call(self, method: str, request: Any) -> Any:
+    def call(self, method: Method, request: Any) -> Any:
         return self.forwarder.call(method, request)
 
     async def apply(self, type_: MessageType, request: Any, **options: Any) -> Any:

@@ -13,6 +13,7 @@ from proconsul.domain.config_entries.kinds import ConfigEntry
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import Progress, ReplicationStatus
+from proconsul.rpc.table import Method
 from proconsul.server.replication.primary import Primary
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
@@ -50,7 +51,7 @@ class Secondary:
         return self.beside_consul
 
     async def call_datacenter(
-        self, method: str, _datacenter: str, request: DCSpecificRequest
+        self, method: Method, _datacenter: str, request: DCSpecificRequest
     ) -> Any:
         self.asked.append((method, request))
         return self.answers[method]

@@ -15,7 +15,9 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING
 from proconsul.domain.definitions import CheckType
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty
+from proconsul.rpc.table import Method
 from proconsul.util.errors import ProconsulError, RemoteError
 
 NODE = NodeIdentity("dc1", "web", "11111111-2222-3333-4444-555555555555", "10.0.0.1")
@@ -68,20 +70,24 @@ class FakeCatalog:
     errors: dict[str, ProconsulError] = field(default_factory=dict)
     """By service or check id, or by method."""
 
-    async def call(self, method: str, request: Any) -> Any:
+    def __call__(self, method: Method, request: Any) -> Any:
+        """Looks `call` up every time, because tests replace it."""
+        return self.call(method, request)
+
+    async def call(self, method: Method, request: Any) -> Any:
         self.calls.append((method, request))
         if (error := self.errors.get(method)) is not None:
             raise error
         match method:
-            case "Catalog.NodeServiceList":
+            case methods.CATALOG_NODE_SERVICE_LIST:
                 services = list(self.services.values())
                 listed = c.NodeServiceList(self.node, services)
                 return c.IndexedNodeServiceList(node_services=listed, index=1)
-            case "Health.NodeChecks":
+            case methods.HEALTH_NODE_CHECKS:
                 return c.IndexedHealthChecks(health_checks=list(self.checks.values()), index=1)
-            case "Catalog.Register":
+            case methods.CATALOG_REGISTER:
                 self._register(request)
-            case "Catalog.Deregister":
+            case methods.CATALOG_DEREGISTER:
                 self._deregister(request)
         return Empty()
 

@@ -9,6 +9,8 @@ from proconsul.diagnostics.probes.questions import Questions
 from proconsul.domain.autopilot import SERF_ALIVE, OperatorHealthReply, ServerHealth
 from proconsul.domain.operator import DEFAULT_AUTOPILOT, RaftConfigurationResponse, RaftServer
 from proconsul.federation import reports
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.server.reports.documents import encoded
 
 GATEWAY = "10.0.0.9:8443"
@@ -42,9 +44,9 @@ class Servers:
         self.peers, self.free_bytes, self.calls = PEERS, 50 << 30, 0
         self.questions = Questions(self.rpc, "secret", "dc1")
 
-    async def rpc(self, method: str, request: Any) -> Any:
+    async def rpc(self, method: Method, request: Any) -> Any:
         self.calls += 1
-        if method == "Catalog.ListDatacenters":
+        if method == methods.CATALOG_LIST_DATACENTERS:
             return list(self.probes)
         assert request.token == "secret"
         if request.datacenter in self.silent:
@@ -62,11 +64,13 @@ class Servers:
             reports.Disk(0, self.free_bytes, 0),
         )
         return {
-            "Operator.RaftGetConfiguration": RaftConfigurationResponse(self.peers),
-            "Operator.ServerHealth": OperatorHealthReply(True, spare, health),
-            "Operator.AutopilotGetConfiguration": DEFAULT_AUTOPILOT,
-            "Internal.ServerDetails": encoded(reports.ServerDetails("1", self.peers, raft, disk)),
-            "Internal.FederationSurvey": encoded(self._survey(request.datacenter)),
+            methods.OPERATOR_RAFT_GET_CONFIGURATION: RaftConfigurationResponse(self.peers),
+            methods.OPERATOR_SERVER_HEALTH: OperatorHealthReply(True, spare, health),
+            methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION: DEFAULT_AUTOPILOT,
+            methods.INTERNAL_SERVER_DETAILS: encoded(
+                reports.ServerDetails("1", self.peers, raft, disk)
+            ),
+            methods.INTERNAL_FEDERATION_SURVEY: encoded(self._survey(request.datacenter)),
         }[method]
 
     def _survey(self, source: str) -> reports.Survey:

@@ -25,7 +25,8 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.spiffe import SigningId
 from proconsul.pki.ca import create_root
-from proconsul.rpc.table import Call, EndpointTable
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, EndpointTable, Method
 from proconsul.server.config_entries.endpoints import config_entries
 from proconsul.server.intentions.endpoints import intentions
 
@@ -58,7 +59,7 @@ class Datacenter(ServerInMemory):
         asyncio.run(self.apply(MessageType.CONNECT_CA, request))
         self.authorizer: Authorizer = AllowAll()
         self.failure: Exception | None = None
-        self.fixed: dict[str, Any] = {"ConnectCA.Roots": ROOTS}
+        self.fixed: dict[str, Any] = {methods.CONNECT_CA_ROOTS: ROOTS}
         """Answers or errors that take the place of endpoints."""
 
     def register(
@@ -73,7 +74,7 @@ class Datacenter(ServerInMemory):
         health = catalog.HealthCheck(
             check_id=name, name="up", status=status, service_id=name, type=check, output="refused"
         )
-        self.call("Catalog.Register", registration(node=node, service=service, check=health))
+        self.call(methods.CATALOG_REGISTER, registration(node=node, service=service, check=health))
 
     def sidecar(
         self, name: str, *upstreams: catalog.Upstream, protocol: str = "", **fields: Any
@@ -85,11 +86,11 @@ class Datacenter(ServerInMemory):
 
     def configure(self, kind: str, name: str, **fields: Any) -> None:
         entry = from_map({"Kind": kind, "Name": name, **fields})
-        self.call("ConfigEntry.Apply", ConfigEntryRequest("upsert", self.datacenter, entry))
+        self.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("upsert", self.datacenter, entry))
 
     def intend(self, source: str, destination: str, action: str) -> None:
         rule = intention.Intention(source_name=source, destination_name=destination, action=action)
-        self.call("Intention.Apply", intention.IntentionRequest(op="create", intention=rule))
+        self.call(methods.INTENTION_APPLY, intention.IntentionRequest(op="create", intention=rule))
 
 
 class TwoDatacenters:
@@ -100,7 +101,7 @@ class TwoDatacenters:
     def gateway(self, where: Datacenter, status: str = "passing") -> None:
         where.register("gateway", status, kind=catalog.MESH_GATEWAY)
         rows = where.call(
-            "Health.ServiceNodes", ServiceSpecificRequest(service_name="gateway")
+            methods.HEALTH_SERVICE_NODES, ServiceSpecificRequest(service_name="gateway")
         ).nodes
         request = FederationStateRequest(op="upsert", state=FederationState(where.datacenter, rows))
         for server in (self.dc1, self.dc2):
@@ -120,7 +121,7 @@ class TwoDatacenters:
         hop = report.problem
         return f"{report.verdict} at {hop.hop}: {hop.cause}" if hop else "works"
 
-    async def rpc(self, method: str, request: Any) -> Any:
+    async def rpc(self, method: Method, request: Any) -> Any:
         assert request.token == "secret"
         server = {"dc1": self.dc1, "dc2": self.dc2}.get(request.datacenter)
         if server is None:
@@ -128,7 +129,7 @@ class TwoDatacenters:
         fixed = server.failure or server.fixed.get(method)
         if isinstance(fixed, Exception):
             raise fixed
-        if method == "ACL.Authorize":
+        if method == methods.ACL_AUTHORIZE:
             return enforce.answers(server.authorizer, request.requests)
         return fixed or await server.table[method].handler(request, Call(server.authorizer, None))
 

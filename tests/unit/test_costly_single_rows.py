@@ -20,6 +20,7 @@ from proconsul.domain.base import encode
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.row_bytes import check_bytes
 from proconsul.interfaces.http import views
+from proconsul.rpc import methods
 from proconsul.server.reads import RequestError
 from proconsul.util.steps import run_to_completion
 from proconsul.wire.pprof import Frame, profile_steps
@@ -52,7 +53,7 @@ def test_an_agent_shows_a_heavy_proxy_in_portions(proxy: c.ConnectProxyConfig) -
 def test_long_roots_are_shown_in_portions() -> None:
     api, agent = make()
     roots = [ca.CARoot(id=str(number), root_cert=LONG) for number in range(8)]
-    agent.answers["ConnectCA.Roots"] = ca.IndexedCARoots(roots=roots)
+    agent.answers[methods.CONNECT_CA_ROOTS] = ca.IndexedCARoots(roots=roots)
     shown = json.loads(b"".join(get(api, "/v1/connect/ca/roots").portions))
     assert [root["RootCert"] for root in shown["Roots"]] == [LONG] * 8
 
@@ -81,7 +82,7 @@ def test_all_long_parts_of_a_service_count_in_answers_by_rpc(fields: dict[str, A
 def test_names_that_are_not_ascii_are_limited_in_all_checks_together(field: str) -> None:
     check = replace(c.HealthCheck(check_id="up"), **{field: "İ" * 1000})
     with pytest.raises(RequestError, match="not ASCII: 100000 characters"):
-        ServerInMemory().call("Catalog.Register", registration(checks=[check] * 100))
+        ServerInMemory().call(methods.CATALOG_REGISTER, registration(checks=[check] * 100))
 
 
 def test_agents_count_these_names_when_they_divide_checks_among_requests() -> None:

@@ -16,6 +16,7 @@ from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.kv import KV_GET_TREE, DirEntry
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.txn import TxnCheckOp, TxnKVOp, TxnOp, TxnReadRequest
+from proconsul.rpc import methods
 from proconsul.server.reads import RequestError
 from proconsul.state.catalog.nodes import ensure_registration
 from proconsul.state.store import Store
@@ -78,7 +79,9 @@ def test_long_tags_are_also_sorted_with_a_filter() -> None:
     server, tags = ServerInMemory(), [f"{'x' * 60_000}{number}" for number in range(12)]
     for number, tag in enumerate(tags):
         _register(server.store, service=_web(number, tags=[tag]))
-    answer = server.call("Catalog.ListServices", DCSpecificRequest(filter="ServiceName == web"))
+    answer = server.call(
+        methods.CATALOG_LIST_SERVICES, DCSpecificRequest(filter="ServiceName == web")
+    )
     assert answer.services == {"web": sorted(tags)}
 
 
@@ -115,7 +118,7 @@ def test_a_transaction_does_not_list_the_rules_below_its_trees(
     monkeypatch.delattr(Names, "scopes")
     tree = TxnOp(kv=TxnKVOp(verb=KV_GET_TREE, dir_ent=DirEntry(key="a")))
     authorizer = may('key_prefix "a/" { policy = "read" }')
-    assert not filled().call("Txn.Read", TxnReadRequest(ops=[tree]), authorizer).errors
+    assert not filled().call(methods.TXN_READ, TxnReadRequest(ops=[tree]), authorizer).errors
 
 
 @pytest.mark.parametrize("prefix", ["", "a", "a/", "a/b", "a/c", "a/b/c", "a/b/cd", "b", "z"])
@@ -136,9 +139,9 @@ def _get_check(node: str) -> TxnOp:
 @pytest.mark.parametrize(
     ("method", "body"),
     [
-        ("Txn.Read", TxnReadRequest(ops=[_get_check("İ" * 30_000)] * 3)),
-        ("Catalog.Deregister", c.DeregisterRequest(node="İ" * 70_000)),
-        ("Catalog.Register", registration(check=c.HealthCheck(service_id="İ" * 70_000))),
+        (methods.TXN_READ, TxnReadRequest(ops=[_get_check("İ" * 30_000)] * 3)),
+        (methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="İ" * 70_000)),
+        (methods.CATALOG_REGISTER, registration(check=c.HealthCheck(service_id="İ" * 70_000))),
     ],
     ids=["transaction", "deregistration", "registration"],
 )

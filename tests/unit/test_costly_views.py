@@ -35,6 +35,7 @@ from proconsul.interfaces.http.long_json import short_json
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
+from proconsul.rpc import methods
 from proconsul.util.steps import run_to_completion
 
 LINES_MAX = 12_000
@@ -66,7 +67,7 @@ def read(agent: Any, path: str) -> tuple[int, Any]:
 def test_passing_instances_are_chosen_by_the_number_of_their_checks() -> None:
     agent, failing = FakeAgent(), [*CHECKS, c.HealthCheck(status=c.CRITICAL)]
     rows = [c.CheckServiceNode(checks=failing)] * 64
-    agent.answers["Health.ServiceNodes"] = c.IndexedCheckServiceNodes(nodes=rows)
+    agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(nodes=rows)
     most, answer = read(agent, "/v1/health/service/web?passing")
     assert most < LINES_MAX
     assert answer == []
@@ -105,7 +106,7 @@ def test_metadata_and_addresses_count_towards_the_weight_of_an_instance(
 def test_the_hosts_of_a_gateway_are_collected_in_steps() -> None:
     agent, link = FakeAgent(), gateways.GatewayService(port=80, hosts=list(PAIRS))
     dump = [gateways.ServiceInfo(gateway_service=link)] * 64
-    agent.answers["Internal.GatewayServiceDump"] = gateways.IndexedServiceDump(dump=dump)
+    agent.answers[methods.INTERNAL_GATEWAY_SERVICE_DUMP] = gateways.IndexedServiceDump(dump=dump)
     most, answer = read(agent, "/v1/internal/ui/gateway-services-nodes/ingress")
     assert most < LINES_MAX
     assert len(answer[0]["GatewayConfig"]["Addresses"]) == 1024
@@ -114,9 +115,9 @@ def test_the_hosts_of_a_gateway_are_collected_in_steps() -> None:
 def test_a_token_is_expanded_in_steps() -> None:
     agent, links = FakeAgent(), [t.ACLLink(id=str(number)) for number in range(300)]
     agent.answers = {
-        "ACL.TokenRead": r.ACLTokenResponse(token=t.ACLToken(roles=links[:50])),
-        "ACL.RoleRead": r.ACLRoleResponse(role=t.ACLRole(policies=links)),
-        "ACL.PolicyRead": r.ACLPolicyResponse(policy=t.ACLPolicy()),
+        methods.ACL_TOKEN_READ: r.ACLTokenResponse(token=t.ACLToken(roles=links[:50])),
+        methods.ACL_ROLE_READ: r.ACLRoleResponse(role=t.ACLRole(policies=links)),
+        methods.ACL_POLICY_READ: r.ACLPolicyResponse(policy=t.ACLPolicy()),
     }
     most, answer = read(agent, "/v1/acl/token/any?expanded")
     assert most < LINES_MAX

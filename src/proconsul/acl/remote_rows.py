@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from proconsul.acl.settings import AclSettings
@@ -22,6 +22,8 @@ from proconsul.domain.acl.requests import (
     ACLTokenGetRequest,
 )
 from proconsul.domain.acl.types import ID_SECRET, ACLPolicy, ACLRole, ACLToken
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.defaults import ANONYMOUS_SECRET, QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
@@ -45,7 +47,7 @@ class Environment(NamedTuple):
     datacenter: str
     acl_datacenter: str
     """The datacenter whose servers are asked."""
-    call: Callable[[str, Any], Awaitable[Any]]
+    call: RpcCaller
     """Calls an RPC, given its name and request."""
     spawn: Callable[[str, Coroutine[Any, Any, Any]], asyncio.Future[Any]]
     monotonic: Callable[[], float]
@@ -192,7 +194,7 @@ class RemoteRows:
             allow_stale=True,
             min_query_index=min_index,
         )
-        return await self._env.call("ACL.TokenRead", request)
+        return await self._env.call(methods.ACL_TOKEN_READ, request)
 
     async def _ask_token(self, secret: str, known: _Answer[ACLToken] | None) -> ACLToken | None:
         try:
@@ -263,13 +265,14 @@ class RemoteRows:
             "token": secret,
             "allow_stale": True,
         }
+        rows: Sequence[Any]
         try:
             if memory is self.policies:
                 policies = ACLPolicyBatchGetRequest(policy_ids=ids, **options)
-                rows = (await self._env.call("ACL.PolicyResolve", policies)).policies or ()
+                rows = (await self._env.call(methods.ACL_POLICY_RESOLVE, policies)).policies or ()
             else:
                 roles = ACLRoleBatchGetRequest(role_ids=ids, **options)
-                rows = (await self._env.call("ACL.RoleResolve", roles)).roles or ()
+                rows = (await self._env.call(methods.ACL_ROLE_RESOLVE, roles)).roles or ()
         except (ProconsulError, TimeoutError) as error:
             self._note_disabled(error)
             if errors.ACL_NOT_FOUND in str(error):

@@ -102,7 +102,7 @@ class Agent:
 
     def _make_registrations(self) -> None:
         """What is registered here, who may change it, and how it reaches the catalog."""
-        settings, core, tokens = self.settings, self.core, self.tokens
+        settings, core, tokens = self.settings, self.core.call, self.tokens
         node = settings.identity.node_name
         self.local = LocalState(
             node, settings.check_update_interval_s, discard_output=settings.discard_check_output
@@ -111,7 +111,7 @@ class Agent:
         self.anti_entropy = AntiEntropy(
             NodeIdentity.of(settings),
             self.local,
-            core,
+            core.call,
             tokens,
             self._rng,
             settings.anti_entropy_s,
@@ -120,7 +120,7 @@ class Agent:
         self.registrations = Registrations(
             settings,
             self.local,
-            core,
+            core.call,
             tokens,
             self._scope,
             self._rng,
@@ -144,7 +144,7 @@ class Agent:
             core.rpc, self._scope, self._rng, self.metrics, self.settings.cache, self.access.rights
         )
         leaves = LeafManager(
-            identity.datacenter, core, self.cache, self._scope, self._rng, self._clock.wall
+            identity.datacenter, core.call, self.cache, self._scope, self._rng, self._clock.wall
         )
         self.connect = AgentConnect(identity, self.cache, leaves, self.access.authorizer, core.rpc)
         self.certificates = CertificateWatch(self.metrics)
@@ -198,7 +198,7 @@ class Agent:
         _ = supervise("certificates", self.certificates.run)
         if self.settings.coordinates:
             sender = CoordinateSender(
-                self.settings, self.core.lan, self.core, self._rng, self.tokens
+                self.settings, self.core.lan, self.core.call, self._rng, self.tokens
             )
             _ = supervise("coordinates", sender.run)
 
@@ -268,7 +268,7 @@ class Agent:
         """Run the command that an operator sent with this event."""
         from proconsul.agent.remote_exec import RemoteExec
 
-        runner = RemoteExec(self.settings.identity, self.core, self.tokens)
+        runner = RemoteExec(self.settings.identity, self.core.call, self.tokens)
         _ = self._scope.spawn("remote-exec", runner.run(event))
 
     # -- what operators ask of an agent ----------------------------------------------------

@@ -31,6 +31,8 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import ACL_NOT_FOUND, DomainError, is_permission_denied
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.rpc.blocking import AHEAD_S
+from proconsul.rpc.caller import RpcCaller
+from proconsul.rpc.table import QueryT, ResponseT
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
@@ -44,7 +46,6 @@ BACKOFF_AFTER = 3
 """After so many failed refreshes, the next one is delayed."""
 _NS = 1_000_000_000
 
-Rpc = Callable[[str, Any], Awaitable[Any]]
 Rights = Callable[[str], Awaitable[Authorizer | None]]
 """Returns the present rights of a token: the same object for the same rights, None for an unknown token."""
 
@@ -76,7 +77,7 @@ class Cache:
 
     def __init__(
         self,
-        rpc: Rpc,
+        rpc: RpcCaller,
         scope: TaskScope,
         rng: Rng,
         metrics: Metrics,
@@ -99,7 +100,9 @@ class Cache:
             for entry in self._entries:
                 entry.limiter = self._limiter()
 
-    async def get(self, kind: CacheType, request: Any) -> tuple[Any, CacheMeta]:
+    async def get(
+        self, kind: CacheType[QueryT, ResponseT], request: QueryT
+    ) -> tuple[ResponseT, CacheMeta]:
         """The answer to `request`, from memory if it may be. Raises what the servers answered.
 
         A `min_query_index` waits for a newer answer, for `max_query_time_ns` at most (0: for ever). The wait

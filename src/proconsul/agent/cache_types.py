@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from typing import Any
+from typing import Any, Generic
 
 import msgspec
 from msgspec import Struct
 
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method, RequestT, ResponseT
 
 _DAYS_S = 72 * 3600.0
 
 
-class CacheType(Struct, frozen=True):
+class CacheType(Struct, Generic[RequestT, ResponseT], frozen=True):
     """One kind of request. Requests that differ in `fields` have separate entries."""
 
     name: str
-    method: str
+    method: Method[RequestT, ResponseT]
     fields: tuple[str, ...]
     refresh: bool = True
     blocking: bool = True
@@ -26,7 +28,7 @@ class CacheType(Struct, frozen=True):
     """Whether requests for other datacenters or with other tokens have separate entries."""
     depends_on_rights: bool = True
     """Whether the answer depends on the token's rights."""
-    may_read: Callable[[Authorizer, Any], bool] = lambda _rights, _request: True
+    may_read: Callable[[Authorizer, RequestT], bool] = lambda _rights, _request: True
     """Whether a token with these rights can get any rows."""
     ttl_s: float = _DAYS_S
     """How long an entry is kept after the last request."""
@@ -65,11 +67,11 @@ _OF_SERVICE = (
 )  # fmt: skip
 
 CA_ROOTS = CacheType(
-    "connect-ca-root", "ConnectCA.Roots", (), allow_stale=False, depends_on_rights=False
+    "connect-ca-root", methods.CONNECT_CA_ROOTS, (), allow_stale=False, depends_on_rights=False
 )
 DATACENTERS = CacheType(
     "catalog-datacenters",
-    "Catalog.ListDatacenters",
+    methods.CATALOG_LIST_DATACENTERS,
     (),
     refresh=False,
     blocking=False,
@@ -78,25 +80,25 @@ DATACENTERS = CacheType(
 )
 LIST_SERVICES = CacheType(
     "catalog-list-services",
-    "Catalog.ListServices",
+    methods.CATALOG_LIST_SERVICES,
     _IN_DATACENTER,
     may_read=lambda rights, _request: rights.service_read_any(),
 )
 CATALOG_SERVICES = CacheType(
-    "catalog-services", "Catalog.ServiceNodes", _OF_SERVICE, may_read=_may_read_service
+    "catalog-services", methods.CATALOG_SERVICE_NODES, _OF_SERVICE, may_read=_may_read_service
 )
 HEALTH_SERVICES = CacheType(
-    "health-services", "Health.ServiceNodes", _OF_SERVICE, may_read=_may_read_service
+    "health-services", methods.HEALTH_SERVICE_NODES, _OF_SERVICE, may_read=_may_read_service
 )
 NODE_SERVICES = CacheType(
     "node-services",
-    "Catalog.NodeServices",
+    methods.CATALOG_NODE_SERVICES,
     ("node", "filter"),
     may_read=lambda rights, request: rights.node_read(request.node),
 )
 DISCOVERY_CHAIN = CacheType(
     "compiled-discovery-chain",
-    "DiscoveryChain.Get",
+    methods.DISCOVERY_CHAIN_GET,
     (
         "name", "evaluate_in_datacenter", "evaluate_in_namespace", "override_mesh_gateway",
         "override_protocol", "override_connect_timeout_ns",
@@ -105,14 +107,14 @@ DISCOVERY_CHAIN = CacheType(
 )  # fmt: skip
 PREPARED_QUERY = CacheType(
     "prepared-query",
-    "PreparedQuery.Execute",
+    methods.PREPARED_QUERY_EXECUTE,
     ("query_id_or_name", "limit", "connect"),
     refresh=False,
     blocking=False,
 )
 INTENTION_MATCH = CacheType(
     "intention-match",
-    "Intention.Match",
+    methods.INTENTION_MATCH,
     ("match",),
     allow_stale=False,
     may_read=_may_read_intentions,

@@ -14,8 +14,6 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from msgspec.structs import replace
-
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
 from proconsul.acl.token_rows import NothingKnown
@@ -34,16 +32,17 @@ from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import SocketTransport
 from proconsul.net.tls_config import TlsConfig, TlsContexts
+from proconsul.rpc.caller import with_options
 from proconsul.rpc.cross_dc import CALL_S
 from proconsul.rpc.dialer import HopError
 from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.expansion import decoded_answer
 from proconsul.rpc.grounds import Grounds
 from proconsul.rpc.limits import Rates
-from proconsul.rpc.methods import METHODS
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.snapshot_stream import Answer, SnapshotRelay
+from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.scope import TaskScope
@@ -191,7 +190,7 @@ class Client:
                     self.router.remove_server(AREA_LAN, server)
         self.on_lan_event(event)
 
-    async def call(self, method: str, request: Any) -> Any:
+    async def call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
         """Returns the answer of a server. Tries others for as long as `rpc_hold_timeout`.
 
         A query does not block again after a failure: the next server may have been restored from a backup,
@@ -201,16 +200,15 @@ class Client:
         if not (known := getattr(request, "min_query_index", 0)):
             return await self._call(method, request)
         clock = asyncio.get_running_loop().time
-        wait_ends = clock() + (request.max_query_time_ns / 1e9 or 300.0)
+        wait_ends = clock() + (getattr(request, "max_query_time_ns", 0) / 1e9 or 300.0)
         response = await self._call(method, request)
         if getattr(response, "index", 0) == known and clock() < wait_ends:
-            return await self._call(method, replace(request, min_query_index=0))
+            return await self._call(method, with_options(request, min_query_index=0))
         return response
 
-    async def _call(self, method: str, request: Any) -> Any:
+    async def _call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
         self.metrics.incr("consul.client.rpc", 1)
         self.limit.admit()
-        signature = METHODS[method]
         body = encode(request)
         loop = asyncio.get_running_loop()
         give_up = loop.time() + self.config.rpc_hold_s
@@ -220,32 +218,32 @@ class Client:
             failure: ProconsulError = errors.NoServersError()
             if server is not None:
                 try:
-                    answer = await self.pool.rpc(server.destination, method, body, deadline)
-                    return await decoded_answer(signature, answer)
+                    answer = await self.pool.rpc(server.destination, method.name, body, deadline)
+                    return await decoded_answer(method, answer)
                 except BusyError:  # this agent is busy, and the server is not to blame
                     raise
                 except ProconsulError as error:
                     failure = error
-                    repeat = may_repeat(signature, error)
+                    repeat = may_repeat(method, error)
                     if repeat or not isinstance(error, RemoteError):
                         # A server that answers but knows no leader may be cut off from the others.
                         self._failed(server, method, error)
                     if not repeat:
-                        if (failure := error_for_caller(signature, error)) is error:
+                        if (failure := error_for_caller(method, error)) is error:
                             raise
                         raise failure from error
             if loop.time() >= give_up:
                 raise failure
             if getattr(request, "min_query_index", 0):
-                body = encode(replace(request, min_query_index=0))
+                body = encode(with_options(request, min_query_index=0))
             await self._pause(server is not None)
 
-    async def rpc(self, method: str, request: Any) -> Any:
+    async def rpc(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
         """Does the same as `call`, which counts every call against `limits.rpc_rate`."""
         return await self.call(method, request)
 
     @staticmethod
-    def try_rpc(_method: str, _request: Any) -> None:
+    def try_rpc(_method: Method[RequestT, ResponseT], _request: RequestT) -> None:
         """Nothing is known without asking a server."""
         return
 
@@ -263,7 +261,7 @@ class Client:
         """There is no state."""
         return
 
-    def _failed(self, server: ServerMeta, method: str, error: ProconsulError) -> None:
+    def _failed(self, server: ServerMeta, method: Method, error: ProconsulError) -> None:
         where = host_port(server.address)
         news = self._failures.is_news(f"{where} {error}", asyncio.get_running_loop().time())
         log.log(

@@ -11,6 +11,7 @@ from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
 from proconsul.domain.coordinate import Coordinate, CoordinateUpdateRequest
 from proconsul.gossip.pool import GossipPool
+from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
@@ -67,7 +68,7 @@ class CoordinateSender:
                 token=self._tokens.agent,
             )
             try:
-                await self._caller.call("Coordinate.Update", request)
+                await self._caller(methods.COORDINATE_UPDATE, request)
             except (ProconsulError, TimeoutError) as error:
                 self._complain(error)
 

@@ -21,6 +21,7 @@ from proconsul.rpc.grounds import Grounds
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.snapshot_stream import Answer
+from proconsul.rpc.table import Method, RequestT, ResponseT
 
 if TYPE_CHECKING:
     from proconsul.server.federation_states.federation import Federation
@@ -57,15 +58,15 @@ class AgentCore(Protocol):
         """Stop everything at once. Idempotent."""
         ...
 
-    async def call(self, method: str, request: Any) -> Any:
+    async def call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
         """A call that the agent makes for itself. Raises `ProconsulError`."""
         ...
 
-    async def rpc(self, method: str, request: Any) -> Any:
+    async def rpc(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
         """A call that an HTTP or DNS client causes. It is subject to all limits."""
         ...
 
-    def try_rpc(self, method: str, request: Any) -> Any | None:
+    def try_rpc(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
         """The answer of `rpc` if it is known here without waiting, else None.
 
         None is always allowed. This saves hot reads a task.

@@ -26,10 +26,10 @@ from proconsul.cluster.identity import Identity
 from proconsul.domain.kv import (
     KV_LOCK,
     DirEntry,
-    IndexedDirEntries,
     KeyRequest,
     KVSRequest,
 )
+from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.subprocesses import CommandFailed, shell_command, start_command
 from proconsul.util.errors import ProconsulError, WireError
@@ -114,7 +114,7 @@ class RemoteExec:
                 allow_stale=stale,
                 token=self._tokens.agent,
             )
-            found: IndexedDirEntries = await self._caller.call("KVS.Get", request)
+            found = await self._caller(methods.KVS_GET, request)
             if found.entries:
                 return decode_json(found.entries[0].value, ExecSpec)
         log.debug("remote exec aborted, job spec missing")
@@ -147,7 +147,7 @@ class RemoteExec:
             ),
             token=self._tokens.agent,
         )
-        if not await self._caller.call("KVS.Apply", request):
+        if not await self._caller(methods.KVS_APPLY, request):
             raise ProconsulError("write failed")
 
 

@@ -14,7 +14,7 @@ from proconsul.domain.catalog import SERF_CHECK_ID
 from proconsul.gossip.pool import PoolEvent
 from proconsul.rpc.grounds import Grounds
 from proconsul.rpc.limits import Rates
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.server.config import ServerConfig
 from proconsul.server.replication.status import federation_status
 from proconsul.server.server import Server
@@ -48,13 +48,15 @@ class ServerCore:
         if not is_wan:
             self.on_lan_event(event)
 
-    def rpc(self, method: str, request: Any) -> Coroutine[Any, Any, Any]:
+    def rpc(
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> Coroutine[Any, Any, ResponseT]:
         """Does the same as `call`, but refuses calls above the limits for clients."""
         self.limit.admit()
-        self._request_limits.admit(METHODS[method])
+        self._request_limits.admit(method)
         return self.server.call(method, request)
 
-    def try_rpc(self, method: str, request: Any) -> Any | None:
+    def try_rpc(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
         """The answer, if it follows from our own state at once."""
         if self._request_limits.enabled:  # a refusal has to come before the work
             return None

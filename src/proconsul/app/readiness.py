@@ -20,6 +20,7 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog import PASSING, SERF_CHECK_ID
 from proconsul.domain.options import DCSpecificRequest, NodeSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus
+from proconsul.rpc import methods
 from proconsul.server.catalog.reconcile import servers_of
 from proconsul.util.errors import ProconsulError
 
@@ -102,7 +103,7 @@ async def _until_alive_in_catalog(agent: Agent) -> None:
             min_query_index=index,
             max_query_time_ns=int(REGISTERED_S_MAX * 1e9),
         )
-        answer = await agent.core.call("Internal.NodeInfo", request)
+        answer = await agent.core.call(methods.INTERNAL_NODE_INFO, request)
         if not answer.dump:
             return
         checks = answer.dump[0].checks or ()

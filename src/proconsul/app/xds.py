@@ -69,7 +69,7 @@ def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
         default_allows=not identity.acls_enabled or config.acl.default_policy != "deny",
         exposed_checks=agent.registrations.exposed.paths,
     )
-    queries = Queries(identity.datacenter, agent.core, agent.connect.leaves, scope)
+    queries = Queries(identity.datacenter, agent.core.call, agent.connect.leaves, scope)
     return ProxySource(
         surroundings, queries, agent.local, lambda: agent.tokens.default, agent.access.authorizer
     )

@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
+
+from msgspec.structs import replace
+
+from proconsul.rpc.table import Method, RequestT, ResponseT
 
 
 class RpcCaller(Protocol):
     """A server runs or forwards the call. A client agent sends it to one of its servers."""
 
-    async def call(self, method: str, request: Any) -> Any:
-        """Returns the response that `rpc.methods.METHODS[method]` describes. Raises `ProconsulError`.
+    async def __call__(
+        self, method: Method[RequestT, ResponseT], request: RequestT, /
+    ) -> ResponseT:
+        """Returns the response. Raises `ProconsulError`.
 
         The text of a remote error stays unchanged, because clients compare it.
         """
         ...
+
+
+def with_options(request: RequestT, **options: object) -> RequestT:
+    """Returns a copy of any request with other options. Raises `TypeError` if it lacks such a field."""
+    return cast("RequestT", replace(cast("Any", request), **options))

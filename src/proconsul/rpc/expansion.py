@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, nullcontext
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import msgspec
 
@@ -27,7 +27,7 @@ from proconsul.domain.decode_steps import (
 )
 from proconsul.domain.loose_fields import check_loose_fields
 from proconsul.rpc.methods import METHODS
-from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
+from proconsul.rpc.table import REQUEST_BYTES_MAX, Method, ResponseT
 from proconsul.runtime.clients import caller, client, set_if_changed
 from proconsul.runtime.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
@@ -136,7 +136,7 @@ def _is_counted(method: Method, body: bytes) -> bool:
 
 
 def _checked(body: bytes, method: Method, tally: Tally | None) -> Steps[Any]:
-    request = yield from decode_steps(body, method.request, tally)
+    request = yield from decode_steps(body, cast("type[Any]", method.request), tally)
     if not method.is_read:
         yield from check_loose_fields(request)
     return request
@@ -163,16 +163,18 @@ def charge_answer(method: str, size: int) -> None:
         charge(size)
 
 
-async def decoded_answer(method: Method, answer: bytes) -> Any:
+async def decoded_answer(method: Method[Any, ResponseT], answer: bytes) -> ResponseT:
     """Decodes the answer of another server. Raises `WireError`, and `BusyError` if it is that of a read.
 
     The answer to a write is never refused, because the write has happened.
     """
     if len(answer) <= PIECE_BYTES:
-        return decode(answer, method.response)
+        return decode(answer, cast("type[ResponseT]", method.response))
     if not method.is_read:
-        return await run_steps(decode_answer(answer, method.response), internal=True)
-    decoded = await run_steps(decode_answer(answer, method.response))
+        return await run_steps(
+            decode_answer(answer, cast("type[ResponseT]", method.response)), internal=True
+        )
+    decoded = await run_steps(decode_answer(answer, cast("type[ResponseT]", method.response)))
     if len(answer) > AT_ONCE_BYTES_MAX:
         charge(ANSWER_EXPANSION * len(answer))
     return decoded

@@ -25,16 +25,16 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
 from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode
+from proconsul.rpc import methods
 from proconsul.rpc.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.expansion import Admission, decoded_answer
 from proconsul.rpc.grounds import Grounds, current
 from proconsul.rpc.limits import RequestLimits
-from proconsul.rpc.methods import METHODS
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.shared_calls import SharedCalls
 from proconsul.rpc.shared_reads import Encodings
-from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, Route
+from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, RequestT, ResponseT, Route
 from proconsul.rpc.token_watches import TokenWatches
 from proconsul.runtime.clients import BUSY, BusyError, client
 from proconsul.runtime.quota import Quota
@@ -59,33 +59,33 @@ DEPOSED_S = 3.0
 FORWARDED_QUERIES_MAX = 16_384
 """How many blocking queries of clients may wait at other servers. By default, a server accepts 20,000 streams
 from another one, so that some remain for writes and other reads. Both follow `rpc_max_conns_per_client`."""
-_TIMERS = {
-    "ACL.Apply": "consul.acl.apply",
-    "ACL.PolicyDelete": "consul.acl.policy.delete",
-    "ACL.PolicySet": "consul.acl.policy.upsert",
-    "ACL.RoleDelete": "consul.acl.role.delete",
-    "ACL.RoleSet": "consul.acl.role.upsert",
-    "ACL.TokenClone": "consul.acl.token.clone",
-    "ACL.TokenDelete": "consul.acl.token.delete",
-    "ACL.TokenSet": "consul.acl.token.upsert",
-    "Catalog.Register": "consul.catalog.register",
-    "Catalog.Deregister": "consul.catalog.deregister",
-    "ConfigEntry.Apply": "consul.config_entry.apply",
-    "ConfigEntry.Delete": "consul.config_entry.delete",
-    "ConfigEntry.Get": "consul.config_entry.get",
-    "ConfigEntry.List": "consul.config_entry.list",
-    "ConfigEntry.ListAll": "consul.config_entry.listAll",
-    "ConfigEntry.ResolveServiceConfig": "consul.config_entry.resolve_service_config",
-    "DiscoveryChain.Get": "consul.discovery_chain.get",
-    "Intention.Apply": "consul.intention.apply",
-    "FederationState.Apply": "consul.federation_state.apply",
-    "FederationState.Get": "consul.federation_state.get",
-    "FederationState.List": "consul.federation_state.list",
-    "FederationState.ListMeshGateways": "consul.federation_state.list_mesh_gateways",
-    "KVS.Apply": "consul.kvs.apply",
-    "Session.Apply": "consul.session.apply",
-    "Txn.Apply": "consul.txn.apply",
-    "Txn.Read": "consul.txn.read",
+_TIMERS: dict[Method, str] = {
+    methods.ACL_APPLY: "consul.acl.apply",
+    methods.ACL_POLICY_DELETE: "consul.acl.policy.delete",
+    methods.ACL_POLICY_SET: "consul.acl.policy.upsert",
+    methods.ACL_ROLE_DELETE: "consul.acl.role.delete",
+    methods.ACL_ROLE_SET: "consul.acl.role.upsert",
+    methods.ACL_TOKEN_CLONE: "consul.acl.token.clone",
+    methods.ACL_TOKEN_DELETE: "consul.acl.token.delete",
+    methods.ACL_TOKEN_SET: "consul.acl.token.upsert",
+    methods.CATALOG_REGISTER: "consul.catalog.register",
+    methods.CATALOG_DEREGISTER: "consul.catalog.deregister",
+    methods.CONFIG_ENTRY_APPLY: "consul.config_entry.apply",
+    methods.CONFIG_ENTRY_DELETE: "consul.config_entry.delete",
+    methods.CONFIG_ENTRY_GET: "consul.config_entry.get",
+    methods.CONFIG_ENTRY_LIST: "consul.config_entry.list",
+    methods.CONFIG_ENTRY_LIST_ALL: "consul.config_entry.listAll",
+    methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG: "consul.config_entry.resolve_service_config",
+    methods.DISCOVERY_CHAIN_GET: "consul.discovery_chain.get",
+    methods.INTENTION_APPLY: "consul.intention.apply",
+    methods.FEDERATION_STATE_APPLY: "consul.federation_state.apply",
+    methods.FEDERATION_STATE_GET: "consul.federation_state.get",
+    methods.FEDERATION_STATE_LIST: "consul.federation_state.list",
+    methods.FEDERATION_STATE_LIST_MESH_GATEWAYS: "consul.federation_state.list_mesh_gateways",
+    methods.KVS_APPLY: "consul.kvs.apply",
+    methods.SESSION_APPLY: "consul.session.apply",
+    methods.TXN_APPLY: "consul.txn.apply",
+    methods.TXN_READ: "consul.txn.read",
 }
 """The methods that Consul measures on the server that answers. For blocking reads, this includes the wait."""
 
@@ -208,7 +208,7 @@ class Forwarder:
     async def dispatch(self, name: str, body: bytes, peer: PeerInfo) -> list[bytes]:
         """Handles a call from the network. Returns the encoded answer in parts."""
         self._metrics.incr("consul.rpc.request", 1)
-        endpoint = self._table[name]
+        endpoint = self._table.find(name)
         self._server.request_limits.admit(endpoint.method, peer.address)
         answer = partial(self._encoded_answer, endpoint, peer)
         return await self._admission.answered(endpoint.method, body, peer.address[0], answer)
@@ -228,18 +228,19 @@ class Forwarder:
                 raise
             raise errors.OutcomeUnknownError(str(error)) from error
 
-    def call(self, name: str, request: Any) -> Coroutine[Any, Any, Any]:
+    def call(
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> Coroutine[Any, Any, ResponseT]:
         """Handles a call from this process. Returns the decoded answer. Raises `ProconsulError`."""
-        endpoint = self._table[name]
+        endpoint = self._table[method]
         return self._answer(endpoint, self._prepared(endpoint, request), b"", None)
 
-    def try_call(self, name: str, request: Any) -> Any | None:
+    def try_call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
         """Returns the answer to a read if this server can give it at once; None if it has to wait.
 
         The handler runs without suspending, so frequent reads need no task.
         """
-        endpoint = self._table[name]
-        method = endpoint.method
+        endpoint = self._table[method]
         if endpoint.prepare is not None:
             request = endpoint.prepare(request)
         if (
@@ -249,11 +250,11 @@ class Forwarder:
             or not self._answers(method, request)
         ):
             return None
-        answer = run_at_once(self._here(endpoint, request, None))
+        answer: ResponseT = run_at_once(self._here(endpoint, request, None))
         if answer is WOULD_WAIT:
             return None
         if (grounds := current()) is not None and (
-            rights := self._rights(request.token)
+            rights := self._rights(getattr(request, "token", ""))
         ) is not None:
             grounds.called(method, request, rights)
         return answer
@@ -286,9 +287,11 @@ class Forwarder:
             return True
         return server.is_leader and server.is_whole() and not server.is_leaving
 
-    async def call_datacenter(self, name: str, datacenter: str, request: Any) -> Any:
+    async def call_datacenter(
+        self, method: Method[RequestT, ResponseT], datacenter: str, request: RequestT
+    ) -> ResponseT:
         """Sends the request to a server of `datacenter`, regardless of the method's route."""
-        method, request = METHODS[name], self._without_local_token(request)
+        request = self._without_local_token(request)
         answer = await self._cross_dc.send(method, datacenter, request, encode(request))
         return await decoded_answer(method, answer)
 
@@ -363,7 +366,7 @@ class Forwarder:
             return
 
     async def _handled(self, endpoint: Endpoint, request: Any, call: Call) -> Any:
-        timer = _TIMERS.get(endpoint.method.name)
+        timer = _TIMERS.get(endpoint.method)
         started = time.perf_counter()  # `timing.timed` would cost every write a generator
         limit_s = endpoint.cost.computing_s
         before = None if budget_s.get() == limit_s else budget_s.set(limit_s)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from typing_extensions import TypeForm
+
 from proconsul.domain import autopilot as ap
 from proconsul.domain import catalog as c
 from proconsul.domain import connect as ca
@@ -25,7 +27,14 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.discovery_chain import types as dc
 from proconsul.domain.held_certificates import Census
-from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, Method, Route
+from proconsul.rpc.table import (
+    LARGE_REQUEST_BYTES_MAX,
+    REQUEST_BYTES_MAX,
+    Method,
+    RequestT,
+    ResponseT,
+    Route,
+)
 
 
 class Empty(GoStruct, frozen=True, gc=False):
@@ -44,168 +53,253 @@ _REGISTRATION_BYTES_MAX = 2 << 20
 """This allows the largest HTTP body, and 450 checks with outputs of the default size."""
 _LARGE: Any = {"request_bytes_max": LARGE_REQUEST_BYTES_MAX}
 _VALUES: Any = {**_LARGE, "has_values": True}
-_HERE, _DC, _LEADER, _PRIMARY = Route.HERE, Route.DATACENTER, Route.LEADER, Route.PRIMARY
-
-
-def _read(name: str, request: Any, response: Any, route: Route = _LEADER, **options: Any) -> Method:
-    return Method(name, request, response, route, **options)
+_HERE, _DC, _PRIMARY = Route.HERE, Route.DATACENTER, Route.PRIMARY
 
 
 def _write(
-    name: str, request: Any, response: Any, route: Route = _LEADER, **options: Any
-) -> Method:
+    name: str,
+    request: TypeForm[RequestT],
+    response: TypeForm[ResponseT],
+    route: Route = Route.LEADER,
+    **options: Any,
+) -> Method[RequestT, ResponseT]:
     return Method(name, request, response, route, is_read=False, **options)
 
 
-_METHODS = (
-    _read("Status.Ping", Empty | None, Empty, _HERE),
-    _read("Status.Leader", o.DCSpecificRequest, str, _DC),
-    _read("Status.Peers", o.DCSpecificRequest, list[str] | None, _DC),
-    _read("Status.RaftStats", Empty | None, RaftStats, _HERE),
-    _write("Catalog.Register", c.RegisterRequest, Empty, request_bytes_max=_REGISTRATION_BYTES_MAX),
-    _write("Catalog.Deregister", c.DeregisterRequest, Empty),
-    _read("Catalog.ListDatacenters", o.DatacentersRequest, list[str] | None, _HERE),
-    _read("Catalog.ListNodes", o.DCSpecificRequest, c.IndexedNodes),
-    _read("Catalog.ListServices", o.DCSpecificRequest, c.IndexedServices),
-    _read("Catalog.ServiceList", o.DCSpecificRequest, c.IndexedServiceList),
-    _read("Catalog.ServiceNodes", o.ServiceSpecificRequest, c.IndexedServiceNodes),
-    _read("Catalog.NodeServices", o.NodeSpecificRequest, c.IndexedNodeServices),
-    _read("Catalog.NodeServiceList", o.NodeSpecificRequest, c.IndexedNodeServiceList),
-    _read("Health.ChecksInState", o.ChecksInStateRequest, c.IndexedHealthChecks),
-    _read("Health.NodeChecks", o.NodeSpecificRequest, c.IndexedHealthChecks),
-    _read("Health.ServiceChecks", o.ServiceSpecificRequest, c.IndexedHealthChecks),
-    _read("Health.ServiceNodes", o.ServiceSpecificRequest, c.IndexedCheckServiceNodes),
-    _write("KVS.Apply", kv.KVSRequest, bool, **_VALUES),
-    _read("KVS.Get", kv.KeyRequest, kv.IndexedDirEntries),
-    _read("KVS.List", kv.KeyRequest, kv.IndexedDirEntries),
-    _read("KVS.ListKeys", kv.KeyListRequest, kv.IndexedKeyList),
-    _write("Txn.Apply", txn.TxnRequest, txn.TxnResponse, **_VALUES),
-    _read("Txn.Read", txn.TxnReadRequest, txn.TxnReadResponse, **_VALUES),
-    _write("Session.Apply", ss.SessionRequest, str),
-    _read("Session.Get", ss.SessionSpecificRequest, ss.IndexedSessions),
-    _read("Session.List", ss.SessionSpecificRequest, ss.IndexedSessions),
-    _read("Session.NodeSessions", o.NodeSpecificRequest, ss.IndexedSessions),
-    # Not a read, because only the leader has the timer.
-    _write("Session.Renew", ss.SessionSpecificRequest, ss.IndexedSessions),
-    _read("Internal.NodeInfo", o.NodeSpecificRequest, c.IndexedNodeDump),
-    _read("Internal.NodeDump", o.DCSpecificRequest, c.IndexedNodeDump),
-    _read("Internal.ServiceDump", o.ServiceDumpRequest, c.ServiceDump),
-    _read("Internal.Certificates", o.DCSpecificRequest, Census, _DC),
-    _write("Coordinate.Update", co.CoordinateUpdateRequest, Empty),
-    _read("Coordinate.ListNodes", o.DCSpecificRequest, co.IndexedCoordinates),
-    _read("Coordinate.ListDatacenters", Empty | None, list[co.DatacenterMap] | None, _HERE),
-    _read("Coordinate.Node", o.NodeSpecificRequest, co.IndexedCoordinates),
-    _write("FederationState.Apply", f.FederationStateRequest, bool, _PRIMARY, **_LARGE),
-    _read(
-        "FederationState.Get",
-        f.FederationStateQuery,
-        f.FederationStateResponse,
-        datacenter_field="target_datacenter",
-    ),
-    _read("FederationState.List", o.DCSpecificRequest, f.IndexedFederationStates),
-    _read(
-        "FederationState.ListMeshGateways",
-        o.DCSpecificRequest,
-        c.DatacenterIndexedCheckServiceNodes,
-    ),
-    # The server that receives these passes them on to the one that the request names.
-    _read("Internal.FederationSurvey", f.ServerReportRequest, f.ServerReport, _HERE),
-    _read("Internal.ServerDetails", f.ServerReportRequest, f.ServerReport, _HERE),
-    # Not a read, because only the leader replicates. A stale response would be wrong.
-    _write("Internal.ReplicationProblems", o.DCSpecificRequest, dict[str, str]),
-    _write("Operator.FollowPrimary", o.DCSpecificRequest, bool),
-    _read("Operator.RaftGetConfiguration", o.DCSpecificRequest, op.RaftConfigurationResponse),
-    _write("Operator.RaftRemovePeerByAddress", op.RaftRemovePeerRequest, Empty),
-    _write("Operator.RaftRemovePeerByID", op.RaftRemovePeerRequest, Empty),
-    _write("Operator.TransferLeader", op.TransferLeaderRequest, op.TransferLeaderResponse),
-    _read("Operator.AutopilotGetConfiguration", o.DCSpecificRequest, op.AutopilotConfig),
-    _write("Operator.AutopilotSetConfiguration", op.AutopilotSetConfigRequest, bool),
-    _read("Operator.Usage", o.DCSpecificRequest, op.Usage),
-    # Not a read, because only the leader knows the answer. A stale one would be wrong.
-    _write("Operator.ServerHealth", o.DCSpecificRequest, ap.OperatorHealthReply),
-    # For writes to ACLs, the request decides whether they go to the primary (`Endpoint.prepare`).
-    _write("ACL.BootstrapTokens", r.ACLBootstrapRequest, t.ACLToken),
-    _read("ACL.TokenRead", r.ACLTokenGetRequest, r.ACLTokenResponse),
-    _write("ACL.TokenSet", r.ACLTokenSetRequest, t.ACLToken),
-    _write("ACL.TokenClone", r.ACLTokenSetRequest, t.ACLToken),
-    _write("ACL.TokenDelete", r.ACLTokenDeleteRequest, str),
-    _read("ACL.TokenList", r.ACLTokenListRequest, r.ACLTokenListResponse),
-    _read("ACL.TokenBatchRead", r.ACLTokenBatchGetRequest, r.ACLTokenBatchResponse, **_LARGE),
-    _read("ACL.PolicyRead", r.ACLPolicyGetRequest, r.ACLPolicyResponse),
-    _write("ACL.PolicySet", r.ACLPolicySetRequest, t.ACLPolicy),
-    _write("ACL.PolicyDelete", r.ACLPolicyDeleteRequest, str),
-    _read("ACL.PolicyList", r.ACLPolicyListRequest, r.ACLPolicyListResponse),
-    _read("ACL.PolicyBatchRead", r.ACLPolicyBatchGetRequest, r.ACLPolicyBatchResponse, **_LARGE),
-    _read("ACL.PolicyResolve", r.ACLPolicyBatchGetRequest, r.ACLPolicyBatchResponse),
-    _read("ACL.RoleRead", r.ACLRoleGetRequest, r.ACLRoleResponse),
-    _write("ACL.RoleSet", r.ACLRoleSetRequest, t.ACLRole),
-    _write("ACL.RoleDelete", r.ACLRoleDeleteRequest, str),
-    _read("ACL.RoleList", r.ACLRoleListRequest, r.ACLRoleListResponse),
-    _read("ACL.RoleBatchRead", r.ACLRoleBatchGetRequest, r.ACLRoleBatchResponse, **_LARGE),
-    _read("ACL.RoleResolve", r.ACLRoleBatchGetRequest, r.ACLRoleBatchResponse),
-    _read("ACL.BindingRuleRead", r.ACLBindingRuleGetRequest, r.ACLBindingRuleResponse),
-    _read("ACL.BindingRuleList", r.ACLBindingRuleListRequest, r.ACLBindingRuleListResponse),
-    _read("ACL.AuthMethodRead", r.ACLAuthMethodGetRequest, r.ACLAuthMethodResponse),
-    _read("ACL.AuthMethodList", r.ACLAuthMethodListRequest, r.ACLAuthMethodListResponse),
-    # Always refused, because proconsul has no logins yet.
-    _write("ACL.AuthMethodSet", r.ACLAuthMethodSetRequest, t.ACLAuthMethod),
-    _write("ACL.AuthMethodDelete", r.ACLAuthMethodDeleteRequest, bool),
-    _write("ACL.BindingRuleSet", r.ACLBindingRuleSetRequest, t.ACLBindingRule),
-    _write("ACL.BindingRuleDelete", r.ACLBindingRuleDeleteRequest, bool),
-    _write("ACL.Login", r.ACLLoginRequest, t.ACLToken),
-    _write("ACL.Logout", r.ACLLogoutRequest, bool),
-    # Not a read, because only the leader replicates. A stale answer would be wrong.
-    _write("ACL.ReplicationStatus", o.DCSpecificRequest, r.ACLReplicationStatus),
-    _write("ACL.Bootstrap", o.DCSpecificRequest, ACL),
-    _write("ACL.Apply", r.ACLRequest, str),
-    _read("ACL.Get", r.ACLSpecificRequest, r.IndexedACLs),
-    _read("ACL.List", o.DCSpecificRequest, r.IndexedACLs),
-    _read("ACL.Authorize", RemoteACLAuthorizationRequest, list[ACLAuthorizationResponse] | None),
-    _read("ACL.GetPolicy", r.ACLPolicyResolveLegacyRequest, r.ACLPolicyResolveLegacyResponse),
-    _read("ConnectCA.Roots", o.DCSpecificRequest, ca.IndexedCARoots),
-    _read("ConnectCA.ConfigurationGet", o.DCSpecificRequest, ca.CAConfiguration),
-    _write("ConnectCA.ConfigurationSet", ca.CARequest, None),
-    _write("ConnectCA.Sign", ca.CASignRequest, ca.IssuedCert),
-    _write("ConnectCA.SignIntermediate", ca.CASignRequest, str),
-    # Consul forwards it over an insecure connection. Here the server itself asks the leader to sign.
-    _write("AutoEncrypt.Sign", ca.CASignRequest, ca.SignedResponse, _HERE),
-    _read("Catalog.GatewayServices", o.ServiceSpecificRequest, gw.IndexedGatewayServices),
-    _read("Internal.GatewayServiceDump", o.ServiceSpecificRequest, gw.IndexedServiceDump),
-    _read("DiscoveryChain.Get", mr.DiscoveryChainRequest, dc.DiscoveryChainResponse),
-    _write("ConfigEntry.Apply", ce.ConfigEntryRequest, bool, _PRIMARY),
-    _write("ConfigEntry.Delete", ce.ConfigEntryRequest, ce.ConfigEntryDeleteResponse, _PRIMARY),
-    _read("ConfigEntry.Get", mr.ConfigEntryQuery, ce.ConfigEntryResponse),
-    _read("ConfigEntry.List", mr.ConfigEntryQuery, ce.IndexedConfigEntries),
-    _read("ConfigEntry.ListAll", o.DCSpecificRequest, ce.IndexedGenericConfigEntries),
-    _read("ConfigEntry.ResolveServiceConfig", mr.ServiceConfigRequest, ce.ServiceConfigResponse),
-    _write("Intention.Apply", ixn.IntentionRequest, str),
-    _read("Intention.Get", mr.IntentionQueryRequest, ixn.IndexedIntentions),
-    _read("Intention.List", o.DCSpecificRequest, ixn.IndexedIntentions),
-    _read("Intention.Match", mr.IntentionQueryRequest, ixn.IndexedIntentionMatches),
-    _read("Intention.Check", mr.IntentionQueryRequest, ixn.IntentionQueryCheckResponse),
-    # Marked as writes, so that they are never repeated automatically.
-    _write("Internal.KeyringOperation", op.KeyringRequest, op.KeyringResponses, _HERE),
-    _write("Internal.EventFire", op.EventFireRequest, op.EventFireResponse, _DC),
-    _write("PreparedQuery.Apply", q.PreparedQueryRequest, str),
-    _read("PreparedQuery.Get", q.PreparedQuerySpecificRequest, q.IndexedPreparedQueries),
-    _read("PreparedQuery.List", o.DCSpecificRequest, q.IndexedPreparedQueries),
-    _read("PreparedQuery.Explain", q.PreparedQueryExecuteRequest, q.PreparedQueryExplainResponse),
-    _read(
-        "PreparedQuery.Execute",
-        q.PreparedQueryExecuteRequest,
-        q.PreparedQueryExecuteResponse,
-        is_random=True,
-    ),
-    _read(
-        "PreparedQuery.ExecuteRemote",
-        q.PreparedQueryExecuteRemoteRequest,
-        q.PreparedQueryExecuteResponse,
-        is_random=True,
-    ),
+STATUS_PING = Method("Status.Ping", Empty | None, Empty, _HERE)
+STATUS_LEADER = Method("Status.Leader", o.DCSpecificRequest, str, _DC)
+STATUS_PEERS = Method("Status.Peers", o.DCSpecificRequest, list[str] | None, _DC)
+STATUS_RAFT_STATS = Method("Status.RaftStats", Empty | None, RaftStats, _HERE)
+CATALOG_REGISTER = _write(
+    "Catalog.Register", c.RegisterRequest, Empty, request_bytes_max=_REGISTRATION_BYTES_MAX
+)
+CATALOG_DEREGISTER = _write("Catalog.Deregister", c.DeregisterRequest, Empty)
+CATALOG_LIST_DATACENTERS = Method(
+    "Catalog.ListDatacenters", o.DatacentersRequest, list[str] | None, _HERE
+)
+CATALOG_LIST_NODES = Method("Catalog.ListNodes", o.DCSpecificRequest, c.IndexedNodes)
+CATALOG_LIST_SERVICES = Method("Catalog.ListServices", o.DCSpecificRequest, c.IndexedServices)
+CATALOG_SERVICE_LIST = Method("Catalog.ServiceList", o.DCSpecificRequest, c.IndexedServiceList)
+CATALOG_SERVICE_NODES = Method(
+    "Catalog.ServiceNodes", o.ServiceSpecificRequest, c.IndexedServiceNodes
+)
+CATALOG_NODE_SERVICES = Method("Catalog.NodeServices", o.NodeSpecificRequest, c.IndexedNodeServices)
+CATALOG_NODE_SERVICE_LIST = Method(
+    "Catalog.NodeServiceList", o.NodeSpecificRequest, c.IndexedNodeServiceList
+)
+HEALTH_CHECKS_IN_STATE = Method(
+    "Health.ChecksInState", o.ChecksInStateRequest, c.IndexedHealthChecks
+)
+HEALTH_NODE_CHECKS = Method("Health.NodeChecks", o.NodeSpecificRequest, c.IndexedHealthChecks)
+HEALTH_SERVICE_CHECKS = Method(
+    "Health.ServiceChecks", o.ServiceSpecificRequest, c.IndexedHealthChecks
+)
+HEALTH_SERVICE_NODES = Method(
+    "Health.ServiceNodes", o.ServiceSpecificRequest, c.IndexedCheckServiceNodes
+)
+KVS_APPLY = _write("KVS.Apply", kv.KVSRequest, bool, **_VALUES)
+KVS_GET = Method("KVS.Get", kv.KeyRequest, kv.IndexedDirEntries)
+KVS_LIST = Method("KVS.List", kv.KeyRequest, kv.IndexedDirEntries)
+KVS_LIST_KEYS = Method("KVS.ListKeys", kv.KeyListRequest, kv.IndexedKeyList)
+TXN_APPLY = _write("Txn.Apply", txn.TxnRequest, txn.TxnResponse, **_VALUES)
+TXN_READ = Method("Txn.Read", txn.TxnReadRequest, txn.TxnReadResponse, **_VALUES)
+SESSION_APPLY = _write("Session.Apply", ss.SessionRequest, str)
+SESSION_GET = Method("Session.Get", ss.SessionSpecificRequest, ss.IndexedSessions)
+SESSION_LIST = Method("Session.List", ss.SessionSpecificRequest, ss.IndexedSessions)
+SESSION_NODE_SESSIONS = Method("Session.NodeSessions", o.NodeSpecificRequest, ss.IndexedSessions)
+# Not a read, because only the leader has the timer.
+SESSION_RENEW = _write("Session.Renew", ss.SessionSpecificRequest, ss.IndexedSessions)
+INTERNAL_NODE_INFO = Method("Internal.NodeInfo", o.NodeSpecificRequest, c.IndexedNodeDump)
+INTERNAL_NODE_DUMP = Method("Internal.NodeDump", o.DCSpecificRequest, c.IndexedNodeDump)
+INTERNAL_SERVICE_DUMP = Method("Internal.ServiceDump", o.ServiceDumpRequest, c.ServiceDump)
+INTERNAL_CERTIFICATES = Method("Internal.Certificates", o.DCSpecificRequest, Census, _DC)
+COORDINATE_UPDATE = _write("Coordinate.Update", co.CoordinateUpdateRequest, Empty)
+COORDINATE_LIST_NODES = Method("Coordinate.ListNodes", o.DCSpecificRequest, co.IndexedCoordinates)
+COORDINATE_LIST_DATACENTERS = Method(
+    "Coordinate.ListDatacenters", Empty | None, list[co.DatacenterMap] | None, _HERE
+)
+COORDINATE_NODE = Method("Coordinate.Node", o.NodeSpecificRequest, co.IndexedCoordinates)
+FEDERATION_STATE_APPLY = _write(
+    "FederationState.Apply", f.FederationStateRequest, bool, _PRIMARY, **_LARGE
+)
+FEDERATION_STATE_GET = Method(
+    "FederationState.Get",
+    f.FederationStateQuery,
+    f.FederationStateResponse,
+    datacenter_field="target_datacenter",
+)
+FEDERATION_STATE_LIST = Method(
+    "FederationState.List", o.DCSpecificRequest, f.IndexedFederationStates
+)
+FEDERATION_STATE_LIST_MESH_GATEWAYS = Method(
+    "FederationState.ListMeshGateways",
+    o.DCSpecificRequest,
+    c.DatacenterIndexedCheckServiceNodes,
+)
+# The server that receives these passes them on to the one that the request names.
+INTERNAL_FEDERATION_SURVEY = Method(
+    "Internal.FederationSurvey", f.ServerReportRequest, f.ServerReport, _HERE
+)
+INTERNAL_SERVER_DETAILS = Method(
+    "Internal.ServerDetails", f.ServerReportRequest, f.ServerReport, _HERE
+)
+# Not a read, because only the leader replicates. A stale response would be wrong.
+INTERNAL_REPLICATION_PROBLEMS = _write(
+    "Internal.ReplicationProblems", o.DCSpecificRequest, dict[str, str]
+)
+OPERATOR_FOLLOW_PRIMARY = _write("Operator.FollowPrimary", o.DCSpecificRequest, bool)
+OPERATOR_RAFT_GET_CONFIGURATION = Method(
+    "Operator.RaftGetConfiguration", o.DCSpecificRequest, op.RaftConfigurationResponse
+)
+OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS = _write(
+    "Operator.RaftRemovePeerByAddress", op.RaftRemovePeerRequest, Empty
+)
+OPERATOR_RAFT_REMOVE_PEER_BY_ID = _write(
+    "Operator.RaftRemovePeerByID", op.RaftRemovePeerRequest, Empty
+)
+OPERATOR_TRANSFER_LEADER = _write(
+    "Operator.TransferLeader", op.TransferLeaderRequest, op.TransferLeaderResponse
+)
+OPERATOR_AUTOPILOT_GET_CONFIGURATION = Method(
+    "Operator.AutopilotGetConfiguration", o.DCSpecificRequest, op.AutopilotConfig
+)
+OPERATOR_AUTOPILOT_SET_CONFIGURATION = _write(
+    "Operator.AutopilotSetConfiguration", op.AutopilotSetConfigRequest, bool
+)
+OPERATOR_USAGE = Method("Operator.Usage", o.DCSpecificRequest, op.Usage)
+# Not a read, because only the leader knows the answer. A stale one would be wrong.
+OPERATOR_SERVER_HEALTH = _write(
+    "Operator.ServerHealth", o.DCSpecificRequest, ap.OperatorHealthReply
+)
+# For writes to ACLs, the request decides whether they go to the primary (`Endpoint.prepare`).
+ACL_BOOTSTRAP_TOKENS = _write("ACL.BootstrapTokens", r.ACLBootstrapRequest, t.ACLToken)
+ACL_TOKEN_READ = Method("ACL.TokenRead", r.ACLTokenGetRequest, r.ACLTokenResponse)
+ACL_TOKEN_SET = _write("ACL.TokenSet", r.ACLTokenSetRequest, t.ACLToken)
+ACL_TOKEN_CLONE = _write("ACL.TokenClone", r.ACLTokenSetRequest, t.ACLToken)
+ACL_TOKEN_DELETE = _write("ACL.TokenDelete", r.ACLTokenDeleteRequest, str)
+ACL_TOKEN_LIST = Method("ACL.TokenList", r.ACLTokenListRequest, r.ACLTokenListResponse)
+ACL_TOKEN_BATCH_READ = Method(
+    "ACL.TokenBatchRead", r.ACLTokenBatchGetRequest, r.ACLTokenBatchResponse, **_LARGE
+)
+ACL_POLICY_READ = Method("ACL.PolicyRead", r.ACLPolicyGetRequest, r.ACLPolicyResponse)
+ACL_POLICY_SET = _write("ACL.PolicySet", r.ACLPolicySetRequest, t.ACLPolicy)
+ACL_POLICY_DELETE = _write("ACL.PolicyDelete", r.ACLPolicyDeleteRequest, str)
+ACL_POLICY_LIST = Method("ACL.PolicyList", r.ACLPolicyListRequest, r.ACLPolicyListResponse)
+ACL_POLICY_BATCH_READ = Method(
+    "ACL.PolicyBatchRead", r.ACLPolicyBatchGetRequest, r.ACLPolicyBatchResponse, **_LARGE
+)
+ACL_POLICY_RESOLVE = Method(
+    "ACL.PolicyResolve", r.ACLPolicyBatchGetRequest, r.ACLPolicyBatchResponse
+)
+ACL_ROLE_READ = Method("ACL.RoleRead", r.ACLRoleGetRequest, r.ACLRoleResponse)
+ACL_ROLE_SET = _write("ACL.RoleSet", r.ACLRoleSetRequest, t.ACLRole)
+ACL_ROLE_DELETE = _write("ACL.RoleDelete", r.ACLRoleDeleteRequest, str)
+ACL_ROLE_LIST = Method("ACL.RoleList", r.ACLRoleListRequest, r.ACLRoleListResponse)
+ACL_ROLE_BATCH_READ = Method(
+    "ACL.RoleBatchRead", r.ACLRoleBatchGetRequest, r.ACLRoleBatchResponse, **_LARGE
+)
+ACL_ROLE_RESOLVE = Method("ACL.RoleResolve", r.ACLRoleBatchGetRequest, r.ACLRoleBatchResponse)
+ACL_BINDING_RULE_READ = Method(
+    "ACL.BindingRuleRead", r.ACLBindingRuleGetRequest, r.ACLBindingRuleResponse
+)
+ACL_BINDING_RULE_LIST = Method(
+    "ACL.BindingRuleList", r.ACLBindingRuleListRequest, r.ACLBindingRuleListResponse
+)
+ACL_AUTH_METHOD_READ = Method(
+    "ACL.AuthMethodRead", r.ACLAuthMethodGetRequest, r.ACLAuthMethodResponse
+)
+ACL_AUTH_METHOD_LIST = Method(
+    "ACL.AuthMethodList", r.ACLAuthMethodListRequest, r.ACLAuthMethodListResponse
+)
+# Always refused, because proconsul has no logins yet.
+ACL_AUTH_METHOD_SET = _write("ACL.AuthMethodSet", r.ACLAuthMethodSetRequest, t.ACLAuthMethod)
+ACL_AUTH_METHOD_DELETE = _write("ACL.AuthMethodDelete", r.ACLAuthMethodDeleteRequest, bool)
+ACL_BINDING_RULE_SET = _write("ACL.BindingRuleSet", r.ACLBindingRuleSetRequest, t.ACLBindingRule)
+ACL_BINDING_RULE_DELETE = _write("ACL.BindingRuleDelete", r.ACLBindingRuleDeleteRequest, bool)
+ACL_LOGIN = _write("ACL.Login", r.ACLLoginRequest, t.ACLToken)
+ACL_LOGOUT = _write("ACL.Logout", r.ACLLogoutRequest, bool)
+# Not a read, because only the leader replicates. A stale answer would be wrong.
+ACL_REPLICATION_STATUS = _write(
+    "ACL.ReplicationStatus", o.DCSpecificRequest, r.ACLReplicationStatus
+)
+ACL_BOOTSTRAP = _write("ACL.Bootstrap", o.DCSpecificRequest, ACL)
+ACL_APPLY = _write("ACL.Apply", r.ACLRequest, str)
+ACL_GET = Method("ACL.Get", r.ACLSpecificRequest, r.IndexedACLs)
+ACL_LIST = Method("ACL.List", o.DCSpecificRequest, r.IndexedACLs)
+ACL_AUTHORIZE = Method(
+    "ACL.Authorize", RemoteACLAuthorizationRequest, list[ACLAuthorizationResponse] | None
+)
+ACL_GET_POLICY = Method(
+    "ACL.GetPolicy", r.ACLPolicyResolveLegacyRequest, r.ACLPolicyResolveLegacyResponse
+)
+CONNECT_CA_ROOTS = Method("ConnectCA.Roots", o.DCSpecificRequest, ca.IndexedCARoots)
+CONNECT_CA_CONFIGURATION_GET = Method(
+    "ConnectCA.ConfigurationGet", o.DCSpecificRequest, ca.CAConfiguration
+)
+CONNECT_CA_CONFIGURATION_SET = _write("ConnectCA.ConfigurationSet", ca.CARequest, None)
+CONNECT_CA_SIGN = _write("ConnectCA.Sign", ca.CASignRequest, ca.IssuedCert)
+CONNECT_CA_SIGN_INTERMEDIATE = _write("ConnectCA.SignIntermediate", ca.CASignRequest, str)
+# Consul forwards it over an insecure connection. Here the server itself asks the leader to sign.
+AUTO_ENCRYPT_SIGN = _write("AutoEncrypt.Sign", ca.CASignRequest, ca.SignedResponse, _HERE)
+CATALOG_GATEWAY_SERVICES = Method(
+    "Catalog.GatewayServices", o.ServiceSpecificRequest, gw.IndexedGatewayServices
+)
+INTERNAL_GATEWAY_SERVICE_DUMP = Method(
+    "Internal.GatewayServiceDump", o.ServiceSpecificRequest, gw.IndexedServiceDump
+)
+DISCOVERY_CHAIN_GET = Method(
+    "DiscoveryChain.Get", mr.DiscoveryChainRequest, dc.DiscoveryChainResponse
+)
+CONFIG_ENTRY_APPLY = _write("ConfigEntry.Apply", ce.ConfigEntryRequest, bool, _PRIMARY)
+CONFIG_ENTRY_DELETE = _write(
+    "ConfigEntry.Delete", ce.ConfigEntryRequest, ce.ConfigEntryDeleteResponse, _PRIMARY
+)
+CONFIG_ENTRY_GET = Method("ConfigEntry.Get", mr.ConfigEntryQuery, ce.ConfigEntryResponse)
+CONFIG_ENTRY_LIST = Method("ConfigEntry.List", mr.ConfigEntryQuery, ce.IndexedConfigEntries)
+CONFIG_ENTRY_LIST_ALL = Method(
+    "ConfigEntry.ListAll", o.DCSpecificRequest, ce.IndexedGenericConfigEntries
+)
+CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG = Method(
+    "ConfigEntry.ResolveServiceConfig", mr.ServiceConfigRequest, ce.ServiceConfigResponse
+)
+INTENTION_APPLY = _write("Intention.Apply", ixn.IntentionRequest, str)
+INTENTION_GET = Method("Intention.Get", mr.IntentionQueryRequest, ixn.IndexedIntentions)
+INTENTION_LIST = Method("Intention.List", o.DCSpecificRequest, ixn.IndexedIntentions)
+INTENTION_MATCH = Method("Intention.Match", mr.IntentionQueryRequest, ixn.IndexedIntentionMatches)
+INTENTION_CHECK = Method(
+    "Intention.Check", mr.IntentionQueryRequest, ixn.IntentionQueryCheckResponse
+)
+# Marked as writes, so that they are never repeated automatically.
+INTERNAL_KEYRING_OPERATION = _write(
+    "Internal.KeyringOperation", op.KeyringRequest, op.KeyringResponses, _HERE
+)
+INTERNAL_EVENT_FIRE = _write("Internal.EventFire", op.EventFireRequest, op.EventFireResponse, _DC)
+PREPARED_QUERY_APPLY = _write("PreparedQuery.Apply", q.PreparedQueryRequest, str)
+PREPARED_QUERY_GET = Method(
+    "PreparedQuery.Get", q.PreparedQuerySpecificRequest, q.IndexedPreparedQueries
+)
+PREPARED_QUERY_LIST = Method("PreparedQuery.List", o.DCSpecificRequest, q.IndexedPreparedQueries)
+PREPARED_QUERY_EXPLAIN = Method(
+    "PreparedQuery.Explain", q.PreparedQueryExecuteRequest, q.PreparedQueryExplainResponse
+)
+PREPARED_QUERY_EXECUTE = Method(
+    "PreparedQuery.Execute",
+    q.PreparedQueryExecuteRequest,
+    q.PreparedQueryExecuteResponse,
+    is_random=True,
+)
+PREPARED_QUERY_EXECUTE_REMOTE = Method(
+    "PreparedQuery.ExecuteRemote",
+    q.PreparedQueryExecuteRemoteRequest,
+    q.PreparedQueryExecuteResponse,
+    is_random=True,
 )
 
-METHODS: dict[str, Method] = {method.name: method for method in _METHODS}
-WRITES = frozenset(method.name for method in _METHODS if not method.is_read)
+METHODS: dict[str, Method] = {
+    value.name: value for value in globals().values() if isinstance(value, Method)
+}
+"""The constants above by name, for the code that reads names from the wire."""
+WRITES = frozenset(name for name, method in METHODS.items() if not method.is_read)
 
 
 def request_bytes_max(method: str) -> int:

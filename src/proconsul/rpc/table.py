@@ -6,14 +6,23 @@ handler itself asks the caller's authorizer for the permissions that a request n
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from enum import Enum, auto
-from typing import Any
+from typing import Any, Generic
 
 from msgspec import Struct
+from typing_extensions import TypeForm, TypeVar, override
 
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.util.errors import ProconsulError
+
+RequestT = TypeVar("RequestT", default=Any)
+ResponseT = TypeVar("ResponseT", default=Any)
+QueryT = TypeVar("QueryT", bound=QueryOptions)
+"""The request of a read, which has the options for consistency and blocking."""
+ResultT = TypeVar("ResultT", bound=QueryMeta)
+"""The response to a read that can block, which has an index."""
 
 REQUEST_BYTES_MAX = 1 << 20
 """The limit for most requests, which rarely have a kilobyte."""
@@ -60,13 +69,13 @@ class UnknownMethod(ProconsulError):
     """There is no such endpoint. The text is that of Go's net/rpc."""
 
 
-class Method(Struct, frozen=True):
-    """The signature of an endpoint. `request` and `response` are msgpack types."""
+class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
+    """The signature of an endpoint. `rpc.methods` has all instances, and mypy checks calls against them."""
 
     name: str
-    request: Any
-    response: Any
-    route: Route
+    request: TypeForm[RequestT]
+    response: TypeForm[ResponseT]
+    route: Route = Route.LEADER
     is_read: bool = True
     datacenter_field: str = "datacenter"
     """The request's field with the datacenter that should answer."""
@@ -75,6 +84,10 @@ class Method(Struct, frozen=True):
     """True if the server's limits for values and transactions apply to a request, too."""
     is_random: bool = False
     """True if equal requests get different answers, which spread the load."""
+
+    @override
+    def __repr__(self) -> str:
+        return self.name
 
 
 class Call(Struct, frozen=True):
@@ -85,25 +98,36 @@ class Call(Struct, frozen=True):
     """The caller's address; None if the call came from this agent."""
 
 
-Handler = Callable[[Any, Call], Awaitable[Any]]
+class Endpoint:
+    """A method with its handler on this server.
 
+    Only the constructor is generic. In a list of `Endpoint[Any, Any]`, mypy would accept any handler.
+    """
 
-class Endpoint(Struct, frozen=True):
-    """A method with its handler on this server."""
-
-    method: Method
-    cost: Cost
-    handler: Handler
-    prepare: Callable[[Any], Any] | None = None
-    """Changes the request before it is answered or forwarded, if its route depends on its content. Runs on
-    every server that the call passes. May raise an error to refuse the request at once."""
-    resolves: Callable[[Any], bool] | None = None
-    """Returns True if this request's token must be resolved; None means always. Some calls must work with
-    tokens that do not exist yet, or are about another token."""
-    needs_token: bool = True
-    """False if every caller gets the same answer, so that the token need not be resolved."""
-    token_last: bool = False
-    """True if Consul reports other errors of the request before an unknown token."""
+    def __init__(
+        self,
+        method: Method[RequestT, ResponseT],
+        cost: Cost,
+        handler: Callable[[RequestT, Call], Awaitable[ResponseT]],
+        prepare: Callable[[RequestT], RequestT] | None = None,
+        *,
+        resolves: Callable[[RequestT], bool] | None = None,
+        needs_token: bool = True,
+        token_last: bool = False,
+    ) -> None:
+        self.method: Method = method
+        self.cost = cost
+        self.handler: Callable[[Any, Call], Awaitable[Any]] = handler
+        self.prepare: Callable[[Any], Any] | None = prepare
+        """Changes the request before it is handled or forwarded, if its route depends on its content.
+        Runs on every server that the call passes. May raise an error to refuse the request."""
+        self.resolves: Callable[[Any], bool] | None = resolves
+        """Returns True if this request's token must be resolved; None means always. Some calls must work
+        with tokens that do not exist yet, or are about another token."""
+        self.needs_token = needs_token
+        """False if every caller gets the same response, so that the token need not be resolved."""
+        self.token_last = token_last
+        """True if Consul reports other errors of the request before an unknown token."""
 
 
 class EndpointTable:
@@ -118,8 +142,11 @@ class EndpointTable:
             self._endpoints[name] = endpoint
         self._services = {name.partition(".")[0] for name in self._endpoints}
 
-    def __getitem__(self, name: str) -> Endpoint:
-        """Returns the endpoint. Raises `UnknownMethod` with the text that Go's clients know."""
+    def __getitem__(self, method: Method) -> Endpoint:
+        return self._endpoints.get(method.name) or self.find(method.name)
+
+    def find(self, name: str) -> Endpoint:
+        """Returns the endpoint for a name from the wire. Raises `UnknownMethod` with Go's message."""
         endpoint = self._endpoints.get(name)
         if endpoint is None:
             service, dot, _ = name.rpartition(".")
@@ -130,5 +157,5 @@ class EndpointTable:
             raise UnknownMethod(f"rpc: can't find service {name}")
         return endpoint
 
-    def __iter__(self) -> Any:
+    def __iter__(self) -> Iterator[Endpoint]:
         return iter(self._endpoints.values())

@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Callable, Coroutine, Iterable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Protocol
 
 from proconsul.cluster.rate import Signal
 from proconsul.domain.commands import check_command
@@ -18,6 +18,8 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.raft.errors import ApplyTimeout
 from proconsul.rpc.blocking import BlockingLimits
+from proconsul.rpc.caller import RpcCaller
+from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesUnderWay, rows_of
 from proconsul.server.large_values import LargeValues
 from proconsul.server.replication.primary import Primary
@@ -40,8 +42,13 @@ COMMAND_BYTES_MAX = 8 << 20
 """The largest Raft entry. A follower that lags has to receive it within a heartbeat, or it calls an election.
 Consul splits requests above 512 KB, and its own limits keep them far below this."""
 
-Call = Callable[[str, Any], Coroutine[Any, Any, Any]]
-CallDatacenter = Callable[[str, str, Any], Coroutine[Any, Any, Any]]
+
+class CallDatacenter(Protocol):
+    """Sends a request to a server of a datacenter, regardless of the method's route."""
+
+    async def __call__(
+        self, method: Method[RequestT, ResponseT], datacenter: str, request: RequestT, /
+    ) -> ResponseT: ...
 
 
 class ServerContext:
@@ -55,7 +62,7 @@ class ServerContext:
         raft: RaftNode,
         readiness: Readiness,
         scope: TaskScope,
-        call: Call,
+        call: RpcCaller,
         call_datacenter: CallDatacenter,
         servers_for: Callable[[Iterable[RaftServer]], list[ServerMeta]],
     ) -> None:

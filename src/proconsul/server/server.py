@@ -25,7 +25,7 @@ from proconsul.raft.transport import Transport as RaftTransport
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.forward import ForwardConfig, Forwarder
-from proconsul.rpc.table import EndpointTable
+from proconsul.rpc.table import EndpointTable, Method, RequestT, ResponseT
 from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.scheduler import start_steps
 from proconsul.runtime.scope import TaskScope
@@ -292,13 +292,15 @@ class Server:
 
     # -- calls -----------------------------------------------------------------------------
 
-    def call(self, method: str, request: Any) -> Coroutine[Any, Any, Any]:
+    def call(
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> Coroutine[Any, Any, ResponseT]:
         """Returns the answer of the responsible server, which may be this one. Raises `ProconsulError`."""
         return self._forwarder.call(method, request)
 
     def call_datacenter(
-        self, method: str, datacenter: str, request: Any
-    ) -> Coroutine[Any, Any, Any]:
+        self, method: Method[RequestT, ResponseT], datacenter: str, request: RequestT
+    ) -> Coroutine[Any, Any, ResponseT]:
         """Asks a server of that datacenter, even if the request names another one."""
         return self._forwarder.call_datacenter(method, datacenter, request)
 

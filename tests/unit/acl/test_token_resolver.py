@@ -21,6 +21,8 @@ from proconsul.domain.acl.requests import (
     ACLTokenResponse,
 )
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLRole, ACLServiceIdentity, ACLToken
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.runtime.scheduler import budget_s
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
@@ -47,25 +49,25 @@ class Servers:
         self.gives_policies = asyncio.Event()
         self.gives_policies.set()
 
-    async def call(self, method: str, request: Any) -> Any:
+    async def call(self, method: Method, request: Any) -> Any:
         self.asked.append(method)
         await asyncio.sleep(0)
-        if method == "ACL.PolicyResolve":
+        if method == methods.ACL_POLICY_RESOLVE:
             await self.gives_policies.wait()
         if self.failure is not None:
             raise self.failure
         match method:
-            case "ACL.TokenRead":
+            case methods.ACL_TOKEN_READ:
                 if request.token_id not in self.tokens:
                     if self.index_without is not None:
                         return ACLTokenResponse(index=self.index_without)
                     raise errors.AclNotFoundError
                 token = self.tokens[request.token_id]
                 return ACLTokenResponse(token=token, source_datacenter=self.source_datacenter)
-            case "ACL.PolicyResolve" if self.next_token is not None:
+            case methods.ACL_POLICY_RESOLVE if self.next_token is not None:
                 self.tokens["s"], self.next_token = self.next_token, None
                 raise errors.PermissionDeniedError
-            case "ACL.PolicyResolve":
+            case methods.ACL_POLICY_RESOLVE:
                 found = [self.policies[i] for i in request.policy_ids if i in self.policies]
                 return ACLPolicyBatchResponse(policies=found)
             case _:
@@ -106,7 +108,7 @@ def test_a_token_is_asked_for_once_and_then_known_until_its_time_is_over() -> No
         world = World()
         assert world.resolver.known("s") is None
         assert await asyncio.gather(*(world.reads() for _ in range(5))) == [True] * 5
-        assert sorted(world.servers.asked) == ["ACL.PolicyResolve", "ACL.TokenRead"]
+        assert sorted(world.servers.asked) == [methods.ACL_POLICY_RESOLVE, methods.ACL_TOKEN_READ]
         assert world.resolver.known("s") is await world.resolver.resolve("s")
         world.now += 31
         assert world.resolver.known("s") is None
@@ -272,7 +274,11 @@ def test_a_token_that_lost_a_policy_meanwhile_is_looked_up_again() -> None:
         world = World()
         world.servers.tokens["s"], world.servers.next_token = TOKEN, ACLToken(secret_id="s")
         assert not await world.reads()
-        assert world.servers.asked == ["ACL.TokenRead", "ACL.PolicyResolve", "ACL.TokenRead"]
+        assert world.servers.asked == [
+            methods.ACL_TOKEN_READ,
+            methods.ACL_POLICY_RESOLVE,
+            methods.ACL_TOKEN_READ,
+        ]
 
     play(scene)
 

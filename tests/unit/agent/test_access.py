@@ -22,6 +22,7 @@ from proconsul.domain import errors
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.definitions import CheckType
 from proconsul.gossip.core.serf import Member, MemberStatus
+from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics
 
 RULES = {
@@ -58,7 +59,7 @@ def _legacy(rules: str) -> str:
     return rules.replace("_prefix", "")
 
 
-async def _nobody(_method: str, _request: Any) -> Any:
+async def _nobody(_method: Method, _request: Any) -> Any:
     raise errors.NoServersError
 
 

@@ -33,6 +33,7 @@ from proconsul.domain.definitions import (
 from proconsul.domain.errors import RETRY_ELSEWHERE, RateExceededError, RetryElsewhereError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import SerfError, UserEvent
+from proconsul.rpc import methods
 from proconsul.rpc.limits import Rates
 from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
@@ -314,17 +315,18 @@ def test_what_a_reload_changes_reaches_catalog_and_limits() -> None:
             plain.limit.change(0.0, 0)
             request = DCSpecificRequest(datacenter="dc1")
             with pytest.raises(RateExceededError):
-                await plain.call("Status.Leader", request)
+                await plain.call(methods.STATUS_LEADER, request)
             plain.limit.change(-1.0, 1)
             first.core.limit.change(0.0, 0)
             with pytest.raises(RateExceededError):
-                await first.rpc("Status.Leader", request)
+                await first.rpc(methods.STATUS_LEADER, request)
             with pytest.raises(RateExceededError):
                 first.try_rpc(
-                    "Catalog.ListNodes", DCSpecificRequest(datacenter="dc1", allow_stale=True)
+                    methods.CATALOG_LIST_NODES,
+                    DCSpecificRequest(datacenter="dc1", allow_stale=True),
                 )
             first.core.limit.change(-1.0, 1)
-            assert await plain.call("Status.Leader", request)
+            assert await plain.call(methods.STATUS_LEADER, request)
 
     _run(test)
 
@@ -338,14 +340,14 @@ def test_requests_of_clients_are_limited_and_the_agents_own_calls_are_not() -> N
             host, port = server.lan.local().address
             await second.membership.join(f"{host}:{port}", False, "")
             request = DCSpecificRequest(datacenter="dc1")
-            await second.rpc("Catalog.ListNodes", request)
+            await second.rpc(methods.CATALOG_LIST_NODES, request)
             server.routes.request_limits.change(Rates("enforcing", read=0.0))
-            assert first.try_rpc("Catalog.ListNodes", request) is None
+            assert first.try_rpc(methods.CATALOG_LIST_NODES, request) is None
             with pytest.raises(RetryElsewhereError):
-                await first.rpc("Catalog.ListNodes", request)
+                await first.rpc(methods.CATALOG_LIST_NODES, request)
             with pytest.raises(ProconsulError, match=RETRY_ELSEWHERE):
-                await second.rpc("Catalog.ListNodes", request)
-            assert await server.call("Catalog.ListNodes", request)
+                await second.rpc(methods.CATALOG_LIST_NODES, request)
+            assert await server.call(methods.CATALOG_LIST_NODES, request)
 
     _run(test)
 
@@ -364,7 +366,7 @@ def test_clients_register_through_servers_and_send_their_coordinates() -> None:
             await second.membership.join(f"{host}:{port}", False, "")
             await until(lambda: statuses(server, "c1").get("service:web") == c.CRITICAL)
             await until(lambda: server.store.coordinates.of_node("c1").value)
-            assert second.try_rpc("Status.Ping", None) is None
+            assert second.try_rpc(methods.STATUS_PING, None) is None
             with pytest.raises(DefinitionError, match="known to servers alone"):
                 await second.federation_status("")
             report = await first.federation_status("")
@@ -458,9 +460,9 @@ def test_what_the_catalog_has_otherwise_is_mended_after_it(
                 address="127.0.0.1",
                 service=c.NodeService(id="stray", service="stray", port=1),
             )
-            await core.call("Catalog.Register", stray)
+            await core.call(methods.CATALOG_REGISTER, stray)
             gone = c.DeregisterRequest(datacenter="dc1", node="s1", service_id="web")
-            await core.call("Catalog.Deregister", gone)
+            await core.call(methods.CATALOG_DEREGISTER, gone)
             await core.lan.user_event(NEW_LEADER_EVENT, b"s1")
             await until(lambda: {"web", "stray"} & _services(core) == {"web"})
 

@@ -30,6 +30,8 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.errors import AclNotFoundError, NoServersError
 from proconsul.domain.options import DatacentersRequest, ServiceSpecificRequest
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.runtime.clients import client
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
@@ -57,9 +59,9 @@ class Servers:
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
-    async def rpc(self, method: str, request: Any) -> Any:
+    async def rpc(self, method: Method, request: Any) -> Any:
         self.calls.append(request)
-        if method == "Catalog.ListDatacenters":
+        if method == methods.CATALOG_LIST_DATACENTERS:
             return [f"dc{len(self.calls)}"]
         if request.min_query_index >= self.index:
             await self._changed.wait()

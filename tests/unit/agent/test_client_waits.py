@@ -10,6 +10,7 @@ from server_support import LOOPBACK, client, running, server_config
 
 from proconsul.domain import errors
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.rpc import methods
 from proconsul.rpc.errors import TransportError
 from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
@@ -23,7 +24,7 @@ def test_a_call_waits_until_a_server_is_found() -> None:
             await server.start()
             await asking.start()
             early = asyncio.ensure_future(
-                asking.call("Catalog.ListNodes", DCSpecificRequest(datacenter="dc1"))
+                asking.call(methods.CATALOG_LIST_NODES, DCSpecificRequest(datacenter="dc1"))
             )
             await asyncio.sleep(0)
             assert not early.done()
@@ -43,7 +44,7 @@ def test_without_a_server_the_call_ends_in_consuls_words() -> None:
         try:
             await asking.start()
             with pytest.raises(errors.NoServersError, match=r"^No known Consul servers$"):
-                await asking.call("Catalog.ListNodes", DCSpecificRequest(datacenter="dc1"))
+                await asking.call(methods.CATALOG_LIST_NODES, DCSpecificRequest(datacenter="dc1"))
         finally:
             await asking.aclose()
 
@@ -60,9 +61,11 @@ def test_a_query_does_not_block_again_after_a_broken_connection(
     async def main() -> None:
         asking = client("c1", rpc_hold_s=10.0)
         async with running(Server(server_config("s1"), Metrics()), asking), asyncio.timeout(60):
-            first = await asking.call("PreparedQuery.List", DCSpecificRequest(datacenter="dc1"))
+            first = await asking.call(
+                methods.PREPARED_QUERY_LIST, DCSpecificRequest(datacenter="dc1")
+            )
             monkeypatch.setattr(asking.pool, "rpc", break_once)
             request = DCSpecificRequest(datacenter="dc1", min_query_index=first.index)
-            assert (await asking.call("PreparedQuery.List", request)).index == first.index
+            assert (await asking.call(methods.PREPARED_QUERY_LIST, request)).index == first.index
 
     asyncio.run(main())

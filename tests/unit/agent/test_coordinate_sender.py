@@ -13,6 +13,8 @@ from services_support import tokens
 
 from proconsul.agent.coordinates import CoordinateSender
 from proconsul.domain import errors
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 
 ENOUGH = 5
 
@@ -36,9 +38,9 @@ def test_failures_are_told_once(
     async def main() -> None:
         done = asyncio.Event()
 
-        async def call(method: str, request: Any) -> None:
+        async def call(method: Method, request: Any) -> None:
             nonlocal asked
-            assert method == "Coordinate.Update"
+            assert method == methods.COORDINATE_UPDATE
             assert request.node == "n1"
             asked += 1
             if asked == ENOUGH:
@@ -49,7 +51,6 @@ def test_failures_are_told_once(
         lan = SimpleNamespace(members=list, coordinate=lambda: position)
         identity = SimpleNamespace(datacenter="dc1", node_name="n1")
         settings = SimpleNamespace(identity=identity, coordinate_min_s=0.001, coordinate_rate=0)
-        caller = SimpleNamespace(call=call)
         sender = CoordinateSender(
             cast(Any, settings), cast(Any, lan), cast(Any, caller), random.Random(), tokens()
         )

@@ -27,6 +27,7 @@ from proconsul.domain.config_entries.messages import IndexedConfigEntries
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.mesh_gateway import MeshGatewaySnapshot, RemoteDatacenter
+from proconsul.rpc import methods
 from proconsul.util.steps import run_to_completion
 
 
@@ -79,10 +80,10 @@ def build(
 
     async def run() -> MeshGatewaySnapshot:
         async with running_agent() as agent:
-            agent.servers.set("FederationState.ListMeshGateways", remote)
+            agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, remote)
             agent.servers.set("consul.dc1", catalog.IndexedCheckServiceNodes(nodes=list(servers)))
-            agent.servers.set("Internal.ServiceDump", catalog.ServiceDump(nodes=rows))
-            agent.servers.set("ConfigEntry.List", IndexedConfigEntries(entries=resolvers))
+            agent.servers.set(methods.INTERNAL_SERVICE_DUMP, catalog.ServiceDump(nodes=rows))
+            agent.servers.set(methods.CONFIG_ENTRY_LIST, IndexedConfigEntries(entries=resolvers))
             answers = Answers(agent.queries)
             while True:
                 answers.changed.clear()

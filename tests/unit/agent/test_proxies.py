@@ -21,6 +21,7 @@ from proconsul.domain.errors import AclNotFoundError, NoLeaderError, PermissionD
 from proconsul.domain.gateways import GatewayService, IndexedGatewayServices
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
+from proconsul.rpc import methods
 from proconsul.testing import virtual_time
 from proconsul.util.errors import RemoteError
 
@@ -39,13 +40,15 @@ BLUE_DB = kinds.ServiceResolverConfigEntry(
     subsets={"blue": kinds.ServiceResolverSubset()},
 )
 BLUE_CLUSTER = "blue.db.default.dc1.internal.t.consul"
-DUMP = "Internal.ServiceDump"
+DUMP = methods.INTERNAL_SERVICE_DUMP
 
 
 def with_agent(test: Callable[[Agent], Awaitable[None]]) -> Callable[[], None]:
     async def run() -> None:
         async with running_agent() as agent:
-            agent.servers.set("DiscoveryChain.Get", DiscoveryChainResponse(chain=chain_of("db")))
+            agent.servers.set(
+                methods.DISCOVERY_CHAIN_GET, DiscoveryChainResponse(chain=chain_of("db"))
+            )
             agent.servers.set("db.dc1", c.IndexedCheckServiceNodes(nodes=[DB]))
             await test(agent)
 
@@ -94,7 +97,7 @@ async def test_the_configuration_outlasts_the_servers_which_may_come_back_older(
 
 @with_agent
 async def test_an_upstream_that_the_token_may_not_read_holds_up_nothing(agent: Agent) -> None:
-    agent.servers.set("DiscoveryChain.Get", PermissionDeniedError())
+    agent.servers.set(methods.DISCOVERY_CHAIN_GET, PermissionDeniedError())
     seen = agent.serve(SIDECAR)
     await settle()
     assert list(seen[-1].of_type(LISTENER)) == ["public_listener:0.0.0.0:21000"]
@@ -105,7 +108,7 @@ async def test_an_upstream_whose_chain_cannot_be_compiled_holds_up_nothing(agent
     resolver = kinds.ServiceResolverConfigEntry(kinds.SERVICE_RESOLVER, "db", default_subset="v1")
     with pytest.raises(ChainError) as refusal:
         chain_of("db", resolver)
-    agent.servers.set("DiscoveryChain.Get", RemoteError(str(refusal.value)))
+    agent.servers.set(methods.DISCOVERY_CHAIN_GET, RemoteError(str(refusal.value)))
     seen = agent.serve(SIDECAR)
     await settle()
     assert list(seen[-1].of_type(LISTENER)) == ["public_listener:0.0.0.0:21000"]
@@ -115,7 +118,7 @@ async def test_an_upstream_whose_chain_cannot_be_compiled_holds_up_nothing(agent
 async def test_a_service_with_an_odd_name_does_not_hold_up_a_gateway(agent: Agent) -> None:
     link = GatewayService(gateway_kind=c.TERMINATING_GATEWAY, from_wildcard=True)
     links = [replace(link, service=c.ServiceName(name)) for name in ("a/b", "a\nb", "*", "db")]
-    agent.servers.set("Catalog.GatewayServices", IndexedGatewayServices(services=links))
+    agent.servers.set(methods.CATALOG_GATEWAY_SERVICES, IndexedGatewayServices(services=links))
     seen = agent.serve(replace(GATEWAY, kind=c.TERMINATING_GATEWAY))
     await settle()
     assert list(seen[-1].of_type(CLUSTER)) == ["db.default.dc1.internal.t.consul"]
@@ -125,7 +128,9 @@ async def test_a_service_with_an_odd_name_does_not_hold_up_a_gateway(agent: Agen
 async def test_a_silent_datacenter_holds_up_nothing(agent: Agent) -> None:
     failover = {"*": kinds.ServiceResolverFailover(datacenters=["dc2"])}
     resolver = kinds.ServiceResolverConfigEntry(kinds.SERVICE_RESOLVER, "db", failover=failover)
-    agent.servers.set("DiscoveryChain.Get", DiscoveryChainResponse(chain=chain_of("db", resolver)))
+    agent.servers.set(
+        methods.DISCOVERY_CHAIN_GET, DiscoveryChainResponse(chain=chain_of("db", resolver))
+    )
     seen = agent.serve(SIDECAR)
     await asyncio.sleep(1.1)
     assert b"10.0.0.5" in seen[-1].of_type(ENDPOINT)["db.default.dc1.internal.t.consul"].body
@@ -133,7 +138,7 @@ async def test_a_silent_datacenter_holds_up_nothing(agent: Agent) -> None:
 
 @with_agent
 async def test_a_sidecar_without_intentions_gets_no_listener(agent: Agent) -> None:
-    agent.servers.set("Intention.Match", PermissionDeniedError())
+    agent.servers.set(methods.INTENTION_MATCH, PermissionDeniedError())
     seen = agent.serve(SIDECAR)
     await settle()
     assert not seen
@@ -245,7 +250,7 @@ async def test_envoys_token_reads_while_that_of_the_registration_does_not_exist(
 def link_services(agent: Agent, *names: str) -> None:
     link = GatewayService(gateway_kind=c.TERMINATING_GATEWAY)
     links = [replace(link, service=c.ServiceName(name)) for name in names]
-    agent.servers.set("Catalog.GatewayServices", IndexedGatewayServices(services=links))
+    agent.servers.set(methods.CATALOG_GATEWAY_SERVICES, IndexedGatewayServices(services=links))
     for name in set(names) - {"db"}:
         agent.servers.set(f"{name}.dc1", c.IndexedCheckServiceNodes(nodes=[WEB]))
 
@@ -277,7 +282,7 @@ async def test_a_restarted_agent_takes_no_service_from_a_gateway_while_nobody_si
 
 @with_agent
 async def test_a_service_cannot_take_the_name_of_a_subset_in_a_gateway(agent: Agent) -> None:
-    agent.servers.set("ConfigEntry.List", IndexedConfigEntries(entries=[BLUE_DB]))
+    agent.servers.set(methods.CONFIG_ENTRY_LIST, IndexedConfigEntries(entries=[BLUE_DB]))
     agent.servers.set(DUMP, c.ServiceDump(nodes=[sidecar_row("blue.db", "10.0.0.6"), DB]))
     link_services(agent, "blue.db", "db")
     for kind in (c.MESH_GATEWAY, c.TERMINATING_GATEWAY):
@@ -289,7 +294,9 @@ async def test_a_service_cannot_take_the_name_of_a_subset_in_a_gateway(agent: Ag
 
 @with_agent
 async def test_a_sidecar_keeps_a_subset_apart_from_a_service_of_the_same_name(agent: Agent) -> None:
-    agent.servers.set("DiscoveryChain.Get", DiscoveryChainResponse(chain=chain_of("db", BLUE_DB)))
+    agent.servers.set(
+        methods.DISCOVERY_CHAIN_GET, DiscoveryChainResponse(chain=chain_of("db", BLUE_DB))
+    )
     agent.servers.set(
         "DiscoveryChain.Get blue.db", DiscoveryChainResponse(chain=chain_of("blue.db"))
     )

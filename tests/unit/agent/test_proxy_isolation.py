@@ -24,6 +24,8 @@ from proconsul.domain.errors import AclNotFoundError, NoLeaderError
 from proconsul.domain.gateways import IndexedGatewayServices, services_behind
 from proconsul.domain.prepared_query import PreparedQueryExecuteResponse
 from proconsul.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError
@@ -102,9 +104,9 @@ def test_an_upstream_whose_query_hangs_stays_as_it_is_and_delays_no_other() -> N
 
 def configure_gateway(agent: Agent, kind: str, **fields: object) -> None:
     entry = from_map({"Kind": kind, "Name": "in", **fields})
-    agent.servers.set("ConfigEntry.Get", ConfigEntryResponse(entry=entry))
+    agent.servers.set(methods.CONFIG_ENTRY_GET, ConfigEntryResponse(entry=entry))
     agent.servers.set(
-        "Catalog.GatewayServices", IndexedGatewayServices(services=services_behind(entry))
+        methods.CATALOG_GATEWAY_SERVICES, IndexedGatewayServices(services=services_behind(entry))
     )
 
 
@@ -155,8 +157,8 @@ def test_a_terminating_gateway_before_a_critical_service_is_the_last_resort() ->
     async def test(agent: Agent) -> None:
         call = agent.servers.call
 
-        async def by_kind(method: str, request: Any) -> Any:
-            is_plain = method == "Health.ServiceNodes" and not request.connect
+        async def by_kind(method: Method, request: Any) -> Any:
+            is_plain = method == methods.HEALTH_SERVICE_NODES and not request.connect
             return await call(method, replace(request, service_name="odd") if is_plain else request)
 
         agent.servers.call = by_kind
@@ -177,7 +179,7 @@ def test_a_terminating_gateway_before_a_critical_service_is_the_last_resort() ->
 
 def test_the_deleted_token_of_a_prepared_query_does_not_replace_that_of_the_proxy() -> None:
     async def test(agent: Agent) -> None:
-        agent.servers.set("PreparedQuery.Execute", AclNotFoundError())
+        agent.servers.set(methods.PREPARED_QUERY_EXECUTE, AclNotFoundError())
         assert await follows_db(agent, await served(agent, sidecar(TO_QUERY, TO_DB)))
         assert {request.token for _, request in agent.servers.calls} == {"own"}
 
@@ -188,7 +190,7 @@ def test_each_upstream_of_a_prepared_query_has_its_settings_and_all_selected_ins
     async def test(agent: Agent) -> None:
         ignoring = [replace(DB, checks=CRITICAL)]
         result = PreparedQueryExecuteResponse(service="db", datacenter="dc1", nodes=ignoring)
-        agent.servers.set("PreparedQuery.Execute", result)
+        agent.servers.set(methods.PREPARED_QUERY_EXECUTE, result)
         by_grpc = replace(TO_QUERY, local_bind_port=5002, config={"protocol": "grpc"})
         resources = (await served(agent, sidecar(TO_QUERY, by_grpc)))[-1]
         assert [healthy(resources, name) for name in resources.of_type(ENDPOINT)] == [
@@ -232,7 +234,7 @@ def test_calls_go_through_gateways_to_a_service_that_its_datacenter_hides_from_t
     async def test(agent: Agent) -> None:
         call = agent.servers.call
 
-        async def hiding(method: str, request: Any) -> Any:
+        async def hiding(method: Method, request: Any) -> Any:
             is_hidden = request.datacenter == "dc2"
             is_hidden &= not request.min_query_index
             return (
@@ -242,14 +244,14 @@ def test_calls_go_through_gateways_to_a_service_that_its_datacenter_hides_from_t
             )
 
         agent.servers.call = hiding
-        agent.servers.set("ACL.TokenRead", ACLTokenResponse(token=ACLToken(local=True)))
+        agent.servers.set(methods.ACL_TOKEN_READ, ACLTokenResponse(token=ACLToken(local=True)))
         redirect = from_map(
             {"Kind": "service-resolver", "Name": "db", "Redirect": {"Datacenter": "dc2"}}
         )
         chain = chain_of("db", redirect, mode="local")
         agent.servers.set("DiscoveryChain.Get db", DiscoveryChainResponse(chain=chain))
         agent.servers.set(
-            "Internal.ServiceDump", c.ServiceDump(nodes=[sidecar_row("gateway", "10.0.0.9")])
+            methods.INTERNAL_SERVICE_DUMP, c.ServiceDump(nodes=[sidecar_row("gateway", "10.0.0.9")])
         )
         resources = (await served(agent, sidecar(TO_DB)))[-1]
         assert healthy(resources, *resources.of_type(ENDPOINT)) == ["10.0.0.9"]

@@ -15,6 +15,8 @@ from proconsul.agent.remote_exec import OUTPUT_BYTES, RemoteExec
 from proconsul.cluster.identity import Identity
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.kv import DirEntry, IndexedDirEntries
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 
 EVENT = UserEvent("", "_rexec", "", raw_bytes(b'{"Prefix":"_rexec","Session":"s1"}'))
 
@@ -27,9 +29,9 @@ class Store:
         self.asked: list[bool] = []
         self._spec, self._refuses = spec, refuses
 
-    async def call(self, method: str, request: Any) -> Any:
+    async def __call__(self, method: Method, request: Any) -> Any:
         assert request.token == "t"
-        if method == "KVS.Get":
+        if method == methods.KVS_GET:
             assert request.key == "_rexec/s1/job"
             self.asked.append(request.allow_stale)
             if self._spec is None or len(self.asked) == 1:
@@ -37,7 +39,7 @@ class Store:
             return IndexedDirEntries(
                 entries=[DirEntry.of(request.key, json.dumps(self._spec).encode())]
             )
-        assert (method, request.op, request.dir_ent.session) == ("KVS.Apply", "lock", "s1")
+        assert (method, request.op, request.dir_ent.session) == (methods.KVS_APPLY, "lock", "s1")
         if self._refuses and self._refuses in request.dir_ent.key:
             return False
         self.keys[request.dir_ent.key.removeprefix("_rexec/s1/n1/")] = request.dir_ent.value

@@ -17,6 +17,8 @@ from proconsul.domain.kv import DirEntry, IndexedDirEntries
 from proconsul.domain.watches import WatchError, parse_watch
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import run_to_completion
@@ -81,11 +83,11 @@ class Agent:
         self.values = [b"one", b"two"]
         self.asked: list[str] = []
 
-    def try_rpc(self, _method: str, _request: Any) -> None:
+    def try_rpc(self, _method: Method, _request: Any) -> None:
         return None
 
-    async def rpc(self, method: str, request: Any) -> Any:
-        assert (method, request.key, request.token) == ("KVS.Get", "a", "t")
+    async def rpc(self, method: Method, request: Any) -> Any:
+        assert (method, request.key, request.token) == (methods.KVS_GET, "a", "t")
         if request.min_query_index == 2:
             await asyncio.Event().wait()
         index = request.min_query_index + 1

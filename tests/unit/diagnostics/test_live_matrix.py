@@ -12,6 +12,7 @@ from survey_support import Servers, probe, wall
 from proconsul.diagnostics.probes.live_matrix import DATACENTERS_MAX, LiveMatrix
 from proconsul.diagnostics.probes.viewers import TOKENS_MAX, Viewers
 from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.shared_result import SharedResult
 from proconsul.testing import virtual_time
@@ -104,7 +105,7 @@ async def test_a_cut_off_replica_has_no_known_lag(servers: Servers, live: LiveMa
 async def test_servers_of_consul_at_home_limit_all_views(
     servers: Servers, live: LiveMatrix
 ) -> None:
-    servers.errors["Internal.FederationSurvey"] = DomainError("rpc: can't find method")
+    servers.errors[methods.INTERNAL_FEDERATION_SURVEY] = DomainError("rpc: can't find method")
     matrix = (await live.get(0, 0))[1]
     assert matrix.state == "unknown"
     assert {(row.view, len(row.servers)) for row in matrix.datacenters} == {("limited", 3)}

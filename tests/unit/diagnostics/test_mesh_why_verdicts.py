@@ -18,6 +18,7 @@ from proconsul.domain import catalog, errors, intention
 from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.prepared_query import PreparedQueryExecuteResponse
+from proconsul.rpc import methods
 
 READ_ALL = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
 EXPIRED = certificate(NOW.replace(year=2010))
@@ -72,7 +73,7 @@ def test_sources_that_choose_their_own_route_are_not_judged(mesh: TwoDatacenters
 
 def test_a_sidecar_may_outlive_its_agent(mesh: TwoDatacenters) -> None:
     check = catalog.HealthCheck(check_id="serfHealth", status="critical")
-    mesh.dc1.call("Catalog.Register", registration(node="n1", check=check))
+    mesh.dc1.call(methods.CATALOG_REGISTER, registration(node="n1", check=check))
     mesh.dc1.sidecar("web", to_api("dc2", "remote"))
     assert mesh.outcome() == "unknown at source: agent-down"
 
@@ -137,7 +138,9 @@ def test_a_terminating_gateway_takes_the_place_of_a_sidecar(mesh: TwoDatacenters
     mesh.dc1.register("exit", kind=catalog.TERMINATING_GATEWAY)
     mesh.dc1.configure("terminating-gateway", "exit", Services=[{"Name": "api"}])
     assert mesh.outcome() == "works"
-    mesh.dc1.call("Catalog.Deregister", catalog.DeregisterRequest(node="n1", service_id="api"))
+    mesh.dc1.call(
+        methods.CATALOG_DEREGISTER, catalog.DeregisterRequest(node="n1", service_id="api")
+    )
     assert mesh.outcome() == "fails at external-service: not-registered"
 
 
@@ -188,13 +191,13 @@ def test_servers_that_hang_are_an_answer(
 
 def test_a_prepared_query_selects_the_target(mesh: TwoDatacenters) -> None:
     mesh.dc1.sidecar("web", to_api(mode="local", destination_type="prepared_query"))
-    mesh.dc1.fixed["PreparedQuery.Execute"] = errors.DomainError(errors.QUERY_NOT_FOUND)
+    mesh.dc1.fixed[methods.PREPARED_QUERY_EXECUTE] = errors.DomainError(errors.QUERY_NOT_FOUND)
     assert mesh.outcome() == "fails at chain: no-query"
     found = mesh.dc2.call(
-        "Health.ServiceNodes", ServiceSpecificRequest(service_name="api", connect=True)
+        methods.HEALTH_SERVICE_NODES, ServiceSpecificRequest(service_name="api", connect=True)
     )
     result = PreparedQueryExecuteResponse(service="api", datacenter="dc2", nodes=found.nodes)
-    mesh.dc1.fixed["PreparedQuery.Execute"] = result
+    mesh.dc1.fixed[methods.PREPARED_QUERY_EXECUTE] = result
     assert mesh.outcome() == "works"
 
 
@@ -227,7 +230,7 @@ def test_permissions_judge_requests(
     found = intention.Intention(
         source_namespace="default", source_name="web", permissions=[permission]
     )
-    mesh.dc2.fixed["Intention.Match"] = intention.IndexedIntentionMatches(matches=[[found]])
+    mesh.dc2.fixed[methods.INTENTION_MATCH] = intention.IndexedIntentionMatches(matches=[[found]])
     mesh.dc2.sidecar("api", protocol=protocol)
     mesh.default_allows = default == "allow"
     assert mesh.outcome() == outcome
@@ -244,7 +247,7 @@ def test_permissions_judge_requests(
     ],
 )
 def test_the_authorities_must_fit(mesh: TwoDatacenters, change: Any, cause: str) -> None:
-    mesh.dc2.fixed["ConnectCA.Roots"] = replace(ROOTS, **change)
+    mesh.dc2.fixed[methods.CONNECT_CA_ROOTS] = replace(ROOTS, **change)
     assert mesh.outcome() == f"fails at certificates: {cause}"
 
 

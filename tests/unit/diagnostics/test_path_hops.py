@@ -21,6 +21,8 @@ from proconsul.domain.errors import AclNotFoundError
 from proconsul.federation.reports import Probe
 from proconsul.federation.status_causes import Cause, failure_of
 from proconsul.net.tcp import ConnectError
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.testing import virtual_time
 
 
@@ -83,8 +85,11 @@ def test_a_redirect_leads_to_a_service_in_the_named_datacenter() -> None:
     mesh.dc2.sidecar("api")
     mesh.dc1.configure("service-resolver", "api", Redirect={"Datacenter": "dc2"})
 
-    async def rpc(method: str, request: Any) -> Any:
-        is_survey = method in {"Internal.FederationSurvey", "Operator.RaftGetConfiguration"}
+    async def rpc(method: Method, request: Any) -> Any:
+        is_survey = method in {
+            methods.INTERNAL_FEDERATION_SURVEY,
+            methods.OPERATOR_RAFT_GET_CONFIGURATION,
+        }
         return await (servers.rpc if is_survey else mesh.rpc)(method, request)
 
     report = follow(rpc, "service:web", "service:api@dc2")

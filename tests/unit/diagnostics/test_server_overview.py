@@ -10,6 +10,7 @@ from survey_support import PEERS, Servers, wall
 
 from proconsul.diagnostics.probes.servers import ServerOverviews
 from proconsul.domain.errors import NoLeaderError
+from proconsul.rpc import methods
 from proconsul.testing import virtual_time
 
 
@@ -31,7 +32,12 @@ def test_a_dead_server_is_named() -> None:
 def test_a_server_that_has_never_seen_a_leader_still_names_its_peers() -> None:
     servers = Servers("dc1")
     servers.peers = [replace(peer, leader=False) for peer in PEERS]
-    for failing in ("Operator.RaftGetConfiguration", "Operator.ServerHealth", "s2", "s3"):
+    for failing in (
+        methods.OPERATOR_RAFT_GET_CONFIGURATION,
+        methods.OPERATOR_SERVER_HEALTH,
+        "s2",
+        "s3",
+    ):
         servers.errors[failing] = NoLeaderError()
     assert advice(servers) == ("fails", ["no-leader", "server-down s2", "server-down s3"])
 

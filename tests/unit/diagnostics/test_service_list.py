@@ -19,6 +19,8 @@ from proconsul.domain import catalog
 from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.errors import DomainError
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.testing import virtual_time
 from proconsul.util.steps import run_to_completion
@@ -35,8 +37,8 @@ class Servers:
         self.silent, self.changed = "", Signal()
         self.lists, self._seen = ServiceLists("dc1", self._rpc, scope), 0
 
-    async def _rpc(self, method: str, request: Any) -> Any:
-        if method == "Catalog.ListDatacenters":
+    async def _rpc(self, method: Method, request: Any) -> Any:
+        if method == methods.CATALOG_LIST_DATACENTERS:
             return list(self.states)
         if request.datacenter == self.silent:
             await asyncio.Event().wait()

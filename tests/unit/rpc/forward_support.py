@@ -12,16 +12,18 @@ from proconsul.domain import errors, kv
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING
 from proconsul.net.stream import PeerInfo
+from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
-from proconsul.rpc.methods import METHODS, Empty
+from proconsul.rpc.methods import Empty
 from proconsul.rpc.outages import Outages
 from proconsul.rpc.table import (
     Call,
     Cost,
     Endpoint,
     EndpointTable,
+    Method,
 )
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
@@ -146,15 +148,15 @@ def new_forwarder(
 
     table = EndpointTable(
         [
-            Endpoint(METHODS["KVS.Get"], Cost.POINT, get),
-            Endpoint(METHODS["KVS.Apply"], Cost.WRITE, apply),
-            Endpoint(METHODS["FederationState.Apply"], Cost.WRITE, apply),
-            Endpoint(METHODS["Status.Ping"], Cost.POINT, roots, needs_token=False),
+            Endpoint(methods.KVS_GET, Cost.POINT, get),
+            Endpoint(methods.KVS_APPLY, Cost.WRITE, apply),
+            Endpoint(methods.FEDERATION_STATE_APPLY, Cost.WRITE, apply),
+            Endpoint(methods.STATUS_PING, Cost.POINT, roots, needs_token=False),
         ]
     )
     config = ForwardConfig(datacenter, "dc1", hold_s)
     return Forwarder(config, server, table, Metrics(), random.Random(0))
 
 
-def called(forwarder: Forwarder, name: str, request: Any) -> Any:
-    return virtual_time.run(forwarder.call(name, request))
+def called(forwarder: Forwarder, method: Method, request: Any) -> Any:
+    return virtual_time.run(forwarder.call(method, request))

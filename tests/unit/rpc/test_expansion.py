@@ -21,10 +21,9 @@ from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.base import encode
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.net.stream import PeerInfo
-from proconsul.rpc import expansion
+from proconsul.rpc import expansion, methods
 from proconsul.rpc.expansion import decoded_answer
 from proconsul.rpc.forward import ForwardConfig, Forwarder
-from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import (
     Call,
     Cost,
@@ -44,7 +43,7 @@ def test_invented_tokens_share_the_time_of_callers_without_a_token() -> None:
         return ANSWER
 
     clients: list[object] = []
-    table = EndpointTable([Endpoint(METHODS["KVS.Get"], Cost.POINT, get, needs_token=False)])
+    table = EndpointTable([Endpoint(methods.KVS_GET, Cost.POINT, get, needs_token=False)])
     server = FakeServer(is_leader=True, rights={"real": EVERYTHING})
     config = ForwardConfig("dc1", "dc1", acls=True)
     forwarder = Forwarder(config, server, table, Metrics(), random.Random(0))
@@ -66,7 +65,7 @@ def _waiting_forwarder(
         await release.wait()
         return c.IndexedCheckServiceNodes()
 
-    table = EndpointTable([Endpoint(METHODS["Health.ServiceNodes"], Cost.ROWS, wait)])
+    table = EndpointTable([Endpoint(methods.HEALTH_SERVICE_NODES, Cost.ROWS, wait)])
     config = ForwardConfig("dc1", "dc1", acls=acls)
     return Forwarder(config, FakeServer(is_leader=True), table, Metrics(), random.Random(0))
 
@@ -160,7 +159,7 @@ def test_the_answer_to_a_write_is_decoded_however_busy_the_agent_is(
 ) -> None:
     monkeypatch.setattr(turns_module, "WAITING_MAX", 0)
     answer = txn.TxnResponse(errors=[txn.TxnError(what="x" * 100)] * 1000)
-    decoding = decoded_answer(METHODS["Txn.Apply"], encode(answer))
+    decoding = decoded_answer(methods.TXN_APPLY, encode(answer))
     assert virtual_time.run(decoding) == answer
 
 
@@ -170,7 +169,7 @@ def test_a_call_of_megabytes_is_decoded_only_for_a_token_that_may_write() -> Non
 
     server = FakeServer(is_leader=True)
     server.resolve_token_later = rights  # type: ignore[method-assign]
-    table = EndpointTable([Endpoint(METHODS["Txn.Apply"], Cost.WRITE, _never)])
+    table = EndpointTable([Endpoint(methods.TXN_APPLY, Cost.WRITE, _never)])
     config = ForwardConfig("dc1", "dc1", acls=True)
     forwarder = Forwarder(config, server, table, Metrics(), random.Random(0))
     for token, error in (("", errors.PermissionDeniedError), ("writer", WireError)):
@@ -190,7 +189,7 @@ def test_a_write_whose_answer_cannot_be_encoded_now_has_an_unknown_outcome(
         return txn.TxnResponse([txn.TxnResult(kv=kv.DirEntry.of("a"))] * 10_000)
 
     monkeypatch.setattr(turns_module, "WAITING_MAX", 0)
-    table = EndpointTable([Endpoint(METHODS["Txn.Apply"], Cost.WRITE, long_answer)])
+    table = EndpointTable([Endpoint(methods.TXN_APPLY, Cost.WRITE, long_answer)])
     server = FakeServer(is_leader=True)
     forwarder = Forwarder(ForwardConfig("dc1", "dc1"), server, table, Metrics(), random.Random(0))
     with pytest.raises(errors.OutcomeUnknownError, match="busy"):

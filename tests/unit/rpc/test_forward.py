@@ -30,16 +30,16 @@ from proconsul.domain.base import decode, encode
 from proconsul.net.stream import PeerInfo
 from proconsul.raft.core.types import LeadershipLost, NotLeader, TransferInProgress
 from proconsul.raft.errors import ApplyTimeout, Halted
-from proconsul.rpc import cross_dc, forward, outages
+from proconsul.rpc import cross_dc, forward, methods, outages
 from proconsul.rpc.dialer import Destination, Hop, HopError
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
-from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import (
     Call,
     Cost,
     Endpoint,
     EndpointTable,
+    Method,
     UnknownMethod,
 )
 from proconsul.runtime.clients import ANONYMOUS, BusyError, client
@@ -58,7 +58,9 @@ def test_computations_are_held_to_the_time_of_the_endpoints_cost() -> None:
         budgets.append(budget_s.get())
 
     called(
-        new_forwarder(FakeServer(is_leader=True), on_apply=on_apply), "KVS.Apply", kv.KVSRequest()
+        new_forwarder(FakeServer(is_leader=True), on_apply=on_apply),
+        methods.KVS_APPLY,
+        kv.KVSRequest(),
     )
     assert budgets == [Cost.WRITE.computing_s]
 
@@ -66,8 +68,8 @@ def test_computations_are_held_to_the_time_of_the_endpoints_cost() -> None:
 def test_the_leader_answers_itself_from_process_and_network() -> None:
     server = FakeServer(is_leader=True)
     forwarder = new_forwarder(server)
-    assert called(forwarder, "KVS.Get", HERE) == ANSWER
-    assert forwarder.try_call("KVS.Get", HERE) == ANSWER
+    assert called(forwarder, methods.KVS_GET, HERE) == ANSWER
+    assert forwarder.try_call(methods.KVS_GET, HERE) == ANSWER
     body = virtual_time.run(forwarder.dispatch("KVS.Get", encode(HERE), PEER))
     assert decode(b"".join(body), kv.IndexedDirEntries) == ANSWER
     assert not server.sent
@@ -88,7 +90,7 @@ def test_a_client_with_too_many_forwarded_queries_keeps_nobody_else_out(
         client.set(owner)
         request = kv.KeyRequest(datacenter=datacenter, key="a", min_query_index=index)
         try:
-            return bool(await forwarder.call("KVS.Get", request) == ANSWER)
+            return bool(await forwarder.call(methods.KVS_GET, request) == ANSWER)
         except BusyError:
             return False
 
@@ -143,40 +145,40 @@ def test_malformed_calls_are_the_callers_fault() -> None:
 
 def test_what_has_to_wait_is_not_tried() -> None:
     forwarder = new_forwarder(FakeServer(is_leader=True))
-    assert forwarder.try_call("KVS.Apply", WRITE) is None
-    assert forwarder.try_call("Status.Ping", None) is None
-    assert forwarder.try_call("KVS.Get", THERE) is None
+    assert forwarder.try_call(methods.KVS_APPLY, WRITE) is None
+    assert forwarder.try_call(methods.STATUS_PING, None) is None
+    assert forwarder.try_call(methods.KVS_GET, THERE) is None
     for waits in ({"min_query_index": 3}, {"require_consistent": True}):
         request = kv.KeyRequest(datacenter="dc1", key="a", **waits)
-        assert forwarder.try_call("KVS.Get", request) is None
+        assert forwarder.try_call(methods.KVS_GET, request) is None
 
 
 def test_followers_forward_and_answer_stale_reads_once_in_step() -> None:
     server = FakeServer(led_by=server_at("s1"), outcomes=[encode(ANSWER)])
     forwarder = new_forwarder(server)
-    assert called(forwarder, "KVS.Get", HERE) == ANSWER
+    assert called(forwarder, methods.KVS_GET, HERE) == ANSWER
     assert server.sent == [(server_at("s1"), "KVS.Get", encode(HERE))]
     stale = kv.KeyRequest(datacenter="dc1", key="a", allow_stale=True)
-    assert forwarder.try_call("KVS.Get", stale) == ANSWER
+    assert forwarder.try_call(methods.KVS_GET, stale) == ANSWER
     server.heard = False
-    assert forwarder.try_call("KVS.Get", stale) is None
+    assert forwarder.try_call(methods.KVS_GET, stale) is None
 
 
 @pytest.mark.parametrize(
     ("method", "request_", "sent"),
     [
-        ("KVS.Get", HERE, 2),
-        ("KVS.Get", kv.KeyRequest(datacenter="dc1", key="a", min_query_index=3), 5),
-        ("KVS.Apply", LOCAL_WRITE, 5),
+        (methods.KVS_GET, HERE, 2),
+        (methods.KVS_GET, kv.KeyRequest(datacenter="dc1", key="a", min_query_index=3), 5),
+        (methods.KVS_APPLY, LOCAL_WRITE, 5),
     ],
     ids=["read", "blocking query", "write"],
 )
 def test_only_reads_that_do_not_block_share_a_request(
-    method: str, request_: Any, sent: int
+    method: Method, request_: Any, sent: int
 ) -> None:
     async def main() -> None:
         server = FakeServer(
-            led_by=server_at("s1"), outcomes=[encode(ANSWER if "Get" in method else True)]
+            led_by=server_at("s1"), outcomes=[encode(ANSWER if method.is_read else True)]
         )
         server.before_send = lambda _: asyncio.sleep(0.001)
         forwarder = new_forwarder(server)
@@ -190,25 +192,27 @@ def test_without_a_leader_calls_are_held_and_then_refused() -> None:
     server = FakeServer()
     forwarder = new_forwarder(server, hold_s=0.05)
     with pytest.raises(errors.NoLeaderError):
-        called(forwarder, "KVS.Get", HERE)
+        called(forwarder, methods.KVS_GET, HERE)
 
     async def elected() -> Any:
         asyncio.get_running_loop().call_later(0.02, setattr, server, "is_leader", True)
-        return await new_forwarder(server, hold_s=5.0).call("KVS.Get", HERE)
+        return await new_forwarder(server, hold_s=5.0).call(methods.KVS_GET, HERE)
 
     assert virtual_time.run(elected()) == ANSWER
     server.is_leaving = True
     with pytest.raises(errors.NoLeaderError):
-        called(forwarder, "KVS.Get", HERE)
+        called(forwarder, methods.KVS_GET, HERE)
 
 
-@pytest.mark.parametrize(("method", "answer"), [("KVS.Get", ANSWER), ("KVS.Apply", True)])
+@pytest.mark.parametrize(
+    ("method", "answer"), [(methods.KVS_GET, ANSWER), (methods.KVS_APPLY, True)]
+)
 def test_a_leader_answers_once_it_has_applied_what_others_committed(
-    method: str, answer: Any
+    method: Method, answer: Any
 ) -> None:
     server = FakeServer(is_leader=True, whole=False, led_by=server_at("s1"))
     forwarder = new_forwarder(server, hold_s=30.0)
-    request = HERE if method == "KVS.Get" else LOCAL_WRITE
+    request = HERE if method == methods.KVS_GET else LOCAL_WRITE
 
     async def main() -> None:
         held = asyncio.ensure_future(forwarder.call(method, request))
@@ -243,8 +247,8 @@ def test_only_what_cannot_happen_twice_is_repeated(
     failure: Exception, *, write_again: bool, read_again: bool
 ) -> None:
     for name, request, answer, again in (
-        ("KVS.Apply", LOCAL_WRITE, True, write_again),
-        ("KVS.Get", HERE, ANSWER, read_again),
+        (methods.KVS_APPLY, LOCAL_WRITE, True, write_again),
+        (methods.KVS_GET, HERE, ANSWER, read_again),
     ):
         server = FakeServer(led_by=server_at("s1"), outcomes=[failure, encode(answer)])
         if again:
@@ -253,7 +257,9 @@ def test_only_what_cannot_happen_twice_is_repeated(
             with pytest.raises(ProconsulError) as raised:
                 called(new_forwarder(server), name, request)
             answered = str(failure) == "rpc error: something else"
-            assert errors.is_outcome_unknown(raised.value) is (name == "KVS.Apply" and not answered)
+            assert errors.is_outcome_unknown(raised.value) is (
+                name == methods.KVS_APPLY and not answered
+            )
             assert str(failure) in str(raised.value)
         assert len(server.sent) == 1 + again
 
@@ -266,7 +272,7 @@ def test_a_leader_that_lost_the_lead_meanwhile_passes_the_call_on(refusal: Excep
         server.is_leader, server.led_by = False, server_at("s2")
         raise refusal
 
-    assert called(new_forwarder(server, on_apply=refuse), "KVS.Apply", LOCAL_WRITE) is True
+    assert called(new_forwarder(server, on_apply=refuse), methods.KVS_APPLY, LOCAL_WRITE) is True
     assert [to.node for to, _, _ in server.sent] == ["s2"]
 
 
@@ -281,7 +287,7 @@ def test_a_write_that_may_have_happened_is_not_repeated_and_says_so(loss: Except
         raise loss
 
     with pytest.raises(errors.OutcomeUnknownError, match=f"{loss}; the write may or may not"):
-        called(new_forwarder(server, on_apply=lose), "KVS.Apply", LOCAL_WRITE)
+        called(new_forwarder(server, on_apply=lose), methods.KVS_APPLY, LOCAL_WRITE)
     assert calls == 1
 
 
@@ -297,7 +303,7 @@ def test_calls_go_on_as_soon_as_a_leader_is_known() -> None:
             forwarder.leader_changed()
 
         loop.call_later(0.01, elected)
-        assert await forwarder.call("KVS.Apply", LOCAL_WRITE) is True
+        assert await forwarder.call(methods.KVS_APPLY, LOCAL_WRITE) is True
         return loop.time() - started
 
     assert virtual_time.run(main()) < 4.0  # the shortest pause with such a hold time is 4.7 s
@@ -308,7 +314,7 @@ def test_a_query_is_held_anew_at_each_change_of_leaders_however_old_it_is() -> N
         led_by=server_at("s1"), outcomes=[LostError(safe=False)] * 2 + [encode(ANSWER)]
     )
     server.before_send = lambda _: asyncio.sleep(0.15)
-    assert called(new_forwarder(server, hold_s=0.1), "KVS.Get", HERE) == ANSWER
+    assert called(new_forwarder(server, hold_s=0.1), methods.KVS_GET, HERE) == ANSWER
     assert len(server.sent) == 3
 
 
@@ -317,11 +323,11 @@ def test_a_call_that_ran_into_its_deadline_is_over(monkeypatch: pytest.MonkeyPat
     server = FakeServer(led_by=server_at("s1"), outcomes=[TimeoutError()])
     server.before_send = lambda _: asyncio.sleep(0.06)
     with pytest.raises(ProconsulError, match="deadline exceeded"):
-        called(new_forwarder(server, hold_s=5.0), "KVS.Get", HERE)
+        called(new_forwarder(server, hold_s=5.0), methods.KVS_GET, HERE)
     assert len(server.sent) == 1
 
 
-@pytest.mark.parametrize("name", ["KVS.Apply", "KVS.Get"])
+@pytest.mark.parametrize("name", [methods.KVS_APPLY, methods.KVS_GET])
 def test_a_silent_leader_is_not_waited_for_once_another_leads(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -341,14 +347,14 @@ def test_a_silent_leader_is_not_waited_for_once_another_leads(
         asyncio.get_running_loop().call_later(0.01, succeeded)
         result: Any
         try:
-            result = await forwarder.call(name, LOCAL_WRITE if name == "KVS.Apply" else HERE)
+            result = await forwarder.call(name, LOCAL_WRITE if name == methods.KVS_APPLY else HERE)
         except errors.OutcomeUnknownError as error:
             result = str(error)
         assert not forwarder._under_way
         return [to.node for to, _, _ in server.sent], result
 
     asked, result = virtual_time.run(main())
-    if name == "KVS.Get":
+    if name == methods.KVS_GET:
         assert (asked, result) == (["s1", "s2"], ANSWER)
     else:
         assert asked == ["s1"]
@@ -359,23 +365,23 @@ def test_other_datacenters_servers_are_tried_in_turn() -> None:
     servers = [server_at(f"s{i}", "dc2") for i in range(5)]
     failure = HopError(Hop.DIAL, "dc2", "refused")
     server = FakeServer(known={"dc2": servers}, outcomes=[failure, encode(ANSWER)])
-    assert called(new_forwarder(server), "KVS.Get", THERE) == ANSWER
+    assert called(new_forwarder(server), methods.KVS_GET, THERE) == ANSWER
     assert [to for to, _, _ in server.sent] == servers[:2]
     assert server.failed == servers[:1]
 
     server = FakeServer(known={"dc2": servers}, outcomes=[failure])
     with pytest.raises(HopError):
-        called(new_forwarder(server), "KVS.Get", THERE)
+        called(new_forwarder(server), methods.KVS_GET, THERE)
     assert len(server.sent) == cross_dc.CROSS_DC_SERVERS_MAX
 
     server = FakeServer(known={"dc2": servers}, outcomes=[TimeoutError()])
     with pytest.raises(ProconsulError, match="RPC deadline exceeded"):
-        called(new_forwarder(server), "KVS.Apply", WRITE)
+        called(new_forwarder(server), methods.KVS_APPLY, WRITE)
     assert len(server.sent) == 1
 
     server = FakeServer(known={"dc2": servers}, outcomes=[RemoteError("Permission denied")])
     with pytest.raises(RemoteError):
-        called(new_forwarder(server), "KVS.Get", THERE)
+        called(new_forwarder(server), methods.KVS_GET, THERE)
     assert not server.failed
 
 
@@ -383,9 +389,9 @@ def test_datacenters_without_servers_are_told_apart() -> None:
     server = FakeServer(names={"dc2"})
     forwarder = new_forwarder(server)
     with pytest.raises(errors.DatacenterNotAvailableError):
-        called(forwarder, "KVS.Get", THERE)
+        called(forwarder, methods.KVS_GET, THERE)
     with pytest.raises(errors.NoPathToDatacenterError):
-        called(forwarder, "KVS.Get", kv.KeyRequest(datacenter="dc9"))
+        called(forwarder, methods.KVS_GET, kv.KeyRequest(datacenter="dc9"))
 
 
 def test_a_way_that_is_missing_is_complained_of_once_in_a_while(
@@ -399,16 +405,16 @@ def test_a_way_that_is_missing_is_complained_of_once_in_a_while(
         forwarder = new_forwarder(server)
         for _ in range(3):
             with pytest.raises(errors.NoPathToDatacenterError):
-                await forwarder.call("KVS.Get", elsewhere)
+                await forwarder.call(methods.KVS_GET, elsewhere)
             with pytest.raises(HopError):
-                await forwarder.call("KVS.Get", THERE)
+                await forwarder.call(methods.KVS_GET, THERE)
         lines = [r.getMessage() for r in caplog.records if r.levelno >= logging.WARNING]
         assert sum("no path was found: datacenter=dc3" in line for line in lines) == 1
         assert sum("dial failed" in line for line in lines) == 1
         monkeypatch.setattr(throttle, "SAY_AGAIN_S", 0.0)
         caplog.clear()
         with pytest.raises(HopError):
-            await forwarder.call("KVS.Get", THERE)
+            await forwarder.call(methods.KVS_GET, THERE)
         assert "refused" in caplog.text
 
     virtual_time.run(main())
@@ -431,7 +437,7 @@ def test_nobody_waits_for_a_datacenter_that_is_known_to_be_silent(
             for who in ("a client", ""):
                 client.set(who)
                 with pytest.raises(ProconsulError):
-                    await forwarder.call("KVS.Get", THERE)
+                    await forwarder.call(methods.KVS_GET, THERE)
             return len(server.sent) - before
 
         assert await calls() == 2
@@ -456,8 +462,8 @@ def test_a_read_ends_when_its_datacenter_turns_out_to_be_silent(
         answered = asyncio.Event()
         server.before_send = lambda _to: answered.wait()
         forwarder = new_forwarder(server)
-        read = asyncio.ensure_future(forwarder.call("KVS.Get", THERE))
-        write = asyncio.ensure_future(forwarder.call("KVS.Apply", WRITE))
+        read = asyncio.ensure_future(forwarder.call(methods.KVS_GET, THERE))
+        write = asyncio.ensure_future(forwarder.call(methods.KVS_APPLY, WRITE))
         await asyncio.sleep(0.05)
         assert not read.done(), "the datacenter answers its probes, so that the call is only slow"
         server.answers_pings = False
@@ -485,9 +491,9 @@ def test_only_our_own_blocking_queries_are_given_up_with_their_datacenter(
         answered = asyncio.Event()
         server.before_send = lambda _to: answered.wait()
         forwarder = new_forwarder(server)
-        replication = asyncio.ensure_future(forwarder.call("KVS.Get", query))
+        replication = asyncio.ensure_future(forwarder.call(methods.KVS_GET, query))
         client.set("a client")
-        reader = asyncio.ensure_future(forwarder.call("KVS.Get", query))
+        reader = asyncio.ensure_future(forwarder.call(methods.KVS_GET, query))
         await until(lambda: len(server.sent) == 2)
         server.outages.suspect("dc2", TimeoutError())
         with pytest.raises(ProconsulError, match="RPC deadline exceeded"):
@@ -511,7 +517,7 @@ def test_a_read_goes_on_with_the_next_server_if_one_of_several_is_silent(
         never = asyncio.Event()
         server.before_send = lambda to: never.wait() if to.node == "s1" else asyncio.sleep(0)
         async with asyncio.timeout(30):
-            assert await new_forwarder(server).call("KVS.Get", THERE) == ANSWER
+            assert await new_forwarder(server).call(methods.KVS_GET, THERE) == ANSWER
         assert server.failed == servers[:1]
         assert server.outages.error("dc2") is None
         assert not server.outages._awaited
@@ -528,7 +534,7 @@ def test_calls_to_other_datacenters_end() -> None:
 
         async def main(request: kv.KeyRequest = request) -> float:
             started = asyncio.get_running_loop().time()
-            await new_forwarder(server).call("KVS.Get", request)
+            await new_forwarder(server).call(methods.KVS_GET, request)
             return server.deadlines[-1] - started
 
         assert at_most <= virtual_time.run(main()) < at_most + 5
@@ -540,11 +546,11 @@ def test_federation_states_are_written_in_the_primary() -> None:
     )
     server = FakeServer(is_leader=True, known={"dc1": [server_at("p")]}, outcomes=[encode(True)])
     secondary = new_forwarder(server, datacenter="dc2")
-    assert called(secondary, "FederationState.Apply", request) is True
+    assert called(secondary, methods.FEDERATION_STATE_APPLY, request) is True
     virtual_time.run(secondary.dispatch("FederationState.Apply", encode(request), PEER))
     for _, _, body in server.sent:
         assert decode(body, federation.FederationStateRequest).datacenter == "dc1"
-    assert virtual_time.run(secondary.call_datacenter("KVS.Apply", "dc1", WRITE)) is True
+    assert virtual_time.run(secondary.call_datacenter(methods.KVS_APPLY, "dc1", WRITE)) is True
 
 
 def test_a_long_request_for_the_primary_is_encoded_in_steps(
@@ -557,7 +563,7 @@ def test_a_long_request_for_the_primary_is_encoded_in_steps(
     monkeypatch.setattr(forward, "encode", lambda _: pytest.fail("it is encoded in one call"))
 
     async def main() -> None:
-        await secondary.call("FederationState.Apply", request)
+        await secondary.call(methods.FEDERATION_STATE_APPLY, request)
         await secondary.dispatch("FederationState.Apply", encode(request), PEER)
 
     virtual_time.run(main())
@@ -569,7 +575,7 @@ def test_an_endpoint_is_defined_once() -> None:
     async def handler(_request: Any, _call: Call) -> Any:
         return c.IndexedNodes()
 
-    endpoint = Endpoint(METHODS["KVS.Get"], Cost.POINT, handler)
+    endpoint = Endpoint(methods.KVS_GET, Cost.POINT, handler)
     with pytest.raises(ValueError, match=r"KVS\.Get is defined twice"):
         EndpointTable([endpoint, endpoint])
     assert list(EndpointTable([endpoint])) == [endpoint]
@@ -590,16 +596,16 @@ def test_rights_that_changed_while_a_query_waited_count() -> None:
             server.rights["other"] = EVERYTHING
         return ANSWER
 
-    table = EndpointTable([Endpoint(METHODS["KVS.Get"], Cost.POINT, get)])
+    table = EndpointTable([Endpoint(methods.KVS_GET, Cost.POINT, get)])
     forwarder = Forwarder(
         ForwardConfig("dc1", "dc1", 0.1), server, table, Metrics(), random.Random(0)
     )
     request = kv.KeyRequest(datacenter="dc1", key="k", token="t", min_query_index=1)
-    assert called(forwarder, "KVS.Get", request) == ANSWER
+    assert called(forwarder, methods.KVS_GET, request) == ANSWER
     assert asked == [(1, True), (0, False)]
     request = kv.KeyRequest(datacenter="dc1", key="k", token="t", min_query_index=2)
     with pytest.raises(errors.AclNotFoundError):
-        called(forwarder, "KVS.Get", request)
+        called(forwarder, methods.KVS_GET, request)
 
 
 def test_what_else_is_wrong_may_come_before_that_there_is_no_such_token() -> None:
@@ -613,7 +619,7 @@ def test_what_else_is_wrong_may_come_before_that_there_is_no_such_token() -> Non
             raise errors.PermissionDeniedError
         return ANSWER
 
-    endpoint = Endpoint(METHODS["KVS.Get"], Cost.POINT, get, token_last=True)
+    endpoint = Endpoint(methods.KVS_GET, Cost.POINT, get, token_last=True)
     config = ForwardConfig("dc1", "dc1", 0.1)
     forwarder = Forwarder(config, server, EndpointTable([endpoint]), Metrics(), random.Random(0))
     for key, error in (
@@ -623,25 +629,25 @@ def test_what_else_is_wrong_may_come_before_that_there_is_no_such_token() -> Non
     ):
         request = kv.KeyRequest(datacenter="dc1", key=key, token="t", min_query_index=1)
         with pytest.raises(errors.DomainError, match=error):
-            called(forwarder, "KVS.Get", request)
+            called(forwarder, methods.KVS_GET, request)
 
 
 def test_equal_reads_from_another_datacenter_share_the_next_request_and_writes_do_not() -> None:
-    async def sent(method: str, request: Any, answer: Any) -> int:
+    async def sent(method: Method, request: Any, answer: Any) -> int:
         server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[encode(answer)])
         server.before_send = lambda _: asyncio.sleep(0.001)
         forwarder = new_forwarder(server)
         await asyncio.gather(*(forwarder.call(method, request) for _ in range(10)))
         return len(server.sent)
 
-    assert virtual_time.run(sent("KVS.Get", THERE, ANSWER)) == 2
-    assert virtual_time.run(sent("KVS.Apply", WRITE, True)) == 10
+    assert virtual_time.run(sent(methods.KVS_GET, THERE, ANSWER)) == 2
+    assert virtual_time.run(sent(methods.KVS_APPLY, WRITE, True)) == 10
 
 
 def test_a_lack_of_memory_here_is_not_blamed_on_another_datacenter() -> None:
     server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[BusyError("busy")])
     with pytest.raises(BusyError):
-        called(new_forwarder(server), "KVS.Get", THERE)
+        called(new_forwarder(server), methods.KVS_GET, THERE)
     assert server.failed == []
 
 
@@ -662,7 +668,7 @@ def test_equal_reads_are_not_refused_because_their_sender_has_no_room_for_the_an
         server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=outcomes)
         server.before_send = lambda _: asyncio.sleep(0.001)
         forwarder = new_forwarder(server)
-        calls = (forwarder.call("KVS.Get", THERE) for _ in range(4))
+        calls = (forwarder.call(methods.KVS_GET, THERE) for _ in range(4))
         return [result == ANSWER for result in await asyncio.gather(*calls, return_exceptions=True)]
 
     assert virtual_time.run(test()) == [True, False, True, True]

@@ -18,6 +18,7 @@ from forward_support import (
 
 from proconsul.domain import errors
 from proconsul.domain.base import encode
+from proconsul.rpc import methods
 from proconsul.rpc.forward import DEPOSED_S
 from proconsul.testing import virtual_time
 from proconsul.util.errors import RemoteError
@@ -39,7 +40,7 @@ def test_a_deposed_leader_returns_writes_for_a_while() -> None:
                 await write
         assert not server.sent
         assert await forwarder.dispatch("KVS.Get", encode(HERE), PEER)
-        assert await forwarder.call("KVS.Apply", LOCAL_WRITE), "its own callers still wait"
+        assert await forwarder.call(methods.KVS_APPLY, LOCAL_WRITE), "its own callers still wait"
         await asyncio.sleep(DEPOSED_S)
         assert await forwarder.dispatch("KVS.Apply", encode(LOCAL_WRITE), PEER)
 
@@ -53,4 +54,4 @@ def test_the_sender_repeats_a_returned_write(write: object) -> None:
         known={"dc2": [server_at("s2", "dc2"), server_at("s3", "dc2")]},
         outcomes=[RemoteError(errors.DEPOSED), encode(True)],
     )
-    assert called(new_forwarder(server), "KVS.Apply", write) is True
+    assert called(new_forwarder(server), methods.KVS_APPLY, write) is True

@@ -7,14 +7,15 @@ import logging
 import pytest
 
 from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
+from proconsul.rpc import methods
 from proconsul.rpc.limits import Rates, RequestLimits
-from proconsul.rpc.methods import METHODS
 from proconsul.rpc.outcome import may_repeat
+from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.util.errors import RemoteError
 
-READ, WRITE = METHODS["KVS.Get"], METHODS["KVS.Apply"]
+READ, WRITE = methods.KVS_GET, methods.KVS_APPLY
 
 
 class Limited:
@@ -24,12 +25,12 @@ class Limited:
         self.metrics = Metrics()
         self.limits = RequestLimits(self.metrics, lambda: leads, rates)
 
-    def admitted(self, method: str, of: int = 1000) -> int:
+    def admitted(self, method: Method, of: int = 1000) -> int:
         async def run() -> int:
             count = 0
             for _ in range(of):
                 try:
-                    self.limits.admit(METHODS[method], ("192.0.2.1", 5))
+                    self.limits.admit(method, ("192.0.2.1", 5))
                 except RetryElsewhereError:
                     continue
                 count += 1
@@ -40,14 +41,14 @@ class Limited:
 
 def test_reads_and_writes_are_counted_apart_with_ten_seconds_worth_at_once() -> None:
     server = Limited(Rates("enforcing", read=10, write=5))
-    assert server.admitted("KVS.Get") == 100
-    assert server.admitted("KVS.Apply") == 50
+    assert server.admitted(methods.KVS_GET) == 100
+    assert server.admitted(methods.KVS_APPLY) == 50
 
 
 def test_a_permissive_server_refuses_nothing_and_tells(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
     server = Limited(Rates("permissive", read=0, write=0))
-    assert server.admitted("KVS.Apply", of=1) == 1
+    assert server.admitted(methods.KVS_APPLY, of=1) == 1
     (counter,) = server.metrics.summary()["Counters"]
     assert counter["Name"] == "consul.rpc.rate_limit.exceeded"
     assert counter["Labels"] == {
@@ -62,13 +63,13 @@ def test_a_permissive_server_refuses_nothing_and_tells(caplog: pytest.LogCapture
 @pytest.mark.parametrize("rates", [Rates("disabled", read=0, write=0), Rates("enforcing")])
 def test_a_disabled_limit_and_a_negative_one_are_none(rates: Rates) -> None:
     server = Limited(rates)
-    assert server.admitted("KVS.Get") == server.admitted("KVS.Apply") == 1000
+    assert server.admitted(methods.KVS_GET) == server.admitted(methods.KVS_APPLY) == 1000
 
 
 def test_who_repairs_a_cluster_gets_through() -> None:
     server = Limited(Rates("enforcing", read=0, write=0))
-    assert server.admitted("Status.Leader") == 1000
-    assert server.admitted("Operator.RaftRemovePeerByAddress") == 1000
+    assert server.admitted(methods.STATUS_LEADER) == 1000
+    assert server.admitted(methods.OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS) == 1000
 
 
 def test_only_a_write_at_the_leader_is_not_worth_trying_elsewhere() -> None:
@@ -91,7 +92,7 @@ def test_a_client_agent_asks_another_server() -> None:
 
 def test_a_reload_changes_the_limits_and_keeps_what_was_used_of_the_others() -> None:
     server = Limited(Rates("enforcing", read=1, write=1))
-    assert server.admitted("KVS.Get") == server.admitted("KVS.Apply") == 10
+    assert server.admitted(methods.KVS_GET) == server.admitted(methods.KVS_APPLY) == 10
     server.limits.change(Rates("enforcing", read=2, write=1))
-    assert server.admitted("KVS.Get") == 20
-    assert server.admitted("KVS.Apply") == 0
+    assert server.admitted(methods.KVS_GET) == 20
+    assert server.admitted(methods.KVS_APPLY) == 0

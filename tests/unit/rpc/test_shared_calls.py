@@ -7,11 +7,12 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
+from proconsul.rpc import methods
 from proconsul.rpc.shared_calls import PATIENCE_S, SharedCalls
 from proconsul.testing import virtual_time
 from proconsul.util.errors import RemoteError
 
-KEY = ("KVS.Get", b"a")
+KEY = (methods.KVS_GET, b"a")
 
 
 class _Leader:
@@ -68,7 +69,11 @@ def test_reads_that_arrive_while_one_is_under_way_share_the_next_request() -> No
 
 def test_different_reads_do_not_wait_for_each_other() -> None:
     async def test(leader: _Leader) -> None:
-        reads = [leader.read(), leader.read(("KVS.Get", b"b")), leader.read(("KVS.List", b"a"))]
+        reads = [
+            leader.read(),
+            leader.read((methods.KVS_GET, b"b")),
+            leader.read((methods.KVS_LIST, b"a")),
+        ]
         await _settled()
         assert len(leader.sent) == 3
         for sent in leader.sent:

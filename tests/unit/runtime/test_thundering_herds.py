@@ -20,6 +20,7 @@ from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.net.dns_server import DnsListener
 from proconsul.net.http import HttpServer, Request, Response
 from proconsul.net.http.protocol import HttpConnection
+from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
@@ -101,7 +102,7 @@ def test_cache_entries_are_refreshed_a_few_at_a_time() -> None:
         async def rights(_token: str) -> AllowAll:
             return everything
 
-        async def rpc(_method: str, request: Any) -> IndexedCheckServiceNodes:
+        async def rpc(_method: Method, request: Any) -> IndexedCheckServiceNodes:
             if request.min_query_index == 1:
                 await gate.work()
             elif request.min_query_index:

@@ -13,6 +13,7 @@ from server_support import running, server_config
 from proconsul.domain import kv
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.raft.core.types import Config
+from proconsul.rpc import methods
 from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
@@ -69,7 +70,7 @@ def test_ten_busy_seconds_cost_neither_leadership_nor_members(
                 assert counted.counter("consul.serf.member.failed", failures) == 0
             entry = kv.DirEntry.of("after", b"v")
             await followers[0].call(
-                "KVS.Apply", kv.KVSRequest(datacenter="dc1", op=kv.KV_SET, dir_ent=entry)
+                methods.KVS_APPLY, kv.KVSRequest(datacenter="dc1", op=kv.KV_SET, dir_ent=entry)
             )
 
     asyncio.run(run())

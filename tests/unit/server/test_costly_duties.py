@@ -22,6 +22,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import MessageType
 from proconsul.federation import anti_entropy
 from proconsul.pki import certificates
+from proconsul.rpc import methods
 from proconsul.server.acl import leader
 from proconsul.server.acl.replicated import Policies, Tokens
 from proconsul.server.ca.provider import CaError
@@ -88,8 +89,8 @@ def test_gateways_that_cannot_fit_into_a_request_are_not_encoded_to_their_end() 
 @pytest.mark.parametrize("kind", [Policies, Tokens])
 def test_a_secondary_requests_many_changed_rows_in_parts(kind: Any) -> None:
     answers = {
-        "ACL.PolicyBatchRead": r.ACLPolicyBatchResponse(policies=[t.ACLPolicy()]),
-        "ACL.TokenBatchRead": r.ACLTokenBatchResponse(tokens=[t.ACLToken()]),
+        methods.ACL_POLICY_BATCH_READ: r.ACLPolicyBatchResponse(policies=[t.ACLPolicy()]),
+        methods.ACL_TOKEN_BATCH_READ: r.ACLTokenBatchResponse(tokens=[t.ACLToken()]),
     }
     server: Any = Secondary(answers=answers)
     ids = list(map(str, range(10_000)))

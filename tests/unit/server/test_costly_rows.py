@@ -18,6 +18,7 @@ from proconsul.domain.bounds import excess_in_node, excess_in_service
 from proconsul.domain.definitions import ServiceDefinition
 from proconsul.domain.registration import service_problem
 from proconsul.domain.validate import free_form_problem
+from proconsul.rpc import methods
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.server.catalog import endpoints
 from proconsul.server.reads import RequestError
@@ -41,14 +42,14 @@ def test_servers_and_agents_refuse_the_same_services(fields: dict[str, Any], tex
     service = replace(WEB, **fields)
     assert text in (run_to_completion(service_problem(ServiceDefinition(service))) or "")
     with pytest.raises(RequestError, match=text):
-        ServerInMemory().call("Catalog.Register", registration(service=service))
+        ServerInMemory().call(methods.CATALOG_REGISTER, registration(service=service))
 
 
 def test_long_tags_many_checks_and_kinds_of_later_versions_are_accepted() -> None:
     server, service = ServerInMemory(), replace(WEB, kind="api-gateway", tags=[LONG] * 20)
     check = c.HealthCheck(service_id="web", service_tags=service.tags, output=LONG * 10)
     checks = [replace(check, check_id=str(number)) for number in range(300)]
-    server.call("Catalog.Register", registration(service=service, checks=checks))
+    server.call(methods.CATALOG_REGISTER, registration(service=service, checks=checks))
     assert server.store.tables.checks["ok-node"]["299"].service_tags == service.tags
 
 
@@ -63,7 +64,7 @@ def test_long_tags_many_checks_and_kinds_of_later_versions_are_accepted() -> Non
 )
 def test_what_other_rows_repeat_is_limited(fields: dict[str, Any], text: str) -> None:
     with pytest.raises(RequestError, match=text):
-        ServerInMemory().call("Catalog.Register", registration(**fields))
+        ServerInMemory().call(methods.CATALOG_REGISTER, registration(**fields))
 
 
 def test_known_mesh_gateways_may_change_when_no_more_are_admitted(
@@ -71,12 +72,14 @@ def test_known_mesh_gateways_may_change_when_no_more_are_admitted(
 ) -> None:
     monkeypatch.setattr(endpoints, "MESH_GATEWAYS_MAX", 1)
     server, gateway = ServerInMemory(), replace(WEB, kind=c.MESH_GATEWAY, port=1)
-    server.call("Catalog.Register", registration(service=gateway))
-    server.call("Catalog.Register", registration(service=replace(gateway, port=2)))
+    server.call(methods.CATALOG_REGISTER, registration(service=gateway))
+    server.call(methods.CATALOG_REGISTER, registration(service=replace(gateway, port=2)))
     with pytest.raises(RequestError, match="has 1 mesh gateways already"):
-        server.call("Catalog.Register", registration(service=replace(gateway, id="other")))
+        server.call(methods.CATALOG_REGISTER, registration(service=replace(gateway, id="other")))
     op = txn.TxnOp(service=txn.TxnServiceOp("set", "ok-node", replace(gateway, id="other")))
-    assert "mesh gateways" in server.call("Txn.Apply", txn.TxnRequest(ops=[op])).errors[0].what
+    assert (
+        "mesh gateways" in server.call(methods.TXN_APPLY, txn.TxnRequest(ops=[op])).errors[0].what
+    )
 
 
 def test_a_node_has_coordinates_in_few_segments_with_short_names() -> None:
@@ -86,7 +89,7 @@ def test_a_node_has_coordinates_in_few_segments_with_short_names() -> None:
         request = co.CoordinateUpdateRequest(
             node="n", segment=segment, coord=co.Coordinate([0.0] * 8)
         )
-        server.call("Coordinate.Update", request)
+        server.call(methods.COORDINATE_UPDATE, request)
 
     for number in (*range(64), 0):
         update(str(number))
@@ -98,18 +101,20 @@ def test_a_node_has_coordinates_in_few_segments_with_short_names() -> None:
 
 def test_a_transaction_does_not_return_a_large_value_many_times() -> None:
     server = ServerInMemory()
-    server.call("KVS.Apply", kv.KVSRequest(op="set", dir_ent=kv.DirEntry.of("k", bytes(2 << 20))))
+    server.call(
+        methods.KVS_APPLY, kv.KVSRequest(op="set", dir_ent=kv.DirEntry.of("k", bytes(2 << 20)))
+    )
     get = txn.TxnOp(kv=txn.TxnKVOp("get", kv.DirEntry.of("k")))
-    assert len(server.call("Txn.Read", txn.TxnReadRequest(ops=[get] * 3)).results) == 3
+    assert len(server.call(methods.TXN_READ, txn.TxnReadRequest(ops=[get] * 3)).results) == 3
     with pytest.raises(RequestError, match="read each key once"):
-        server.call("Txn.Read", txn.TxnReadRequest(ops=[get] * 64))
+        server.call(methods.TXN_READ, txn.TxnReadRequest(ops=[get] * 64))
 
 
 @pytest.mark.parametrize("op", [txn.TxnOp(), txn.TxnOp(kv=txn.TxnKVOp("get", kv.DirEntry.of("k")))])
 def test_a_transaction_without_a_write_does_not_reach_the_log(op: txn.TxnOp) -> None:
     server = ServerInMemory()
     before, reader = server.index, may('key "k" { policy = "read" }')
-    assert server.call("Txn.Apply", txn.TxnRequest(ops=[op]), reader).errors
+    assert server.call(methods.TXN_APPLY, txn.TxnRequest(ops=[op]), reader).errors
     assert server.index == before
 
 
@@ -139,6 +144,6 @@ def test_too_many_texts_are_refused_before_they_are_measured() -> None:
 def test_a_session_may_depend_on_thousands_of_checks() -> None:
     server, names = ServerInMemory(), [f"{number:0150}" for number in range(2000)]
     checks = [c.HealthCheck(check_id=name, status=c.PASSING) for name in names]
-    server.call("Catalog.Register", registration(checks=checks))
+    server.call(methods.CATALOG_REGISTER, registration(checks=checks))
     session = s.Session(node="ok-node", node_checks=names)
-    assert server.call("Session.Apply", s.SessionRequest(op="create", session=session))
+    assert server.call(methods.SESSION_APPLY, s.SessionRequest(op="create", session=session))

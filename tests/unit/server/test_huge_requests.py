@@ -28,6 +28,7 @@ from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.loose_fields import check_loose_fields
 from proconsul.domain.options import QueryOptions
 from proconsul.net.stream import PeerInfo
+from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Method
 from proconsul.server.server import Server
@@ -48,20 +49,20 @@ _NAMED = {"Node": "n", "Name": "web", "ServiceName": "web", "Key": "k", "TagFilt
 _QUERY = {"Name": "q", "Service": {"Service": "web"}}
 _INTENTION = {"SourceName": "a", "DestinationName": "b", "Action": "allow"}
 VALID: dict[str, dict[str, Any]] = {
-    "Catalog.Register": {"Address": "10.0.0.1", "Service": _PROXY},
-    "KVS.Apply": {"Op": "set", "DirEnt": {"Key": "k"}},
-    "Session.Apply": {"Op": "create", "Session": {"Node": "n"}},
-    "Coordinate.Update": {"Coord": {"Vec": [0.0] * 8}},
-    "FederationState.Apply": {"Op": "upsert", "State": {"Datacenter": "dc2"}},
-    "ACL.PolicySet": {"Policy": {"Name": "p"}},
-    "ACL.RoleSet": {"Role": {"Name": "r"}},
-    "ACL.Apply": {"Op": "set", "ACL": {"Type": "client"}},
-    "ConfigEntry.Get": {"Kind": "service-defaults"},
-    "Intention.Apply": {"Op": "create", "Intention": _INTENTION},
-    "Intention.Match": {"Match": {"Type": "source"}},
-    "Intention.Check": {"Check": {"SourceType": "consul"}},
-    "PreparedQuery.Apply": {"Op": "create", "Query": _QUERY},
-    "PreparedQuery.ExecuteRemote": {"Query": _QUERY},
+    methods.CATALOG_REGISTER: {"Address": "10.0.0.1", "Service": _PROXY},
+    methods.KVS_APPLY: {"Op": "set", "DirEnt": {"Key": "k"}},
+    methods.SESSION_APPLY: {"Op": "create", "Session": {"Node": "n"}},
+    methods.COORDINATE_UPDATE: {"Coord": {"Vec": [0.0] * 8}},
+    methods.FEDERATION_STATE_APPLY: {"Op": "upsert", "State": {"Datacenter": "dc2"}},
+    methods.ACL_POLICY_SET: {"Policy": {"Name": "p"}},
+    methods.ACL_ROLE_SET: {"Role": {"Name": "r"}},
+    methods.ACL_APPLY: {"Op": "set", "ACL": {"Type": "client"}},
+    methods.CONFIG_ENTRY_GET: {"Kind": "service-defaults"},
+    methods.INTENTION_APPLY: {"Op": "create", "Intention": _INTENTION},
+    methods.INTENTION_MATCH: {"Match": {"Type": "source"}},
+    methods.INTENTION_CHECK: {"Check": {"SourceType": "consul"}},
+    methods.PREPARED_QUERY_APPLY: {"Op": "create", "Query": _QUERY},
+    methods.PREPARED_QUERY_EXECUTE_REMOTE: {"Query": _QUERY},
 }
 """Fields that lead a request past the first checks of its endpoint."""
 VALID_ITEMS: dict[str, dict[str, Any]] = {
@@ -129,10 +130,10 @@ def requests(method: Method, token: str, **sizes: Any) -> Iterator[tuple[str, by
                 body = encode({"Op": "upsert", "Entry": Raw(encode(entry)), "Token": token})
                 yield f"{kind}{path}", bytes(raw_bytes(encode(kind) + body))
         return
-    valid = {**_NAMED, "Token": token, **VALID.get(method.name, {})}
+    valid = {**_NAMED, "Token": token, **VALID.get(method, {})}
     options = tuple(f".{name} " for name in QueryOptions.__struct_encode_fields__)
     for path, request in variants(method.request, valid, **sizes):
-        if method.name == "Catalog.ListNodes" or not path.startswith(options):
+        if method is methods.CATALOG_LIST_NODES or not path.startswith(options):
             yield path, encode(request)
 
 
@@ -197,8 +198,12 @@ def test_no_free_form_or_byte_field_lets_an_unreadable_value_into_the_log(
 ) -> None:
     caplog.set_level(logging.CRITICAL)
     monkeypatch.setitem(VARIED, Raw, None)
-    monkeypatch.setitem(VALID, "ConnectCA.ConfigurationSet", {"Config": {"Provider": "consul"}})
-    monkeypatch.setitem(VALID, "Catalog.Register", {"Address": "10.0.0.1", "Service": _SERVICE})
+    monkeypatch.setitem(
+        VALID, methods.CONNECT_CA_CONFIGURATION_SET, {"Config": {"Provider": "consul"}}
+    )
+    monkeypatch.setitem(
+        VALID, methods.CATALOG_REGISTER, {"Address": "10.0.0.1", "Service": _SERVICE}
+    )
 
     async def run() -> None:
         config = server_config("s1", bootstrap=True, connect_enabled=True, reconcile_s=600)
@@ -235,22 +240,22 @@ _WRITE = {"Verb": "set", "DirEnt": {"Key": "k"}}
     ("method", "body", "path"),
     [
         (
-            "Txn.Apply",
+            methods.TXN_APPLY,
             {"Ops": [{"KV": _WRITE, "Service": _ODD_SERVICE}]},
             r"Ops\[0\].Service.Service.Proxy",
         ),
         (
-            "Txn.Apply",
+            methods.TXN_APPLY,
             {"Ops": [{"KV": _WRITE}, {"Service": {**_ODD_SERVICE, "Verb": "get"}}]},
             r"Ops\[1\]",
         ),
         (
-            "Intention.Apply",
+            methods.INTENTION_APPLY,
             {"Op": "delete", "Intention": {"Hash": {"a": 1}}},
             "Intention.Hash must be bytes",
         ),
         (
-            "FederationState.Apply",
+            methods.FEDERATION_STATE_APPLY,
             {"Op": "delete", "State": {"UpdatedAt": "soon"}},
             "State.UpdatedAt: ",
         ),
@@ -259,6 +264,6 @@ _WRITE = {"Verb": "set", "DirEnt": {"Key": "k"}}
 def test_fields_that_an_endpoint_does_not_use_are_checked_too(
     method: str, body: object, path: str
 ) -> None:
-    request = run_to_completion(limits.decode_steps(encode(body), METHODS[method].request))
+    request = run_to_completion(limits.decode_steps(encode(body), method.request))
     with pytest.raises(WireError, match=path):
         run_to_completion(check_loose_fields(request))

@@ -14,6 +14,7 @@ from server_support import running, server_config
 from proconsul.cluster import pools
 from proconsul.domain import errors, kv
 from proconsul.raft.core.types import Config, RaftError
+from proconsul.rpc import methods
 from proconsul.server import leader as leader_module
 from proconsul.server.server import Server
 from proconsul.server.subsystem import Subsystem
@@ -73,7 +74,7 @@ async def _writing(server: Server, stop: asyncio.Event) -> float:
     while not stop.is_set():
         started, number = clock(), number + 1
         try:
-            await server.call("KVS.Apply", _put(f"w{number}"))
+            await server.call(methods.KVS_APPLY, _put(f"w{number}"))
         except errors.OutcomeUnknownError:
             unknown += 1
             assert unknown <= 1, "more than what was under way when the connection ended"
@@ -116,12 +117,12 @@ def test_a_leader_hands_over_no_more_than_its_duties(tmp_path: Path) -> None:
 
         leader.raft._on_leadership = changed
         reads = kv.KeyRequest(datacenter="dc1", key="a", require_consistent=True)
-        await leader.call("KVS.Apply", _put("a"))
+        await leader.call(methods.KVS_APPLY, _put("a"))
         loop = asyncio.get_running_loop()
         await leader.raft.leadership_transfer(loop.time() + 10)
         assert lost == [False], "ready for consistent reads although leadership is gone"
-        assert (await leader.call("KVS.Get", reads)).entries[0].key == "a"
-        await leader.call("KVS.Apply", _put("b"))
+        assert (await leader.call(methods.KVS_GET, reads)).entries[0].key == "a"
+        await leader.call(methods.KVS_APPLY, _put("b"))
         await asyncio.wait([task])
         leader_routines.establish(established=True)
         assert not leader.ready_for_consistent_reads, "duties of a past term made it ready"

@@ -18,6 +18,7 @@ from proconsul.domain import options as o
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.gossip.targets import JoinError
 from proconsul.raft.core.membership import voters
+from proconsul.rpc import methods
 from proconsul.server import context
 from proconsul.server import leader as leader_module
 from proconsul.server import server as server_module
@@ -66,19 +67,21 @@ def test_a_server_alone_leads_registers_itself_and_answers() -> None:
             assert services is not None
             assert services.services is not None
             assert services.services["consul"].port == server.config.rpc_bind[1]
-            await server.call("KVS.Apply", _put("a"))
-            answer = await server.call("KVS.Get", _get("a", require_consistent=True))
+            await server.call(methods.KVS_APPLY, _put("a"))
+            answer = await server.call(methods.KVS_GET, _get("a", require_consistent=True))
             assert answer.entries[0].key == "a"
             assert answer.known_leader
             assert answer.last_contact_ns == 0
-            now = server.try_call("KVS.Get", _get("a"))
+            now = server.try_call(methods.KVS_GET, _get("a"))
             assert now is not None
             assert now.entries == answer.entries
-            assert server.try_call("KVS.Get", _get("a", min_query_index=1)) is None
+            assert server.try_call(methods.KVS_GET, _get("a", min_query_index=1)) is None
             assert server.store.connect.active_root().value is not None
-            assert await server.call("Catalog.ListDatacenters", o.DatacentersRequest()) == ["dc1"]
+            assert await server.call(methods.CATALOG_LIST_DATACENTERS, o.DatacentersRequest()) == [
+                "dc1"
+            ]
             with pytest.raises(errors.NoPathToDatacenterError):
-                await server.call("KVS.Get", kv.KeyRequest(datacenter="dc9", key="a"))
+                await server.call(methods.KVS_GET, kv.KeyRequest(datacenter="dc9", key="a"))
             assert server.stats()["consul"]["leader"] == "true"
 
     _run(test)
@@ -92,8 +95,8 @@ def test_a_command_too_large_for_the_log_is_refused(monkeypatch: pytest.MonkeyPa
         async with running(server):
             await until(lambda: server.ready_for_consistent_reads)
             with pytest.raises(errors.DomainError, match=r"request of \d+ bytes is too large"):
-                await server.call("KVS.Apply", _put("a", b"x" * 1000))
-            await server.call("KVS.Apply", _put("a"))
+                await server.call(methods.KVS_APPLY, _put("a", b"x" * 1000))
+            await server.call(methods.KVS_APPLY, _put("a"))
 
     _run(test)
 
@@ -120,13 +123,13 @@ def test_metrics_of_raft_rpc_and_gossip_are_there(monkeypatch: pytest.MonkeyPatc
         peer = client("c1")
         async with running(server, peer):
             await until(lambda: statuses(server, "c1").get("serfHealth") == c.PASSING)
-            await peer.call("KVS.Apply", _put("a"))
-            index = (await server.call("KVS.Get", _get("a"))).index
+            await peer.call(methods.KVS_APPLY, _put("a"))
+            index = (await server.call(methods.KVS_GET, _get("a"))).index
             waiting = asyncio.ensure_future(
-                server.call("KVS.Get", _get("a", min_query_index=index))
+                server.call(methods.KVS_GET, _get("a", min_query_index=index))
             )
             await until(lambda: _gauge(metrics, "consul.rpc.queries_blocking") == 1)
-            await server.call("KVS.Apply", _put("a", b"2"))
+            await server.call(methods.KVS_APPLY, _put("a", b"2"))
             await waiting
             assert _gauge(metrics, "consul.rpc.queries_blocking") == 0
             await until(lambda: "udp_received" in metrics.prometheus())
@@ -172,14 +175,14 @@ def test_clients_come_fail_and_leave() -> None:
         async with running(server, stays, fails):
             for name in ("c1", "c2"):
                 await until(lambda n=name: statuses(server, n).get("serfHealth") == c.PASSING)
-            await stays.call("KVS.Apply", _put("a"))
-            answer = await stays.call("KVS.Get", _get("a"))
+            await stays.call(methods.KVS_APPLY, _put("a"))
+            answer = await stays.call(methods.KVS_GET, _get("a"))
             assert answer.entries[0].key == "a"
             waiting = asyncio.ensure_future(
-                stays.call("KVS.Get", _get("a", min_query_index=answer.index))
+                stays.call(methods.KVS_GET, _get("a", min_query_index=answer.index))
             )
             await asyncio.sleep(0.05)
-            await stays.call("KVS.Apply", _put("a", b"2"))
+            await stays.call(methods.KVS_APPLY, _put("a", b"2"))
             assert (await waiting).index > answer.index
             assert stays.stats()["consul"]["known_servers"] == "1"
 
@@ -205,7 +208,7 @@ def test_strangers_in_the_catalog_stay_and_reaped_members_go() -> None:
                     address="192.0.2.9",
                     check=c.HealthCheck(name=check, check_id=check, status=c.PASSING),
                 )
-                await server.call("Catalog.Register", request)
+                await server.call(methods.CATALOG_REGISTER, request)
             await until(lambda: server.store.catalog.node("reaped").value is None)
             assert server.store.catalog.node("external").value is not None
 
@@ -237,9 +240,9 @@ def test_the_leaders_loops_survive_refused_writes_and_bugs(
         monkeypatch.setattr(server.context, "apply", refusing)
         async with running(server):
             await until(lambda: server.ready_for_consistent_reads)
-            await server.call("KVS.Apply", _put("a"))
+            await server.call(methods.KVS_APPLY, _put("a"))
             delete = kv.KVSRequest(datacenter="dc1", op=kv.KV_DELETE, dir_ent=kv.DirEntry(key="a"))
-            await server.call("KVS.Apply", delete)
+            await server.call(methods.KVS_APPLY, delete)
             await until(lambda: not server.store.tables.tombstones)
             assert refusals == [0, 0]
 
@@ -259,21 +262,21 @@ def test_three_servers_elect_forward_and_lose_their_leader(tmp_path: Path) -> No
             leader = _leader(servers)
             assert leader is not None
             follower = next(s for s in servers if s is not leader)
-            await follower.call("KVS.Apply", _put("a"))
-            answer = await follower.call("KVS.Get", _get("a"))
+            await follower.call(methods.KVS_APPLY, _put("a"))
+            answer = await follower.call(methods.KVS_GET, _get("a"))
             assert answer.entries is not None
             # None where the answer would have to wait, which is so now and then on a busy machine
-            reading = partial(follower.try_call, "KVS.Get", _get("a", allow_stale=True))
+            reading = partial(follower.try_call, methods.KVS_GET, _get("a", allow_stale=True))
             await until(lambda: reading() is not None)
-            stale = await follower.call("KVS.Get", _get("a", allow_stale=True))
+            stale = await follower.call(methods.KVS_GET, _get("a", allow_stale=True))
             shown = leader.metrics.prometheus()
             for other in servers:
                 name = f"rpc_{other.config.identity.node_id}_count".replace("-", "_")
                 assert (f"appendEntries_{name}" in shown) is (other is not leader)
             assert stale.known_leader
             with pytest.raises(ProconsulError, match="Must provide key"):
-                await follower.call("KVS.Apply", _put(""))
-            assert await follower.call("Status.Leader", o.DCSpecificRequest()) == (
+                await follower.call(methods.KVS_APPLY, _put(""))
+            assert await follower.call(methods.STATUS_LEADER, o.DCSpecificRequest()) == (
                 leader.views.leader_address()
             )
             peers = follower.views.peers().servers or ()
@@ -286,7 +289,7 @@ def test_three_servers_elect_forward_and_lose_their_leader(tmp_path: Path) -> No
             lost = leader.config.identity.node_name
             await leader.aclose()
             rest = [s for s in servers if s is not leader]
-            write = asyncio.ensure_future(rest[0].call("KVS.Apply", _put("b")))
+            write = asyncio.ensure_future(rest[0].call(methods.KVS_APPLY, _put("b")))
             await until(lambda: _leader(rest))
             await write  # was held until there was a leader again
             new = _leader(rest)
@@ -447,7 +450,7 @@ async def _whole_round(server: Server) -> None:
     stranger = c.RegisterRequest(
         datacenter="dc1", node="stranger", address="192.0.2.9", check=check
     )
-    await server.call("Catalog.Register", stranger)
+    await server.call(methods.CATALOG_REGISTER, stranger)
     await until(lambda: server.store.catalog.node("stranger").value is None)
 
 
@@ -461,15 +464,15 @@ def test_a_client_without_servers_says_so() -> None:
         alone = client("c1", rpc_hold_s=0.05)
         async with running(alone):
             with pytest.raises(errors.NoServersError):
-                await alone.call("KVS.Get", _get("a"))
+                await alone.call(methods.KVS_GET, _get("a"))
             with pytest.raises(JoinError):
                 await alone.lan.join(["127.0.0.1:1"])
             limited = client("c2", rpc_hold_s=0.01)
             limited.limit.change(0.001, 1)
             with pytest.raises(errors.NoServersError):
-                await limited.call("KVS.Get", _get("a"))
+                await limited.call(methods.KVS_GET, _get("a"))
             with pytest.raises(errors.RateExceededError):
-                await limited.call("KVS.Get", _get("a"))
+                await limited.call(methods.KVS_GET, _get("a"))
             await limited.aclose()
 
     _run(test)

@@ -18,6 +18,7 @@ from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType, encode_command
+from proconsul.rpc import methods
 from proconsul.server.in_flight import DOUBTED_ROWS_MAX, WAIT_S, WritesUnderWay, rows_of
 from proconsul.server.server import Server
 from proconsul.state.fsm import Fsm
@@ -199,7 +200,7 @@ def test_no_write_comes_between_the_judgement_of_another_and_its_change() -> Non
             )
             results = await asyncio.gather(
                 apply(MessageType.REGISTER, first),
-                server.call("Catalog.Register", second),
+                server.call(methods.CATALOG_REGISTER, second),
                 return_exceptions=True,
             )
             assert isinstance(results[1], PermissionDeniedError)

@@ -11,6 +11,7 @@ from server_support import running, server_config
 
 from proconsul.domain import kv
 from proconsul.raft.core.types import Config
+from proconsul.rpc import methods
 from proconsul.server.fsm import RaftFsm
 from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
@@ -23,7 +24,9 @@ KEYS = 300
 async def _listed(server: Server, *, stale: bool) -> tuple[int, int] | None:
     """(how many keys, the index), or None if there is no answer yet."""
     try:
-        found = await server.call("KVS.List", kv.KeyRequest(datacenter="dc1", allow_stale=stale))
+        found = await server.call(
+            methods.KVS_LIST, kv.KeyRequest(datacenter="dc1", allow_stale=stale)
+        )
     except (ProconsulError, TimeoutError):
         return None
     return len(found.entries or ()), found.index
@@ -46,7 +49,9 @@ def _applied_slowly(monkeypatch: pytest.MonkeyPatch) -> None:
 async def _fill(server: Server) -> None:
     for number in range(KEYS):
         entry = kv.DirEntry(key=f"k{number}")
-        await server.call("KVS.Apply", kv.KVSRequest(datacenter="dc1", op=kv.KV_SET, dir_ent=entry))
+        await server.call(
+            methods.KVS_APPLY, kv.KVSRequest(datacenter="dc1", op=kv.KV_SET, dir_ent=entry)
+        )
 
 
 async def _first_answers(server: Server) -> list[tuple[int, int]]:

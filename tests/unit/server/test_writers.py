@@ -12,7 +12,8 @@ from proconsul.domain import catalog as c
 from proconsul.domain import kv, txn
 from proconsul.domain.acl.authorizers import EVERYTHING
 from proconsul.domain.messages import MessageType
-from proconsul.rpc.table import Call
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Method
 from proconsul.runtime.clients import client
 from proconsul.server.in_flight import WritesUnderWay
 from proconsul.server.server import Server
@@ -31,19 +32,19 @@ def of_key(verb: str) -> txn.TxnRequest:
 @pytest.mark.parametrize(
     ("method", "request_", "limit"),
     [
-        ("Txn.Apply", of_key(kv.KV_DELETE_TREE), LONG_WRITES_MAX),
+        (methods.TXN_APPLY, of_key(kv.KV_DELETE_TREE), LONG_WRITES_MAX),
         (
-            "Txn.Apply",
+            methods.TXN_APPLY,
             txn.TxnRequest(ops=[txn.TxnOp(node=txn.TxnNodeOp("set", NODE))]),
             LONG_WRITES_MAX,
         ),
-        ("Txn.Apply", of_key(kv.KV_SET), WRITES_MAX),
-        ("Catalog.Register", c.RegisterRequest(node="n", address="10.0.0.1"), WRITES_MAX),
-        ("Catalog.Deregister", c.DeregisterRequest(node="n"), WRITES_MAX),
+        (methods.TXN_APPLY, of_key(kv.KV_SET), WRITES_MAX),
+        (methods.CATALOG_REGISTER, c.RegisterRequest(node="n", address="10.0.0.1"), WRITES_MAX),
+        (methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="n"), WRITES_MAX),
     ],
 )
 def test_a_write_waits_for_only_a_few_of_another_client(
-    method: str, request_: Any, limit: int
+    method: Method, request_: Any, limit: int
 ) -> None:
     async def main() -> None:
         server, order = Server(server_config("s1", bootstrap=True), Metrics()), list[str]()
@@ -74,7 +75,7 @@ def test_a_write_that_is_cancelled_in_the_log_is_awaited_by_the_next_one() -> No
             write.cancel()
             await asyncio.wait([write])
             assert server.context._under_way.is_in_doubt(("client", "greedy"))
-            await server.call("Catalog.Deregister", request)
+            await server.call(methods.CATALOG_DEREGISTER, request)
             assert not server.context._under_way.is_in_doubt(("client", "greedy"))
 
     asyncio.run(main())

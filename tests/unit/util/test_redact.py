@@ -10,8 +10,8 @@ import pytest
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.interfaces.http.request_log import failed_request
 from proconsul.net.http import Request
+from proconsul.rpc import methods
 from proconsul.rpc.cross_dc import CrossDatacenter
-from proconsul.rpc.methods import METHODS
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.redact import redact_credentials
 
@@ -25,7 +25,7 @@ def test_a_secret_sent_as_the_datacenter_is_not_logged(
     monkeypatch.setattr("proconsul.rpc.cross_dc.log", log := Mock())
     peers = Mock(servers=lambda _: [], knows_datacenter=lambda _: False)
     with pytest.raises(NoPathToDatacenterError):
-        asyncio.run(CrossDatacenter(peers, Metrics()).send(METHODS["KVS.Get"], secret, None, b""))
+        asyncio.run(CrossDatacenter(peers, Metrics()).send(methods.KVS_GET, secret, None, b""))
     assert log.warning.call_args.args[-1] == "<hidden>"
     assert secret not in failed_request(
         Request("GET", f"/v1/kv/a?dc={secret}".encode(), ("", 0)), ""

@@ -17,6 +17,7 @@ from proconsul.agent.services.local import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.catalog import CONNECT_PROXY, CRITICAL, PASSING, WARNING, HealthCheck
 from proconsul.domain.options import NodeSpecificRequest
+from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.util.defaults import QUERY_RETRY_S
@@ -152,7 +153,7 @@ class AliasChecks:
                 await asyncio.sleep(QUERY_RETRY_S)
             asked = msgspec.structs.replace(request, min_query_index=index)
             try:
-                answer = await self._caller.call("Health.NodeChecks", asked)
+                answer = await self._caller(methods.HEALTH_NODE_CHECKS, asked)
             except (ProconsulError, TimeoutError) as error:
                 failures, index = failures + 1, 0
                 if failures > 1:
@@ -175,7 +176,7 @@ class AliasChecks:
         """True if the other node has the service, and also if no server answers."""
         for attempt in range(1, EXISTENCE_ATTEMPTS + 1):
             try:
-                answer = await self._caller.call("Catalog.NodeServices", request)
+                answer = await self._caller(methods.CATALOG_NODE_SERVICES, request)
             except (ProconsulError, TimeoutError):
                 await asyncio.sleep(attempt)
                 continue

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from proconsul.agent.cache import Cache, CacheMeta, Rpc
+from proconsul.agent.cache import Cache, CacheMeta
 from proconsul.agent.cache_types import INTENTION_MATCH
 from proconsul.agent.mesh.leaf import CachedLeaf, LeafManager
 from proconsul.agent.mesh.leaf_request import LeafRequest
@@ -19,6 +19,8 @@ from proconsul.domain import spiffe
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError
 
 
@@ -35,7 +37,7 @@ class AgentConnect:
         cache: Cache,
         leaves: LeafManager,
         authorizer: Callable[[str], Awaitable[Authorizer]],
-        rpc: Rpc,
+        rpc: RpcCaller,
     ) -> None:
         self._identity, self._cache = identity, cache
         self.leaves, self._authorizer = leaves, authorizer
@@ -61,12 +63,12 @@ class AgentConnect:
         else:
             question = ACLAuthorizationRequest("service", request.service, "write")
             answers = await self._rpc(
-                "ACL.Authorize",
+                methods.ACL_AUTHORIZE,
                 RemoteACLAuthorizationRequest(
                     datacenter=request.datacenter, requests=[question], token=request.token
                 ),
             )
-            allowed = all(answer.allow for answer in answers)
+            allowed = any(answer.allow for answer in answers or ())
         if not allowed:
             raise PermissionDeniedError
 

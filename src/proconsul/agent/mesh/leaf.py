@@ -27,6 +27,7 @@ from proconsul.domain.base import bytes_of
 from proconsul.domain.connect import CASignRequest, IndexedCARoots, IssuedCert
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.rpc import methods
 from proconsul.rpc.blocking import AHEAD_S
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scope import TaskScope
@@ -256,8 +257,8 @@ class LeafManager:
             raise DomainError(NO_CA)
         request = entry.request
         key_pem, csr = await compute(signing_request, request, roots.trust_domain)
-        reply: IssuedCert = await self._caller.call(
-            "ConnectCA.Sign",
+        reply = await self._caller(
+            methods.CONNECT_CA_SIGN,
             CASignRequest(datacenter=request.datacenter, csr=csr, token=request.token),
         )
         signer, authorities = await compute(signers, reply.cert_pem)

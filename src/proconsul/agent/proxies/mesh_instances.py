@@ -17,6 +17,7 @@ from proconsul.domain import catalog
 from proconsul.domain.options import ServiceDumpRequest
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.registrations import endpoints_of
+from proconsul.rpc import methods
 from proconsul.util.steps import Steps
 
 PAUSE_PER_SERVICE_S = 20e-6
@@ -49,7 +50,7 @@ async def mesh_instances(query: Query) -> Mapping[str, Registered]:
     while True:
         since = query.index
         request = ServiceDumpRequest(filter=_IN_MESH, mesh_since=since)
-        answer = await query.next("Internal.ServiceDump", request)
+        answer = await query.next(methods.INTERNAL_SERVICE_DUMP, request)
         # Unless the index has risen, equal versions may stand for other rows.
         is_usable = answer.versions is None or not since or answer.index > since
         if is_usable and (merged := await query.compute(_merged(known, answer))) is not None:

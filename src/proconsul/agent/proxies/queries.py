@@ -17,8 +17,10 @@ from msgspec.structs import replace
 
 from proconsul.agent.mesh.leaf import NO_CA, RATE_LIMITED, LeafManager
 from proconsul.domain import errors
+from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.errors import TransportError
+from proconsul.rpc.table import Method, QueryT, ResponseT, ResultT
 from proconsul.runtime.clients import BUSY
 from proconsul.runtime.scheduler import run_steps, throttle
 from proconsul.runtime.scope import TaskScope
@@ -132,18 +134,20 @@ class Query:
                 self.value = value
                 self._announce()
 
-    async def call(self, method: str, request: Any) -> Any:
+    async def call(self, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
         """Returns the answer to a read with the proxy's token. Raises the errors of the call."""
-        datacenter = request.datacenter or self.datacenter
+        datacenter = getattr(request, "datacenter", "") or self.datacenter
         # Other datacenters never know a local token, and a prepared query may have a token of its own.
-        self._tests_token = datacenter == self.datacenter and method != "PreparedQuery.Execute"
-        return await self._caller.call(
-            method, replace(request, datacenter=datacenter, token=self.token)
+        self._tests_token = (
+            datacenter == self.datacenter and method is not methods.PREPARED_QUERY_EXECUTE
         )
+        return await self._caller(method, replace(request, datacenter=datacenter, token=self.token))
 
-    async def next(self, method: str, request: Any, *, allow_stale: bool = True) -> Any:
+    async def next(
+        self, method: Method[QueryT, ResultT], request: QueryT, *, allow_stale: bool = True
+    ) -> ResultT:
         """Does the same as `call`, but first waits for a change since the last time."""
-        if request.datacenter not in ("", self.datacenter):
+        if getattr(request, "datacenter", "") not in ("", self.datacenter):
             self.make_optional()
         blocking = replace(
             request, min_query_index=self.index, max_query_time_ns=WAIT_NS, allow_stale=allow_stale

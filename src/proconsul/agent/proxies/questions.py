@@ -33,6 +33,7 @@ from proconsul.envoy.rbac import Access, access_of
 from proconsul.envoy.registrations import endpoint_of, endpoints_of, exposes_servers
 from proconsul.envoy.settings import Settings
 from proconsul.envoy.tls import Leaf, Trust
+from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 
@@ -57,7 +58,7 @@ class Instances(Struct, frozen=True):
 
 async def trust(query: Query) -> Trust | None:
     """Returns the roots of the mesh, or None while this datacenter has none."""
-    answer = await query.next("ConnectCA.Roots", DCSpecificRequest())
+    answer = await query.next(methods.CONNECT_CA_ROOTS, DCSpecificRequest())
     roots = sorted(f"{root.root_cert.strip()}\n" for root in answer.roots or ())
     return Trust(answer.trust_domain, "".join(roots)) if answer.trust_domain else None
 
@@ -78,14 +79,16 @@ async def access(query: Query, service: str, default_allows: bool) -> Access:
     entry = mesh_requests.IntentionMatchEntry(kinds.DEFAULT_NAMESPACE, service)
     match = mesh_requests.IntentionQueryMatch(MATCH_DESTINATION, [entry])
     request = mesh_requests.IntentionQueryRequest(match=match)
-    answer = await query.next("Intention.Match", request, allow_stale=query.value is None)
+    answer = await query.next(methods.INTENTION_MATCH, request, allow_stale=query.value is None)
+    if not answer.matches:
+        raise ProconsulError("the response has no list of intentions")
     return await query.compute(access_of(answer.matches[0] or (), default_allows=default_allows))
 
 
 async def protocol(query: Query, service: str) -> str:
     """Returns the protocol that config entries give a service."""
     request = mesh_requests.ServiceConfigRequest(name=service)
-    answer = await query.next("ConfigEntry.ResolveServiceConfig", request)
+    answer = await query.next(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
     return Settings(answer.proxy_config).text("protocol").lower() or "tcp"
 
 
@@ -93,28 +96,34 @@ async def chain(
     query: Query, service: str, overrides: mesh_requests.DiscoveryChainRequest, shares_routes: bool
 ) -> CompiledDiscoveryChain:
     """Returns the discovery chain of a service."""
-    answer = await query.next("DiscoveryChain.Get", replace(overrides, name=service))
+    answer = await query.next(methods.DISCOVERY_CHAIN_GET, replace(overrides, name=service))
+    if answer.chain is None:
+        raise ProconsulError("the response has no discovery chain")
     return await query.compute(usable_chain(answer.chain, shares_routes=shares_routes))
 
 
 async def gateway_mode(query: Query, kind: str, name: str) -> str:
     """Returns the mesh gateway mode of a `service-defaults` or `proxy-defaults` entry, or ""."""
     request = mesh_requests.ConfigEntryQuery(kind=kind, name=name)
-    return gateway_mode_of((await query.next("ConfigEntry.Get", request)).entry)
+    return gateway_mode_of((await query.next(methods.CONFIG_ENTRY_GET, request)).entry)
 
 
 async def resolvers(query: Query) -> dict[str, kinds.ServiceResolverConfigEntry]:
     """Returns all resolvers, by the name of their service in lower case."""
     request = mesh_requests.ConfigEntryQuery(kind=kinds.SERVICE_RESOLVER)
-    answer = await query.next("ConfigEntry.List", request)
-    return {go_lower(entry.name): entry for entry in answer.entries}
+    answer = await query.next(methods.CONFIG_ENTRY_LIST, request)
+    return {
+        go_lower(entry.name): entry
+        for entry in answer.entries
+        if isinstance(entry, kinds.ServiceResolverConfigEntry)
+    }
 
 
 async def ingress_has_tls(query: Query, gateway: str) -> bool:
     """Returns True if the listeners of an ingress gateway speak TLS."""
     request = mesh_requests.ConfigEntryQuery(kind=kinds.INGRESS_GATEWAY, name=gateway)
-    entry = (await query.next("ConfigEntry.Get", request)).entry
-    return entry is not None and entry.tls.enabled
+    entry = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
+    return isinstance(entry, kinds.IngressGatewayConfigEntry) and entry.tls.enabled
 
 
 async def linked_services(query: Query, gateway: str, kind: str) -> list[GatewayService]:
@@ -124,7 +133,7 @@ async def linked_services(query: Query, gateway: str, kind: str) -> list[Gateway
     would wait for its certificate for ever, or Envoy would reject the routes of all services.
     """
     answer = await query.next(
-        "Catalog.GatewayServices", ServiceSpecificRequest(service_name=gateway)
+        methods.CATALOG_GATEWAY_SERVICES, ServiceSpecificRequest(service_name=gateway)
     )
     links = (link for link in answer.services or () if link.gateway_kind == kind)
     return [link for link in links if _is_usable(link)]
@@ -149,7 +158,7 @@ async def instances(
     request = ServiceSpecificRequest(
         datacenter=datacenter, service_name=service, connect=connect, filter=subset.filter
     )
-    answer = await query.next("Health.ServiceNodes", request)
+    answer = await query.next(methods.HEALTH_SERVICE_NODES, request)
     nodes = answer.nodes or ()
     if (
         not nodes
@@ -166,7 +175,7 @@ async def _has_local_token(query: Query) -> bool:
         return False
     request = ACLTokenGetRequest(token_id=query.token, token_id_type=ID_SECRET, allow_stale=True)
     try:
-        token = (await query.call("ACL.TokenRead", request)).token
+        token = (await query.call(methods.ACL_TOKEN_READ, request)).token
     except (
         ProconsulError
     ):  # ACLs are off, or only the primary has the token. Failover must not wait for it
@@ -182,7 +191,7 @@ async def prepared_query(query: Query, name: str, datacenter: str) -> Instances:
         datacenter=datacenter, query_id_or_name=name, connect=True, allow_stale=True
     )
     try:
-        answer = await query.call("PreparedQuery.Execute", request)
+        answer = await query.call(methods.PREPARED_QUERY_EXECUTE, request)
     except ProconsulError as error:
         if QUERY_NOT_FOUND in str(error):
             return Instances(name, datacenter)
@@ -214,13 +223,13 @@ async def mesh_gateways(query: Query, datacenter: str) -> tuple[Endpoint, ...]:
     request = ServiceDumpRequest(
         datacenter=datacenter, service_kind=catalog.MESH_GATEWAY, use_service_kind=True
     )
-    nodes = (await query.next("Internal.ServiceDump", request)).nodes or ()
+    nodes = (await query.next(methods.INTERNAL_SERVICE_DUMP, request)).nodes or ()
     return await query.compute(endpoints_of(nodes, wan=datacenter != query.datacenter))
 
 
 async def remote_datacenters(query: Query) -> dict[str, RemoteDatacenter]:
     """Returns the mesh gateways of other datacenters from our own servers, which also know dead ones."""
-    answer = await query.next("FederationState.ListMeshGateways", DCSpecificRequest())
+    answer = await query.next(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, DCSpecificRequest())
     found = {}
     for name, nodes in sorted((answer.datacenter_nodes or {}).items()):
         if name != query.datacenter:
@@ -234,5 +243,5 @@ async def remote_datacenters(query: Query) -> dict[str, RemoteDatacenter]:
 async def servers(query: Query) -> tuple[Server, ...]:
     """Returns the servers of our datacenter."""
     request = ServiceSpecificRequest(service_name=catalog.CONSUL_SERVICE)
-    nodes = (await query.next("Health.ServiceNodes", request)).nodes or ()
+    nodes = (await query.next(methods.HEALTH_SERVICE_NODES, request)).nodes or ()
     return tuple(sorted(Server(node.node.node, endpoint_of(node, wan=False)) for node in nodes))

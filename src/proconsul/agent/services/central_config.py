@@ -19,6 +19,7 @@ from proconsul.cluster.rate import Backoff
 from proconsul.domain.catalog import CONNECT_PROXY, GATEWAY_KINDS, NodeService, Upstream
 from proconsul.domain.config_entries.messages import ServiceConfigResponse
 from proconsul.domain.mesh_requests import ServiceConfigRequest, ServiceId
+from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.defaults import QUERY_RETRY_S
@@ -68,8 +69,8 @@ class CentralConfig:
             return None
         service_id = service.id or service.service
         try:
-            answer: ServiceConfigResponse = await self._caller.call(
-                "ConfigEntry.ResolveServiceConfig", self._request(service, token, 0)
+            answer = await self._caller(
+                methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, self._request(service, token, 0)
             )
         except (ProconsulError, TimeoutError) as error:
             raise ProconsulError(
@@ -135,7 +136,7 @@ class CentralConfig:
         while True:
             request = self._request(registered.service, registered.token, index)
             try:
-                answer = await self._caller.call("ConfigEntry.ResolveServiceConfig", request)
+                answer = await self._caller(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
             except (ProconsulError, TimeoutError) as error:
                 text = str(error) or type(error).__name__
                 if text != complaint:

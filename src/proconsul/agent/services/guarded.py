@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from proconsul.agent.access import Access
-from proconsul.agent.cache import Rpc
 from proconsul.agent.services.definitions import check_ids, service_id_of
 from proconsul.agent.services.local import LocalState
 from proconsul.agent.services.registrations import Registrations
@@ -17,6 +16,8 @@ from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
 from proconsul.domain.catalog import MESH_GATEWAY
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
 from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scheduler import run_steps
 
 
@@ -35,7 +36,7 @@ class GuardedRegistrations:
         state: LocalState,
         access: Access,
         settled: Callable[[], Awaitable[None]],
-        rpc: Rpc,
+        rpc: RpcCaller,
     ) -> None:
         """`settled()` returns when the servers have been sent all changes."""
         self._node, self._registrations, self._state = identity.node_name, registrations, state
@@ -91,7 +92,7 @@ class GuardedRegistrations:
         request = ServiceSpecificRequest(
             datacenter=self._datacenter, service_name=service.service, token=token
         )
-        rows = (await self._rpc("Health.ServiceNodes", request)).nodes or ()
+        rows = (await self._rpc(methods.HEALTH_SERVICE_NODES, request)).nodes or ()
         if all((row.service.kind, row.service.service) != wanted for row in rows):
             raise gateway_denied(service.service)
 

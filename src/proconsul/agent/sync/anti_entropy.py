@@ -24,6 +24,7 @@ from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
 from proconsul.domain.catalog import Node
 from proconsul.domain.options import NodeSpecificRequest
+from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
@@ -197,8 +198,8 @@ class AntiEntropy:
             allow_stale=True,
             max_stale_duration_ns=60_000_000_000,
         )
-        services = await self._caller.call("Catalog.NodeServiceList", request)
-        checks = await self._caller.call("Health.NodeChecks", request)
+        services = await self._caller(methods.CATALOG_NODE_SERVICE_LIST, request)
+        checks = await self._caller(methods.HEALTH_NODE_CHECKS, request)
         remote = services.node_services
         self._state.node_in_sync = remote.node is not None and _is_same(
             remote.node, self._writer.node

@@ -17,6 +17,7 @@ from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
 from proconsul.domain.catalog import PASSING, WARNING, DeregisterRequest, RegisterRequest
 from proconsul.domain.row_bytes import check_bytes
+from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError
 
@@ -70,7 +71,7 @@ class CatalogWriter:
         """Write the node's own row."""
         token = self._tokens.agent
         try:
-            await self._caller.call("Catalog.Register", self._registration(token))
+            await self._caller(methods.CATALOG_REGISTER, self._registration(token))
         except ProconsulError as error:
             if not is_blocked(error):
                 raise
@@ -102,14 +103,14 @@ class CatalogWriter:
         """Register a service or check. Its token need not have the right to change the node's own row,
         which is then sent with the agent's token."""
         try:
-            await self._caller.call("Catalog.Register", request)
+            await self._caller(methods.CATALOG_REGISTER, request)
         except ProconsulError as error:
             if request.skip_node_update or not errors.is_permission_denied(error):
                 raise
             if not self._state.node_in_sync:
                 await self.send_node()
             request = msgspec.structs.replace(request, skip_node_update=True)
-            await self._caller.call("Catalog.Register", request)
+            await self._caller(methods.CATALOG_REGISTER, request)
         else:
             self._state.node_in_sync = True
 
@@ -221,8 +222,8 @@ class CatalogWriter:
         own, denials = entry.token or self._tokens.default, []
         for token in dict.fromkeys((self._tokens.agent, own)):
             try:
-                await self._caller.call(
-                    "Catalog.Deregister", msgspec.structs.replace(request, token=token)
+                await self._caller(
+                    methods.CATALOG_DEREGISTER, msgspec.structs.replace(request, token=token)
                 )
             except ProconsulError as error:
                 if is_blocked(error):

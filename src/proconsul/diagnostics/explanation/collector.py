@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from msgspec.structs import replace
 
-from proconsul.agent.cache import Rpc
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.judge import judge
 from proconsul.diagnostics.explanation.report import Report
+from proconsul.rpc.caller import RpcCaller
+from proconsul.rpc.table import Method, QueryT
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
@@ -24,15 +25,17 @@ ROUNDS_MAX = 7
 """Each round needs the one before: source, listeners, chain, datacenters, targets, details, rights."""
 
 
-async def explain(facts: Facts, token: str, rpc: Rpc) -> Report:
+async def explain(facts: Facts, token: str, rpc: RpcCaller) -> Report:
     """Completes the facts and returns the report."""
     return await collect(judge, facts, token, rpc)
 
 
-async def collect(decide: Callable[[Facts], Steps[T]], facts: Facts, token: str, rpc: Rpc) -> T:
+async def collect(
+    decide: Callable[[Facts], Steps[T]], facts: Facts, token: str, rpc: RpcCaller
+) -> T:
     """Repeats `decide` until it lacks no facts. The questions of one round are asked together."""
 
-    async def ask(key: str, method: str, request: Any) -> None:
+    async def ask(key: str, method: Method[QueryT], request: QueryT) -> None:
         try:
             async with asyncio.timeout(ANSWER_TIMEOUT_S):
                 # Proxies accept stale answers, too, and work without a leader.
@@ -51,7 +54,7 @@ async def collect(decide: Callable[[Facts], Steps[T]], facts: Facts, token: str,
         async with TaskScope("mesh why") as scope:
             tasks = []
             for key, (method, request) in missing.items():
-                tasks.append(scope.spawn(method, ask(key, method, request)))
+                tasks.append(scope.spawn(method.name, ask(key, method, request)))
                 await asyncio.sleep(0)  # a server answers its own agent without a pause
             await asyncio.wait(tasks)
         report = await run_steps(decide(facts))

@@ -15,6 +15,8 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.errors import ACL_NOT_FOUND, PERMISSION_DENIED
 from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method, RequestT
 
 CATALOG_RIGHTS = "service:read and node:read on all names"
 
@@ -57,10 +59,10 @@ class Facts:
     """The default policy of that agent."""
     now: datetime
     known: dict[str, Fact] = field(default_factory=dict)
-    missing: dict[str, tuple[str, Any]] = field(default_factory=dict)
+    missing: dict[str, tuple[Method, Any]] = field(default_factory=dict)
     """Methods and requests, by the key that their answer gets in `known`."""
 
-    def get(self, method: str, request: Any) -> Fact:
+    def get(self, method: Method[RequestT], request: RequestT) -> Fact:
         """Returns the answer to a read."""
         key = f"{method} {request!r}"  # requests with lists have no hash
         if key not in self.known:
@@ -69,14 +71,14 @@ class Facts:
 
     def roots(self, datacenter: str) -> Fact:
         """Returns the roots of the mesh. This needs no rights, so it shows whether servers answer."""
-        return self.get("ConnectCA.Roots", DCSpecificRequest(datacenter=datacenter))
+        return self.get(methods.CONNECT_CA_ROOTS, DCSpecificRequest(datacenter=datacenter))
 
     def instances(self, service: str, datacenter: str, *, connect: bool, subset: str = "") -> Fact:
         """Returns the instances that pass the filter `subset`, or with `connect` their proxies."""
         request = ServiceSpecificRequest(
             datacenter=datacenter, service_name=service, connect=connect, filter=subset
         )
-        return self.get("Health.ServiceNodes", request)
+        return self.get(methods.HEALTH_SERVICE_NODES, request)
 
     def absent(self, hop: Hop, cause: str, reason: str, remedy: str) -> Hop:
         """Returns a hop that fails for lack of something in the catalog, unless ACLs may be hiding it."""
@@ -85,7 +87,7 @@ class Facts:
         if self.authorizer.reads_whole_catalog():  # but policies may be limited to datacenters
             wanted = [ACLAuthorizationRequest(kind, "", "read") for kind in ("service", "node")]
             request = RemoteACLAuthorizationRequest(datacenter=hop.datacenter, requests=wanted)
-            rights = self.get("ACL.Authorize", request).answer
+            rights = self.get(methods.ACL_AUTHORIZE, request).answer
             # If that datacenter is silent, the rows have come from another one.
             if all(right.allow for right in rights or ()):
                 return hop.fails(cause, reason, remedy)

@@ -11,6 +11,7 @@ from proconsul.domain.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh_rules import first_gateways, health_of
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.domain.row_bytes import checks_cost
+from proconsul.rpc import methods
 from proconsul.util.address import host_port
 from proconsul.util.steps import Steps, chosen_by_cost
 
@@ -44,7 +45,9 @@ def gateway_hops(facts: Facts, target: DiscoveryTarget) -> Steps[list[Hop]]:
     here, there = facts.call.datacenter, target.datacenter
     if here == there:
         return []
-    states = facts.get("FederationState.ListMeshGateways", DCSpecificRequest(datacenter=here))
+    states = facts.get(
+        methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, DCSpecificRequest(datacenter=here)
+    )
     if states.error:
         return [states.unanswered(Hop("remote-gateway", here))]
     rows = (states.answer.datacenter_nodes or {}).get(there) or ()
@@ -77,7 +80,7 @@ def _catalog_gateways(facts: Facts, hop: Hop) -> Steps[Hop]:
     request = ServiceDumpRequest(
         datacenter=hop.datacenter, service_kind=catalog.MESH_GATEWAY, use_service_kind=True
     )
-    found = facts.get("Internal.ServiceDump", request)
+    found = facts.get(methods.INTERNAL_SERVICE_DUMP, request)
     if found.error:
         return found.unanswered(hop)
     return (yield from _gateways(facts, hop, found.answer.nodes or ()))

@@ -15,6 +15,7 @@ from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
 from proconsul.domain.mesh_rules import grant_of
 from proconsul.envoy.settings import Settings
+from proconsul.rpc import methods
 from proconsul.util.steps import Steps, chosen, mapped
 
 _NO_JWT = ", because proconsul cannot verify a JWT"
@@ -27,7 +28,8 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Rows) ->
     entry = mesh_requests.IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, service)
     match = mesh_requests.IntentionQueryMatch(ixn.MATCH_DESTINATION, [entry])
     found = facts.get(
-        "Intention.Match", mesh_requests.IntentionQueryRequest(datacenter=datacenter, match=match)
+        methods.INTENTION_MATCH,
+        mesh_requests.IntentionQueryRequest(datacenter=datacenter, match=match),
     )
     if found.error:
         return found.unanswered(hop, f'intentions:read on the service "{service}"')
@@ -59,7 +61,7 @@ def _by_default(facts: Facts, hop: Hop, service: str, remedy: str) -> Hop:
         ixn.DEFAULT_NAMESPACE, facts.call.source, ixn.DEFAULT_NAMESPACE, service, ixn.SOURCE_CONSUL
     )
     found = facts.get(
-        "Intention.Check",
+        methods.INTENTION_CHECK,
         mesh_requests.IntentionQueryRequest(datacenter=hop.datacenter, check=check),
     )
     if found.error:
@@ -104,7 +106,7 @@ def _by_permissions(hop: Hop, name: str, grant: Sequence[IntentionPermission]) -
 def _if_http(facts: Facts, hop: Hop, service: str, proxies: Rows) -> Steps[Hop]:
     """Permissions deny all connections to a proxy that does not see requests."""
     request = mesh_requests.ServiceConfigRequest(name=service, datacenter=hop.datacenter)
-    found = facts.get("ConfigEntry.ResolveServiceConfig", request)
+    found = facts.get(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
     if found.error:
         return found.unanswered(hop, f'service:read on "{service}"')
     central = Settings(found.answer.proxy_config).text("protocol").lower()

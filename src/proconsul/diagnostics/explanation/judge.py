@@ -32,6 +32,7 @@ from proconsul.domain.mesh_rules import (
     without_ignored_checks,
 )
 from proconsul.domain.prepared_query import PreparedQueryExecuteRequest
+from proconsul.rpc import methods
 from proconsul.util.steps import Steps
 
 PATHS_MAX = 64
@@ -97,7 +98,8 @@ def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
         yield _of_query(facts, entrance.hop, entrance.overrides)
         return
     found = facts.get(
-        "DiscoveryChain.Get", replace(entrance.overrides, name=name, datacenter=hop.datacenter)
+        methods.DISCOVERY_CHAIN_GET,
+        replace(entrance.overrides, name=name, datacenter=hop.datacenter),
     )
     if found.error:
         yield _Branch((entrance.hop, found.unanswered(hop, f'service:read on "{name}"')))
@@ -131,7 +133,7 @@ def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _B
     request = PreparedQueryExecuteRequest(
         datacenter=hop.datacenter, query_id_or_name=name, connect=True
     )
-    found = facts.get("PreparedQuery.Execute", request)
+    found = facts.get(methods.PREPARED_QUERY_EXECUTE, request)
     if QUERY_NOT_FOUND in found.error:
         reason = f"There is no prepared query {name}."
         return _Branch((source, hop.fails("no-query", reason, "Create it with POST /v1/query.")))
@@ -142,7 +144,7 @@ def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _B
     for kind, key in gateway_mode_entries(result.service):
         if not mode and result.datacenter != here:
             entry = facts.get(
-                "ConfigEntry.Get", ConfigEntryQuery(datacenter=here, kind=kind, name=key)
+                methods.CONFIG_ENTRY_GET, ConfigEntryQuery(datacenter=here, kind=kind, name=key)
             )
             if entry.error:
                 return _Branch((source, entry.unanswered(hop)))

@@ -14,6 +14,7 @@ from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.row_bytes import checks_cost
 from proconsul.envoy.settings import Settings
+from proconsul.rpc import methods
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, chosen, chosen_by_cost
 
@@ -99,7 +100,7 @@ def _of_upstream(
 def _of_ingress(facts: Facts, hop: Hop, gateways: Rows) -> Steps[Entrance]:
     name, destination = facts.call.source, facts.call.destination
     request = ServiceSpecificRequest(datacenter=hop.datacenter, service_name=name)
-    found = facts.get("Catalog.GatewayServices", request)
+    found = facts.get(methods.CATALOG_GATEWAY_SERVICES, request)
     if found.error:
         return Entrance(found.unanswered(hop, f'service:read on "{name}"'))
     links = yield from chosen(

@@ -13,6 +13,7 @@ from proconsul.domain.connect import CARoot, IndexedCARoots
 from proconsul.domain.errors import NO_PATH_TO_DATACENTER
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.pki.certificates import facts_of
+from proconsul.rpc import methods
 from proconsul.util.steps import Steps
 
 _SECONDARY = "Check primary_datacenter and the replication token of the secondary, and read its leader's log."
@@ -25,7 +26,7 @@ def datacenter_hop(facts: Facts, datacenter: str) -> Hop:
         return hop.works("Its servers answer.")
     remedy = f"Run `proconsul federation status` on a server of {facts.call.datacenter}."
     request = DCSpecificRequest(datacenter=facts.call.datacenter)
-    states = facts.get("FederationState.ListMeshGateways", request).answer
+    states = facts.get(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request).answer
     if (
         NO_PATH_TO_DATACENTER in error
         and states

@@ -18,6 +18,7 @@ from proconsul.domain.base import GoStruct, bytes_of, wire_name
 from proconsul.domain.connect import CARoot
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.pki.descriptions import described
+from proconsul.rpc import methods
 from proconsul.util.steps import Steps, chosen, ordered
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time
 
@@ -85,18 +86,18 @@ async def inventory(inquiry: Inquiry, datacenter: str, *, with_tokens: bool) -> 
     """Asks one datacenter. Each part that fails leaves a gap in `inquiry`."""
     request = DCSpecificRequest(datacenter=datacenter)
     await inquiry.check_read_rights(datacenter, "node", "service")
-    census = await inquiry.optional("agents' certificates", "Internal.Certificates", request)
+    census = await inquiry.optional("agents' certificates", methods.INTERNAL_CERTIFICATES, request)
     agents = (census and census.agents) or ()
     inquiry.gaps += _gaps(datacenter, agents)
     is_complete = all(gap.datacenter != datacenter for gap in inquiry.gaps)
-    mesh = await inquiry.optional("mesh's CAs", "ConnectCA.Roots", request)
+    mesh = await inquiry.optional("mesh's CAs", methods.CONNECT_CA_ROOTS, request)
     roots = sorted((mesh and mesh.roots) or (), key=lambda root: not root.active)
     tokens = None
     if with_tokens:
         listing = ACLTokenListRequest(
             datacenter=datacenter, include_local=True, include_global=True
         )
-        tokens = await inquiry.optional("tokens", "ACL.TokenList", listing)
+        tokens = await inquiry.optional("tokens", methods.ACL_TOKEN_LIST, listing)
     return Inventory(
         agents,
         await asyncio.to_thread(_authorities, roots),

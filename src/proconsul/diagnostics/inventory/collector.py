@@ -11,6 +11,7 @@ from proconsul.diagnostics.inventory.inquiry import Inquiry
 from proconsul.domain.coordinate import DatacenterMap
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.gossip.core.serf.coordinate import Coordinate
+from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty
 from proconsul.runtime.scheduler import run_steps
 from proconsul.util.steps import Steps
@@ -21,18 +22,20 @@ async def collect(inquiry: Inquiry, *, with_servers: bool) -> dict[str, Datacent
 
     async def fetch(name: str) -> Datacenter:
         found, request = Datacenter(name), DCSpecificRequest(datacenter=name)
-        dump = await inquiry.ask("Internal.ServiceDump", ServiceDumpRequest(datacenter=name))
-        entries = (await inquiry.ask("ConfigEntry.ListAll", request)).entries
-        queries = (await inquiry.ask("PreparedQuery.List", request)).queries
-        intentions = (await inquiry.ask("Intention.List", request)).intentions
+        dump = await inquiry.ask(methods.INTERNAL_SERVICE_DUMP, ServiceDumpRequest(datacenter=name))
+        entries = (await inquiry.ask(methods.CONFIG_ENTRY_LIST_ALL, request)).entries
+        queries = (await inquiry.ask(methods.PREPARED_QUERY_LIST, request)).queries
+        intentions = (await inquiry.ask(methods.INTENTION_LIST, request)).intentions
         await inquiry.check_read_rights(name, "service", "node", "query")
         if with_servers:
-            raft = await inquiry.optional("servers", "Operator.RaftGetConfiguration", request)
+            raft = await inquiry.optional(
+                "servers", methods.OPERATOR_RAFT_GET_CONFIGURATION, request
+            )
             found.servers = (raft and raft.servers) or ()
         await run_steps(found.fill(dump.nodes or (), entries, queries or (), intentions or ()))
         return found
 
-    maps = await inquiry.ask("Coordinate.ListDatacenters", Empty())
+    maps = await inquiry.ask(methods.COORDINATE_LIST_DATACENTERS, Empty())
     datacenters = await inquiry.everywhere(fetch)
     for found in filter(None, datacenters.values()):
         found.nearest = await run_steps(_nearest(found.name, list(datacenters), maps or ()))

@@ -6,9 +6,6 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from msgspec.structs import replace
-
-from proconsul.agent.cache import Rpc
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import (
@@ -18,6 +15,9 @@ from proconsul.domain.errors import (
     is_permission_denied,
 )
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller, with_options
+from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
 
@@ -54,14 +54,16 @@ def cause_of(error: Exception) -> str:
 class Inquiry:
     """The questions for one report. They accept stale answers, so they work without leaders."""
 
-    def __init__(self, rpc: Rpc, token: str) -> None:
+    def __init__(self, rpc: RpcCaller, token: str) -> None:
         self._rpc, self._token = rpc, token
         self.gaps: list[Gap] = []
 
-    async def ask(self, method: str, request: Any, timeout_s: float = ANSWER_S) -> Any:
+    async def ask(
+        self, method: Method[RequestT, ResponseT], request: RequestT, timeout_s: float = ANSWER_S
+    ) -> ResponseT:
         """Returns the answer. Raises one of `FAILURES`."""
         if hasattr(request, "token"):
-            request = replace(request, token=self._token, allow_stale=True)
+            request = with_options(request, token=self._token, allow_stale=True)
         try:
             async with asyncio.timeout(timeout_s):
                 return await self._rpc(method, request)
@@ -70,26 +72,30 @@ class Inquiry:
 
     async def ping(self, datacenter: str) -> None:
         """Raises one of `FAILURES` unless a server of the datacenter answers."""
-        await self.ask("Status.Leader", DCSpecificRequest(datacenter=datacenter), PING_S)
+        await self.ask(methods.STATUS_LEADER, DCSpecificRequest(datacenter=datacenter), PING_S)
 
     async def datacenters(self) -> list[str]:
         """Returns the sorted names of all known datacenters. Raises one of `FAILURES`."""
-        return sorted(await self.ask("Catalog.ListDatacenters", DatacentersRequest()) or ())
+        return sorted(await self.ask(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest()) or ())
 
-    async def optional(self, subject: str, method: str, request: Any) -> Any:
+    async def optional(
+        self, subject: str, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT | None:
         """Returns the answer, or None on failure. A failure adds a gap, unless the feature is disabled."""
         try:
             return await self.ask(method, request)
         except FAILURES as error:
             if not any(text in str(error) for text in _DISABLED):
-                self._failed(request.datacenter, f"The {subject} are unknown", error)
+                self._failed(
+                    getattr(request, method.datacenter_field), f"The {subject} are unknown", error
+                )
             return None
 
     async def check_read_rights(self, datacenter: str, *resources: str) -> None:
         """Adds a gap for each resource whose empty prefix the token may not read there."""
         wanted = [ACLAuthorizationRequest(resource, "", "read") for resource in resources]
         request = RemoteACLAuthorizationRequest(datacenter=datacenter, requests=wanted)
-        for right in await self.optional("token's rights", "ACL.Authorize", request) or ():
+        for right in await self.optional("token's rights", methods.ACL_AUTHORIZE, request) or ():
             if not right.allow:
                 self.note_missing_rule(
                     datacenter, f'{right.resource}_prefix "" {{ policy = "read" }}'

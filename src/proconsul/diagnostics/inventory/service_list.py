@@ -12,7 +12,6 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from proconsul.agent.cache import Rpc
 from proconsul.cluster.rate import Signal
 from proconsul.diagnostics.inventory.inquiry import ANSWER_S, FAILURES, PING_S, Inquiry, cause_of
 from proconsul.diagnostics.inventory.service_rows import ServiceRow, differ, merged, summarised
@@ -21,6 +20,8 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import ServiceDump
 from proconsul.domain.errors import RETRY_ELSEWHERE, DomainError
 from proconsul.domain.options import ServiceDumpRequest
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
 
@@ -55,7 +56,7 @@ class Listing(NamedTuple):
 class ServiceLists:
     """The lists of all tokens that have asked recently."""
 
-    def __init__(self, datacenter: str, rpc: Rpc, scope: TaskScope) -> None:
+    def __init__(self, datacenter: str, rpc: RpcCaller, scope: TaskScope) -> None:
         self._datacenter, self._rpc, self._scope = (datacenter, rpc, scope)
         self._lists: dict[tuple[str, Authorizer], _List] = {}
 
@@ -168,8 +169,8 @@ class _List:
 
         async def read() -> ServiceDump | Exception:
             try:
-                dump: ServiceDump = await self._inquiry.ask(
-                    "Internal.ServiceDump", request, BLOCK_S + ANSWER_S
+                dump = await self._inquiry.ask(
+                    methods.INTERNAL_SERVICE_DUMP, request, BLOCK_S + ANSWER_S
                 )
             except FAILURES as error:
                 return error  # the scope would log it if it were raised

@@ -4,20 +4,27 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 import msgspec
 
-from proconsul.agent.cache import Rpc
 from proconsul.diagnostics.probes import findings
 from proconsul.diagnostics.probes.findings import Problem
 from proconsul.domain.errors import NO_PATH_TO_DATACENTER
-from proconsul.domain.federation import CANNOT_REPORT, UNKNOWN_SERVER, ServerReportRequest
+from proconsul.domain.federation import (
+    CANNOT_REPORT,
+    UNKNOWN_SERVER,
+    ServerReport,
+    ServerReportRequest,
+)
 from proconsul.domain.operator import RaftServer
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.federation.reports import ServerDetails, Survey
 from proconsul.federation.status import SERVERS_MAX
 from proconsul.federation.status_causes import is_denial
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
+from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.util.defaults import STATUS_S
 from proconsul.util.errors import ProconsulError
 
@@ -42,26 +49,34 @@ class Reply(Generic[T]):
 class Questions:
     """The questions of one token. `home` is the datacenter of this agent."""
 
-    def __init__(self, rpc: Rpc, token: str, home: str) -> None:
+    def __init__(self, rpc: RpcCaller, token: str, home: str) -> None:
         self.rpc, self.token, self.home = rpc, token, home
 
-    async def datacenters(self) -> Reply[list[str]]:
+    async def datacenters(self) -> Reply[list[str] | None]:
         """Returns the datacenters that have a server in the WAN pool."""
-        return await self._ask("Catalog.ListDatacenters", DatacentersRequest(), self.home, ANSWER_S)
+        return await self._ask(
+            methods.CATALOG_LIST_DATACENTERS, DatacentersRequest(), self.home, ANSWER_S
+        )
 
-    async def read(self, method: str, datacenter: str) -> Reply[Any]:
+    async def read(self, method: Method[DCSpecificRequest, T], datacenter: str) -> Reply[T]:
         """Makes a call without arguments. It allows a stale answer, since there may be no leader."""
         request = DCSpecificRequest(datacenter=datacenter, token=self.token, allow_stale=True)
         return await self._ask(method, request, datacenter, ANSWER_S)
 
     async def peers(self, datacenter: str) -> Reply[list[RaftServer]]:
         """Returns the members of Raft. Servers of Consul answer this, too."""
-        reply = await self.read("Operator.RaftGetConfiguration", datacenter)
-        return Reply((reply.value.servers or [])[:SERVERS_MAX]) if reply.value else reply
+        reply = await self.read(methods.OPERATOR_RAFT_GET_CONFIGURATION, datacenter)
+        return (
+            Reply((reply.value.servers or [])[:SERVERS_MAX])
+            if reply.value
+            else Reply(problem=reply.problem)
+        )
 
     async def survey(self, datacenter: str, node: str) -> Reply[Survey]:
         """Returns the probes of one server, or of any if `node` is empty."""
-        return await self._report("Internal.FederationSurvey", datacenter, node, Survey, SURVEY_S)
+        return await self._report(
+            methods.INTERNAL_FEDERATION_SURVEY, datacenter, node, Survey, SURVEY_S
+        )
 
     async def best_survey(self, datacenter: str, peers: Reply[list[RaftServer]]) -> Reply[Survey]:
         """Prefers the leader, because only it replicates, and all agents then share its probes."""
@@ -69,15 +84,24 @@ class Questions:
         reply = await self.survey(datacenter, leader)
         if leader and reply.problem and reply.cause != findings.DENIED:
             reply = await self.survey(datacenter, "")
-        return Reply(problem=peers.problem) if reply.problem and peers.problem else reply
+        return (
+            Reply(problem=peers.problem)
+            if reply.problem and peers.problem
+            else Reply(problem=reply.problem)
+        )
 
     async def details(self, datacenter: str, node: str) -> Reply[ServerDetails]:
         """Returns the details of one server, or of any if `node` is empty."""
-        method = "Internal.ServerDetails"
+        method = methods.INTERNAL_SERVER_DETAILS
         return await self._report(method, datacenter, node, ServerDetails, ANSWER_S)
 
     async def _report(
-        self, method: str, datacenter: str, node: str, kind: type[T], timeout_s: float
+        self,
+        method: Method[ServerReportRequest, ServerReport],
+        datacenter: str,
+        node: str,
+        kind: type[T],
+        timeout_s: float,
     ) -> Reply[T]:
         request = ServerReportRequest(datacenter=datacenter, node=node, token=self.token)
         asked = f"{node} in {datacenter}" if node else datacenter
@@ -86,17 +110,20 @@ class Questions:
             return (
                 Reply(msgspec.json.decode(reply.value.document, type=kind))
                 if reply.value
-                else reply
+                else Reply(problem=reply.problem)
             )
         except msgspec.DecodeError as error:
             reason = f"The report of {asked} cannot be read: {error}"
             remedy = "Run the same version of proconsul there and on this agent."
             return Reply(problem=Problem(findings.CANNOT_PROBE, reason, remedy))
 
-    async def _ask(self, method: str, request: Any, asked: str, timeout_s: float) -> Reply[Any]:
+    async def _ask(
+        self, method: Method[RequestT, ResponseT], request: RequestT, asked: str, timeout_s: float
+    ) -> Reply[ResponseT]:
         try:
             async with asyncio.timeout(timeout_s):
-                return Reply(await self.rpc(method, request))
+                response = await self.rpc(method, request)
+                return Reply(response)
         except (ProconsulError, OSError) as error:  # a timeout is an OSError without a text
             return Reply(problem=_problem(asked, str(error) or f"silent for {timeout_s:g} s"))
 

@@ -28,6 +28,7 @@ from proconsul.domain.operator import RaftServer
 from proconsul.federation.reports import ServerDetails
 from proconsul.federation.status import SERVERS_MAX, concurrently
 from proconsul.federation.status_rows import rfc3339
+from proconsul.rpc import methods
 
 _STATES = {
     Severity.CRITICAL: State.FAILS,
@@ -63,8 +64,10 @@ class ServerOverviews:
     async def _collect(self, datacenter: str, peers: list[RaftServer]) -> Overview:
         health, settings, *details = await concurrently(
             [
-                partial(self._questions.read, "Operator.ServerHealth", datacenter),
-                partial(self._questions.read, "Operator.AutopilotGetConfiguration", datacenter),
+                partial(self._questions.read, methods.OPERATOR_SERVER_HEALTH, datacenter),
+                partial(
+                    self._questions.read, methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, datacenter
+                ),
                 *(partial(self._questions.details, datacenter, peer.node) for peer in peers),
             ]
         )

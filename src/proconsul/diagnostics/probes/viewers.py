@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from proconsul.agent.cache import Rpc
 from proconsul.diagnostics.probes.live_matrix import LiveMatrix
 from proconsul.diagnostics.probes.questions import Questions
 from proconsul.diagnostics.probes.servers import ServerOverviews
 from proconsul.domain.errors import RETRY_ELSEWHERE, DomainError
+from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.shared_result import Spawn
 
 TOKENS_MAX = 32
@@ -32,7 +32,7 @@ class Viewer:
 class Viewers:
     """At most `TOKENS_MAX` viewers. The one that has been idle for longest makes room for a new one."""
 
-    def __init__(self, home: str, rpc: Rpc, spawn: Spawn) -> None:
+    def __init__(self, home: str, rpc: RpcCaller, spawn: Spawn) -> None:
         self._home, self._rpc, self._spawn = home, rpc, spawn
         self._viewers: dict[str, Viewer] = {}
 

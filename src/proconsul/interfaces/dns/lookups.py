@@ -20,6 +20,8 @@ from proconsul.domain.prepared_query import (
 )
 from proconsul.interfaces.dns.questions import NodeLookup, QueryLookup, ServiceLookup
 from proconsul.interfaces.dns.settings import DnsSettings
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method, QueryT, ResponseT, ResultT
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.util.errors import ProconsulError
 from proconsul.wire import dns
@@ -39,14 +41,14 @@ class Calls:
 
     def __init__(self, agent: Agent) -> None:
         self.agent = agent
-        self._in_progress: dict[tuple[str, bytes], asyncio.Future[Any]] = {}
+        self._in_progress: dict[tuple[Method, bytes], asyncio.Future[Any]] = {}
 
-    async def call(self, method: str, request: Any) -> Any:
+    async def call(self, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
         """Makes the RPC, or waits for an equal one. Raises `ProconsulError`, `TimeoutError`."""
         if not request.allow_stale:
             return await self.agent.rpc(method, request)
         key = method, msgspec.msgpack.encode(request)
-        other = self._in_progress.get(key)
+        other: asyncio.Future[ResponseT] | None = self._in_progress.get(key)
         if other is not None:
             await asyncio.wait([other])
             if not other.cancelled():
@@ -140,14 +142,12 @@ class Lookups:
 
     async def nodes(self, datacenter: str = "") -> c.IndexedNodes:
         """Returns all nodes of a datacenter, by default this one. Raises like `node`."""
-        out: c.IndexedNodes = await self._call("Catalog.ListNodes", self._all_of(datacenter))
-        return out
+        return await self._call(methods.CATALOG_LIST_NODES, self._all_of(datacenter))
 
     async def queries(self, datacenter: str) -> IndexedPreparedQueries:
         """Returns all prepared queries that the token may read. Raises like `node`."""
         request = self._all_of(datacenter)
-        out: IndexedPreparedQueries = await self._call("PreparedQuery.List", request)
-        return out
+        return await self._call(methods.PREPARED_QUERY_LIST, request)
 
     def _all_of(self, datacenter: str) -> o.DCSpecificRequest:
         settings = self._settings
@@ -162,8 +162,8 @@ class Lookups:
         if name == self._settings.datacenter.lower():
             return True
         request = o.DatacentersRequest(allow_stale=self._settings.allow_stale)
-        known: list[str] = await self._call("Catalog.ListDatacenters", request)
-        return name in map(str.lower, known)
+        known = await self._call(methods.CATALOG_LIST_DATACENTERS, request)
+        return name in map(str.lower, known or ())
 
     async def service_at(self, address: str) -> list[c.ServiceNode]:
         """Returns the instances that have this address themselves. Raises like `node`."""
@@ -174,10 +174,10 @@ class Lookups:
             token=self._token,
             allow_stale=settings.allow_stale,
         )
-        out: c.IndexedServiceNodes = await self._call("Catalog.ServiceNodes", request)
+        out = await self._call(methods.CATALOG_SERVICE_NODES, request)
         return [row for row in out.service_nodes or () if row.service_address == address]
 
-    async def _fresh(self, kind: CacheType, request: Any) -> Any:
+    async def _fresh(self, kind: CacheType[QueryT, ResultT], request: QueryT) -> ResultT:
         if self._settings.use_cache:
             if self.now:
                 raise MustWait
@@ -192,7 +192,7 @@ class Lookups:
                 self._agent.metrics.incr("consul.dns.stale_queries")
         return out
 
-    async def _call(self, method: str, request: Any) -> Any:
+    async def _call(self, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
         out = self._agent.try_rpc(method, request)
         if out is not None:
             return out

@@ -55,7 +55,7 @@ from proconsul.interfaces.http.responses import (
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
 from proconsul.net.http.protocol import COUNTED_BYTES_MIN
-from proconsul.rpc.table import Cost
+from proconsul.rpc.table import Cost, Method, QueryT, ResponseT
 from proconsul.runtime.clients import caller, client, set_if_changed
 from proconsul.runtime.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
 from proconsul.runtime.scheduler import FairSemaphore, budget_s, checkpoint, run_steps
@@ -281,12 +281,12 @@ class HttpApi:
 
     def query(
         self,
-        method: str,
-        request: Any,
-        render: Callable[[Any], HandlerResult],
+        method: Method[QueryT, ResponseT],
+        request: QueryT,
+        render: Callable[[ResponseT], HandlerResult],
         *,
         heed_max_stale: bool = True,
-        cache: CacheType | None = None,
+        cache: CacheType[QueryT, ResponseT] | None = None,
     ) -> HandlerResult:
         """Calls `method` and renders the result, at once if the agent can answer at once.
 
@@ -305,7 +305,10 @@ class HttpApi:
         return bool(request.use_cache) and self.config.use_cache
 
     async def cached(
-        self, kind: CacheType, request: Any, render: Callable[[Any], HandlerResult]
+        self,
+        kind: CacheType[QueryT, ResponseT],
+        request: QueryT,
+        render: Callable[[ResponseT], HandlerResult],
     ) -> Response:
         """Renders an answer from the agent's cache. Headers tell its age and whether it was a hit."""
         out, meta = await self.agent.cache.get(kind, request)
@@ -319,9 +322,9 @@ class HttpApi:
 
     async def _query_later(
         self,
-        method: str,
-        request: Any,
-        render: Callable[[Any], HandlerResult],
+        method: Method[QueryT, ResponseT],
+        request: QueryT,
+        render: Callable[[ResponseT], HandlerResult],
         *,
         heed_max_stale: bool,
     ) -> Response:

@@ -32,21 +32,23 @@ from proconsul.interfaces.http.long_json import Rows
 from proconsul.interfaces.http.options import meta_filters, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 
 T = TypeVar("T")
 
 
 def register(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """PUT /v1/catalog/register"""
-    return _write(api, req, "Catalog.Register", RegisterRequest)
+    return _write(api, req, methods.CATALOG_REGISTER, RegisterRequest)
 
 
 def deregister(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """PUT /v1/catalog/deregister"""
-    return _write(api, req, "Catalog.Deregister", DeregisterRequest)
+    return _write(api, req, methods.CATALOG_DEREGISTER, DeregisterRequest)
 
 
-async def _write(api: HttpApi, req: ApiRequest, method: str, type_: type[Any]) -> Response:
+async def _write(api: HttpApi, req: ApiRequest, method: Method, type_: type[Any]) -> Response:
     count(api, method)
     request = await decode_body(api, req, type_)
     datacenter = request.datacenter or api.config.datacenter
@@ -68,44 +70,44 @@ async def decode_body(api: HttpApi, req: ApiRequest, type_: type[T]) -> T:
         raise bad_request(f"Request decode failed: {undecodable(error)}") from None
 
 
-def count(api: HttpApi, method: str, kind: str = "api") -> None:
+def count(api: HttpApi, method: Method, kind: str = "api") -> None:
     """Counts a request in Consul's metrics, such as `client.api.catalog_register`."""
     name = _METRIC_NAMES[method]
     labels = (("node", api.config.node_name),)
     api.agent.metrics.incr(f"consul.client.{kind}.{name}", 1, labels)
 
 
-_METRIC_NAMES = {
-    "Catalog.Register": "catalog_register",
-    "Catalog.Deregister": "catalog_deregister",
-    "Catalog.ListDatacenters": "catalog_datacenters",
-    "Catalog.ListNodes": "catalog_nodes",
-    "Catalog.ListServices": "catalog_services",
-    "Catalog.ServiceNodes": "catalog_service_nodes",
-    "Catalog.NodeServices": "catalog_node_services",
-    "Catalog.NodeServiceList": "catalog_node_service_list",
+_METRIC_NAMES: dict[Method, str] = {
+    methods.CATALOG_REGISTER: "catalog_register",
+    methods.CATALOG_DEREGISTER: "catalog_deregister",
+    methods.CATALOG_LIST_DATACENTERS: "catalog_datacenters",
+    methods.CATALOG_LIST_NODES: "catalog_nodes",
+    methods.CATALOG_LIST_SERVICES: "catalog_services",
+    methods.CATALOG_SERVICE_NODES: "catalog_service_nodes",
+    methods.CATALOG_NODE_SERVICES: "catalog_node_services",
+    methods.CATALOG_NODE_SERVICE_LIST: "catalog_node_service_list",
 }
 
 
 async def datacenters(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/catalog/datacenters"""
-    count(api, "Catalog.ListDatacenters")
+    count(api, methods.CATALOG_LIST_DATACENTERS)
     options = query_options(req, api.config)
     del options["datacenter"]
     request = DatacentersRequest(**options)
 
-    def render(out: list[str]) -> Response:
-        count(api, "Catalog.ListDatacenters", "api.success")
+    def render(out: list[str] | None) -> Response:
+        count(api, methods.CATALOG_LIST_DATACENTERS, "api.success")
         return api.json(req, out)
 
     if api.may_use_cache(request):
         return await api.cached(DATACENTERS, request, render)
-    return render(await api.agent.rpc("Catalog.ListDatacenters", request))
+    return render(await api.agent.rpc(methods.CATALOG_LIST_DATACENTERS, request))
 
 
 def nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/catalog/nodes"""
-    count(api, "Catalog.ListNodes")
+    count(api, methods.CATALOG_LIST_NODES)
     request = DCSpecificRequest(
         source=query_source(req, api.config),
         node_meta_filters=meta_filters(req),
@@ -115,12 +117,12 @@ def nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
     def render(out: IndexedNodes) -> HandlerResult:
         return api.shared_rows(req, out, Rows(out.nodes or [], views.nodes), api.meta(out, request))
 
-    return api.query("Catalog.ListNodes", request, render)
+    return api.query(methods.CATALOG_LIST_NODES, request, render)
 
 
 def services(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/catalog/services"""
-    count(api, "Catalog.ListServices")
+    count(api, methods.CATALOG_LIST_SERVICES)
     request = DCSpecificRequest(
         node_meta_filters=meta_filters(req), **query_options(req, api.config)
     )
@@ -129,7 +131,7 @@ def services(api: HttpApi, req: ApiRequest) -> HandlerResult:
         rows = catalog_rows.tags_by_service(out.services or {})
         return api.shared_rows(req, out, rows, api.meta(out, request))
 
-    return api.query("Catalog.ListServices", request, render, cache=LIST_SERVICES)
+    return api.query(methods.CATALOG_LIST_SERVICES, request, render, cache=LIST_SERVICES)
 
 
 def service(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -143,13 +145,13 @@ def connect(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -> HandlerResult:
-    count(api, "Catalog.ServiceNodes")
+    count(api, methods.CATALOG_SERVICE_NODES)
 
     def render(out: IndexedServiceNodes) -> HandlerResult:
         rows = catalog_rows.service_nodes(out.service_nodes or [])
         return api.shared_rows(req, out, rows, api.meta(out, request))
 
-    return api.query("Catalog.ServiceNodes", request, render, cache=CATALOG_SERVICES)
+    return api.query(methods.CATALOG_SERVICE_NODES, request, render, cache=CATALOG_SERVICES)
 
 
 def gateway_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -165,7 +167,7 @@ def gateway_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
             return api.json(req, None, head)
         return api.shared_rows(req, out, Rows(out.services, views.gateway_services), head)
 
-    return api.query("Catalog.GatewayServices", request, render)
+    return api.query(methods.CATALOG_GATEWAY_SERVICES, request, render)
 
 
 def service_request(api: HttpApi, req: ApiRequest) -> ServiceSpecificRequest:
@@ -194,7 +196,7 @@ def node_request(api: HttpApi, req: ApiRequest) -> NodeSpecificRequest:
 
 def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/catalog/node/:name"""
-    count(api, "Catalog.NodeServices")
+    count(api, methods.CATALOG_NODE_SERVICES)
     request = node_request(api, req)
 
     def render(out: IndexedNodeServices) -> HandlerResult:
@@ -205,12 +207,12 @@ def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
         tree = {"Node": views.node(found.node), "Services": catalog_rows.services(services)}
         return api.shared_tree(req, out, (found.node, services), tree, head)
 
-    return api.query("Catalog.NodeServices", request, render)
+    return api.query(methods.CATALOG_NODE_SERVICES, request, render)
 
 
 def node_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/catalog/node-services/:name"""
-    count(api, "Catalog.NodeServiceList")
+    count(api, methods.CATALOG_NODE_SERVICE_LIST)
     request = node_request(api, req)
 
     def render(out: IndexedNodeServiceList) -> HandlerResult:
@@ -220,4 +222,4 @@ def node_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
         value = (found.node, found.services)
         return api.shared_tree(req, out, value, tree, api.meta(out, request))
 
-    return api.query("Catalog.NodeServiceList", request, render)
+    return api.query(methods.CATALOG_NODE_SERVICE_LIST, request, render)

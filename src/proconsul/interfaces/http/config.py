@@ -16,7 +16,6 @@ from proconsul.domain.config_entries.forms import (
     view,
 )
 from proconsul.domain.config_entries.messages import (
-    ConfigEntryDeleteResponse,
     ConfigEntryRequest,
     ConfigEntryResponse,
     IndexedConfigEntries,
@@ -31,6 +30,7 @@ from proconsul.interfaces.http.long_json import Rows, costly_bytes, each, free_f
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps
 
@@ -44,7 +44,9 @@ async def apply(api: HttpApi, req: ApiRequest) -> Response:
     op = c.UPSERT
     if req.first("cas"):
         op, entry = c.UPSERT_CAS, replace(entry, modify_index=req.uint64("cas"))
-    return api.json(req, await api.agent.rpc("ConfigEntry.Apply", _request(api, req, op, entry)))
+    return api.json(
+        req, await api.agent.rpc(methods.CONFIG_ENTRY_APPLY, _request(api, req, op, entry))
+    )
 
 
 def _entry(body: bytes) -> Steps[c.ConfigEntry]:
@@ -75,7 +77,7 @@ def config(api: HttpApi, req: ApiRequest) -> HandlerResult:
         return api.shared_tree(req, out, out.entry, entry_tree(out.entry), api.meta(out))
 
     request = ConfigEntryQuery(kind=kind, name=name, **query_options(req, api.config))
-    return api.query("ConfigEntry.Get", request, render)
+    return api.query(methods.CONFIG_ENTRY_GET, request, render)
 
 
 def entry_tree(value: Any) -> Any:
@@ -95,7 +97,7 @@ def _list(api: HttpApi, req: ApiRequest, kind: str) -> HandlerResult:
         return api.shared_rows(req, out, rows, api.meta(out))
 
     request = ConfigEntryQuery(kind=kind, **query_options(req, api.config))
-    return api.query("ConfigEntry.List", request, render)
+    return api.query(methods.CONFIG_ENTRY_LIST, request, render)
 
 
 async def _delete(api: HttpApi, req: ApiRequest, kind: str, name: str | None) -> Response:
@@ -106,10 +108,8 @@ async def _delete(api: HttpApi, req: ApiRequest, kind: str, name: str | None) ->
     except ConfigEntryError as error:
         raise bad_request(str(error)) from None
     if not req.has("cas"):
-        await api.agent.rpc("ConfigEntry.Delete", _request(api, req, "", entry))
+        await api.agent.rpc(methods.CONFIG_ENTRY_DELETE, _request(api, req, "", entry))
         return api.json(req, {})
     entry = replace(entry, modify_index=req.uint64("cas"))
-    out: ConfigEntryDeleteResponse = await api.agent.rpc(
-        "ConfigEntry.Delete", _request(api, req, c.DELETE_CAS, entry)
-    )
+    out = await api.agent.rpc(methods.CONFIG_ENTRY_DELETE, _request(api, req, c.DELETE_CAS, entry))
     return api.json(req, out.deleted)

@@ -23,6 +23,7 @@ from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.views import plain
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.gotime import decode_time, format_time
 
@@ -83,8 +84,8 @@ async def configuration(api: HttpApi, req: ApiRequest) -> Response:
     """GET and PUT /v1/connect/ca/configuration, which contains the CA's key if the user set one."""
     options = query_options(req, api.config)
     if req.request.method == "GET":
-        out: ca.CAConfiguration = await api.agent.rpc(
-            "ConnectCA.ConfigurationGet", DCSpecificRequest(**options)
+        out = await api.agent.rpc(
+            methods.CONNECT_CA_CONFIGURATION_GET, DCSpecificRequest(**options)
         )
         config_tree = free_form_tree(out.config, lambda part, _: _plain(part))
         tree = plain(out, "cluster_id", config=None) | {"Config": config_tree}
@@ -101,7 +102,7 @@ async def configuration(api: HttpApi, req: ApiRequest) -> Response:
         datacenter=options["datacenter"], token=options.get("token", ""), config=config
     )
     try:
-        await api.agent.rpc("ConnectCA.ConfigurationSet", request)
+        await api.agent.rpc(methods.CONNECT_CA_CONFIGURATION_SET, request)
     except ProconsulError as error:
         if str(error) == STATE_READ_ONLY:
             raise bad_request(

@@ -23,6 +23,7 @@ from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.interfaces.http.views import datacenter_maps, node_coordinate
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
 from proconsul.util.steps import chosen
 from proconsul.wire.gotime import decode_time, format_time
@@ -42,14 +43,14 @@ async def coordinate_update(api: HttpApi, req: ApiRequest) -> Response:
         datacenter=req.first("dc") or request.datacenter or api.config.datacenter,
         token=api.token(req),
     )
-    await api.agent.rpc("Coordinate.Update", request)
+    await api.agent.rpc(methods.COORDINATE_UPDATE, request)
     return Response()
 
 
 async def coordinate_datacenters(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/coordinate/datacenters"""
     _require_coordinates(api)
-    found = await api.agent.rpc("Coordinate.ListDatacenters", None)
+    found = await api.agent.rpc(methods.COORDINATE_LIST_DATACENTERS, None)
     return await api.long_json(req, Rows(found or (), datacenter_maps))
 
 
@@ -61,7 +62,7 @@ def coordinate_nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
     async def render(out: IndexedCoordinates) -> Response:
         return await api.long_json(req, await _of_segment(api, req, out), api.meta(out))
 
-    return api.query("Coordinate.ListNodes", request, render, heed_max_stale=False)
+    return api.query(methods.COORDINATE_LIST_NODES, request, render, heed_max_stale=False)
 
 
 def coordinate_node(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -73,7 +74,7 @@ def coordinate_node(api: HttpApi, req: ApiRequest) -> HandlerResult:
         found = await _of_segment(api, req, out)
         return await api.long_json(req, found, api.meta(out)) if found.content else Response(404)
 
-    return api.query("Coordinate.Node", request, render, heed_max_stale=False)
+    return api.query(methods.COORDINATE_NODE, request, render, heed_max_stale=False)
 
 
 async def _of_segment(
@@ -101,7 +102,7 @@ def ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:
         head = b"Content-Type: application/pem-certificate-chain\r\n"
         return Response(200, chain.encode(), api.meta(out) + head)
 
-    return api.query("ConnectCA.Roots", request, render, heed_max_stale=False)
+    return api.query(methods.CONNECT_CA_ROOTS, request, render, heed_max_stale=False)
 
 
 def agent_ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:

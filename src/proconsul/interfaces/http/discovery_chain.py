@@ -21,6 +21,7 @@ from proconsul.interfaces.http.long_json import LIGHT_BYTES, costly_bytes
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.util.steps import Steps
 
 _GATEWAY_MODES = frozenset({"", "none", "local", "remote"})
@@ -69,7 +70,7 @@ def _read(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResu
             return api.json(req, _view(out.chain), head)
         return api.shared(req, out, out.chain, _view, head)
 
-    return api.query("DiscoveryChain.Get", request, render, cache=DISCOVERY_CHAIN)
+    return api.query(methods.DISCOVERY_CHAIN_GET, request, render, cache=DISCOVERY_CHAIN)
 
 
 def _overrides(body: bytes) -> Steps[_Overrides]:

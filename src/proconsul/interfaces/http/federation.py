@@ -20,6 +20,7 @@ from proconsul.interfaces.http.long_json import Rows, trees
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.wire.gotime import format_time
 
 
@@ -47,7 +48,7 @@ def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
         }
         return api.long_json(req, view, api.meta(out))
 
-    return api.query("FederationState.Get", request, render, heed_max_stale=False)
+    return api.query(methods.FEDERATION_STATE_GET, request, render, heed_max_stale=False)
 
 
 def state_tree(row: FederationState) -> dict[str, Any]:
@@ -78,7 +79,7 @@ def states(api: HttpApi, req: ApiRequest) -> HandlerResult:
         )
         return api.shared_rows(req, out, rows, api.meta(out))
 
-    return api.query("FederationState.List", request, render, heed_max_stale=False)
+    return api.query(methods.FEDERATION_STATE_LIST, request, render, heed_max_stale=False)
 
 
 def mesh_gateways(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -96,7 +97,9 @@ def mesh_gateways(api: HttpApi, req: ApiRequest) -> HandlerResult:
         rows = Rows(found, view, weigh=catalog_rows.instances_bytes, split=_gateways)
         return api.shared_rows(req, out, rows, api.meta(out))
 
-    return api.query("FederationState.ListMeshGateways", request, render, heed_max_stale=False)
+    return api.query(
+        methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request, render, heed_max_stale=False
+    )
 
 
 async def status(api: HttpApi, req: ApiRequest) -> Response:
@@ -108,4 +111,4 @@ async def follow_primary(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/operator/federation/follow-primary: accepts the cluster that now answers as the primary."""
     datacenter = req.first("dc") or api.config.datacenter
     request = DCSpecificRequest(datacenter=datacenter, token=api.token(req))
-    return api.json(req, {"Changed": await api.agent.rpc("Operator.FollowPrimary", request)})
+    return api.json(req, {"Changed": await api.agent.rpc(methods.OPERATOR_FOLLOW_PRIMARY, request)})

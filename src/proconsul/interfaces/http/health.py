@@ -14,7 +14,6 @@ from proconsul.domain.catalog import (
 from proconsul.domain.options import (
     ChecksInStateRequest,
     DCSpecificRequest,
-    QueryOptions,
     ServiceSpecificRequest,
 )
 from proconsul.domain.row_bytes import checks_cost
@@ -26,18 +25,20 @@ from proconsul.interfaces.http.long_json import FEW_ROWS
 from proconsul.interfaces.http.options import meta_filters, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.net.http import Response
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method, QueryT
 from proconsul.runtime.scheduler import run_steps
 from proconsul.util.steps import UNITS_PER_STEP, chosen_by_cost
 
 
 def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/health/node/:name"""
-    return _checks(api, req, "Health.NodeChecks", node_request(api, req))
+    return _checks(api, req, methods.HEALTH_NODE_CHECKS, node_request(api, req))
 
 
 def checks(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/health/checks/:service"""
-    return _checks(api, req, "Health.ServiceChecks", service_request(api, req))
+    return _checks(api, req, methods.HEALTH_SERVICE_CHECKS, service_request(api, req))
 
 
 def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -51,10 +52,12 @@ def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
         node_meta_filters=meta_filters(req),
         **options,
     )
-    return _checks(api, req, "Health.ChecksInState", request)
+    return _checks(api, req, methods.HEALTH_CHECKS_IN_STATE, request)
 
 
-def _checks(api: HttpApi, req: ApiRequest, method: str, request: QueryOptions) -> HandlerResult:
+def _checks(
+    api: HttpApi, req: ApiRequest, method: Method[QueryT, IndexedHealthChecks], request: QueryT
+) -> HandlerResult:
     def render(out: IndexedHealthChecks) -> HandlerResult:
         rows = catalog_rows.checks(out.health_checks or [])
         return api.shared_rows(req, out, rows, api.meta(out, request))
@@ -85,7 +88,7 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
         if wanted is None:
             # Consul notices this only after it has the answer, so that the query's errors come first.
             return api.query(
-                "Health.ServiceNodes", request, _invalid_passing, cache=HEALTH_SERVICES
+                methods.HEALTH_SERVICE_NODES, request, _invalid_passing, cache=HEALTH_SERVICES
             )
         only_passing = wanted
 
@@ -104,7 +107,7 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
             return passing_of_many(out)
         return shown(out, [instance for instance in found if _is_passing(instance)])
 
-    return api.query("Health.ServiceNodes", request, render, cache=HEALTH_SERVICES)
+    return api.query(methods.HEALTH_SERVICE_NODES, request, render, cache=HEALTH_SERVICES)
 
 
 def _invalid_passing(_: IndexedCheckServiceNodes) -> Response:
@@ -117,14 +120,14 @@ def _is_passing(instance: CheckServiceNode) -> bool:
 
 def leader(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/status/leader"""
-    return _status(api, req, "Status.Leader")
+    return _status(api, req, methods.STATUS_LEADER)
 
 
 def peers(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/status/peers"""
-    return _status(api, req, "Status.Peers")
+    return _status(api, req, methods.STATUS_PEERS)
 
 
-async def _status(api: HttpApi, req: ApiRequest, method: str) -> Response:
+async def _status(api: HttpApi, req: ApiRequest, method: Method[DCSpecificRequest]) -> Response:
     request = DCSpecificRequest(**query_options(req, api.config))
     return api.json(req, await api.agent.rpc(method, request))

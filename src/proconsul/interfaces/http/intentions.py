@@ -20,6 +20,7 @@ from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.views import plain
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 from proconsul.wire.gotime import format_time
@@ -52,7 +53,7 @@ def intentions(api: HttpApi, req: ApiRequest) -> HandlerResult:
         return api.shared_rows(req, out, Rows(out.intentions or [], each(view)), api.meta(out))
 
     request = DCSpecificRequest(**query_options(req, api.config))
-    return api.query("Intention.List", request, render)
+    return api.query(methods.INTENTION_LIST, request, render)
 
 
 async def _create(api: HttpApi, req: ApiRequest) -> Response:
@@ -94,7 +95,7 @@ async def _apply(api: HttpApi, req: ApiRequest, op: str, row: ixn.Intention) -> 
         op=op,
         intention=row,
     )
-    return await api.agent.rpc("Intention.Apply", request)
+    return await api.agent.rpc(methods.INTENTION_APPLY, request)
 
 
 async def intention(api: HttpApi, req: ApiRequest) -> Response:
@@ -110,7 +111,7 @@ async def intention(api: HttpApi, req: ApiRequest) -> Response:
         return api.json(req, True)
     request = m.IntentionQueryRequest(intention_id=req.rest, **query_options(req, api.config))
     try:
-        out: ixn.IndexedIntentions = await api.agent.rpc("Intention.Get", request)
+        out = await api.agent.rpc(methods.INTENTION_GET, request)
     except ProconsulError as error:
         text = str(error)
         if text == _NOT_FOUND:
@@ -182,7 +183,7 @@ async def _find(
         options |= {"datacenter": primary, "require_consistent": True, "allow_stale": False}
     query = m.IntentionQueryMatch(ixn.MATCH_DESTINATION, [to])
     request = m.IntentionQueryRequest(match=query, **options)
-    out: ixn.IndexedIntentionMatches = await api.agent.rpc("Intention.Match", request)
+    out = await api.agent.rpc(methods.INTENTION_MATCH, request)
     wanted = (source.namespace, source.name, to.namespace, to.name)
     for row in (out.matches or [None])[0] or ():
         names = (row.source_namespace, row.source_name)
@@ -208,7 +209,7 @@ async def match(api: HttpApi, req: ApiRequest) -> Response:
         raise HttpError(500, "required query parameter 'name' not set")
     entries = [_match_entry("name", name) for name in names]
     request = m.IntentionQueryRequest(match=m.IntentionQueryMatch(by[0], entries), **options)
-    out: ixn.IndexedIntentionMatches = await api.agent.rpc("Intention.Match", request)
+    out = await api.agent.rpc(methods.INTENTION_MATCH, request)
     matches = out.matches or []
     if len(matches) != len(names):
         raise HttpError(500, "internal error: match response count didn't match input count")
@@ -235,7 +236,7 @@ async def check(api: HttpApi, req: ApiRequest) -> Response:
     to = _match_entry("destination", sides[1])
     query = m.IntentionQueryCheck(source.namespace, source.name, to.namespace, to.name, kind)
     request = m.IntentionQueryRequest(check=query, **options)
-    out: ixn.IntentionQueryCheckResponse = await api.agent.rpc("Intention.Check", request)
+    out = await api.agent.rpc(methods.INTENTION_CHECK, request)
     is_allowed = out.allowed and not await _is_denied_here(api, options, source, to)
     return api.json(req, {"Allowed": is_allowed})
 
@@ -247,7 +248,7 @@ async def _is_denied_here(
     query = m.IntentionQueryMatch(ixn.MATCH_DESTINATION, [to])
     request = replace(m.IntentionQueryRequest(match=query, **options), min_query_index=0)
     try:
-        out: ixn.IndexedIntentionMatches = await api.agent.rpc("Intention.Match", request)
+        out = await api.agent.rpc(methods.INTENTION_MATCH, request)
     except ProconsulError as error:
         if PERMISSION_DENIED in str(error):  # a check needs only `service:read`
             return False

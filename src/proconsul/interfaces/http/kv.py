@@ -38,6 +38,7 @@ from proconsul.interfaces.http.query import (
 )
 from proconsul.interfaces.http.responses import redirect
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 
 # Clients may store anything as a value: no browser may show it as if it were a page of this agent.
@@ -137,10 +138,10 @@ async def _get_or_redirect(api: HttpApi, req: ApiRequest, options: dict[str, Any
     try:
         if req.has("keys") or req.has("recurse"):
             listed = KeyListRequest(prefix=req.rest, separator="/", **at_once)
-            exists = bool((await api.agent.rpc("KVS.ListKeys", listed)).keys)
+            exists = bool((await api.agent.rpc(methods.KVS_LIST_KEYS, listed)).keys)
         else:
             key_request = KeyRequest(key=req.rest, **at_once)
-            exists = bool((await api.agent.rpc("KVS.Get", key_request)).entries)
+            exists = bool((await api.agent.rpc(methods.KVS_GET, key_request)).entries)
     except ProconsulError as error:
         if not is_permission_denied(error):
             raise
@@ -164,7 +165,7 @@ def _get(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResul
                 return Response(404, b"", head)
             return api.shared_rows(req, out, _rows(out.entries), head)
 
-        return api.query("KVS.List", request, render_tree, heed_max_stale=False)
+        return api.query(methods.KVS_LIST, request, render_tree, heed_max_stale=False)
     _require_key(req)
 
     def render(out: IndexedDirEntries) -> HandlerResult:
@@ -177,7 +178,7 @@ def _get(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResul
             return api.shared_rows(req, out, _rows(out.entries), head)
         return api.encoded(req, to_json(entries_view(out.entries)), head)
 
-    return api.query("KVS.Get", request, render, heed_max_stale=False)
+    return api.query(methods.KVS_GET, request, render, heed_max_stale=False)
 
 
 def _list_keys(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResult:
@@ -191,7 +192,7 @@ def _list_keys(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> Handle
             return Response(404, b"", head)
         return api.shared_rows(req, out, Rows(out.keys or [], list, weigh=len), head)
 
-    return api.query("KVS.ListKeys", request, render, heed_max_stale=False)
+    return api.query(methods.KVS_LIST_KEYS, request, render, heed_max_stale=False)
 
 
 def _put(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResult:
@@ -226,7 +227,7 @@ def _delete(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResu
 
 
 async def _apply(api: HttpApi, req: ApiRequest, request: KVSRequest) -> Response:
-    done = await api.agent.rpc("KVS.Apply", request)
+    done = await api.agent.rpc(methods.KVS_APPLY, request)
     conditional = request.op in {KV_CAS, KV_DELETE_CAS, KV_LOCK, KV_UNLOCK}
     return api.encoded(req, b"true" if done or not conditional else b"false")
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from proconsul.domain.autopilot import OperatorHealthReply, ServerHealth
+from proconsul.domain.autopilot import ServerHealth
 from proconsul.domain.golang.decode import body_steps
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.operator import (
@@ -19,8 +19,6 @@ from proconsul.domain.operator import (
     SnapshotOp,
     SnapshotRequest,
     TransferLeaderRequest,
-    TransferLeaderResponse,
-    Usage,
 )
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
@@ -29,6 +27,7 @@ from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.views import plain
 from proconsul.net.http import Request, Response
+from proconsul.rpc import methods
 from proconsul.rpc.snapshot_stream import nothing
 from proconsul.util.goduration import format_duration_ns
 from proconsul.wire.gotime import format_time
@@ -45,7 +44,7 @@ def raft_configuration(api: HttpApi, req: ApiRequest) -> HandlerResult:
         servers = [plain(server) for server in out.servers or ()]
         return api.json(req, {"Servers": servers or None, "Index": out.index})
 
-    return api.query("Operator.RaftGetConfiguration", request, render, heed_max_stale=False)
+    return api.query(methods.OPERATOR_RAFT_GET_CONFIGURATION, request, render, heed_max_stale=False)
 
 
 async def raft_peer(api: HttpApi, req: ApiRequest) -> Response:
@@ -64,7 +63,12 @@ async def raft_peer(api: HttpApi, req: ApiRequest) -> Response:
         id=req.first("id"),
         token=api.token(req),
     )
-    await api.agent.rpc(f"Operator.RaftRemovePeerBy{'Address' if by_address else 'ID'}", request)
+    method = (
+        methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID
+        if by_id
+        else methods.OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS
+    )
+    await api.agent.rpc(method, request)
     return Response(200)
 
 
@@ -75,7 +79,7 @@ async def transfer_leader(api: HttpApi, req: ApiRequest) -> Response:
         id=req.first("id"),
         token=api.token(req),
     )
-    out: TransferLeaderResponse = await api.agent.rpc("Operator.TransferLeader", request)
+    out = await api.agent.rpc(methods.OPERATOR_TRANSFER_LEADER, request)
     return api.json(req, {"Success": out.success})
 
 
@@ -93,7 +97,9 @@ def autopilot_configuration(api: HttpApi, req: ApiRequest) -> HandlerResult:
         )
         return api.json(req, view)
 
-    return api.query("Operator.AutopilotGetConfiguration", request, render, heed_max_stale=False)
+    return api.query(
+        methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, request, render, heed_max_stale=False
+    )
 
 
 async def _set_autopilot(api: HttpApi, req: ApiRequest) -> Response:
@@ -113,14 +119,14 @@ async def _set_autopilot(api: HttpApi, req: ApiRequest) -> Response:
         cas=cas,
         token=api.token(req),
     )
-    done = await api.agent.rpc("Operator.AutopilotSetConfiguration", request)
+    done = await api.agent.rpc(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, request)
     return api.json(req, bool(done) if cas else True)
 
 
 async def server_health(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/operator/autopilot/health, with status 429 unless all servers are healthy."""
     request = DCSpecificRequest(**query_options(req, api.config))
-    out: OperatorHealthReply = await api.agent.rpc("Operator.ServerHealth", request)
+    out = await api.agent.rpc(methods.OPERATOR_SERVER_HEALTH, request)
     view = {
         "Healthy": out.healthy,
         "FailureTolerance": out.failure_tolerance,
@@ -136,7 +142,7 @@ async def autopilot_state(api: HttpApi, req: ApiRequest) -> Response:
     metadata.
     """
     request = DCSpecificRequest(**query_options(req, api.config))
-    out: OperatorHealthReply = await api.agent.rpc("Operator.ServerHealth", request)
+    out = await api.agent.rpc(methods.OPERATOR_SERVER_HEALTH, request)
     servers = out.servers or []
     view = {
         "Healthy": out.healthy,
@@ -165,13 +171,15 @@ def _state(server: ServerHealth) -> dict[str, Any]:
 async def usage(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/operator/usage. With `?global` it covers all datacenters."""
     request = DCSpecificRequest(**query_options(req, api.config))
-    out: Usage = await api.agent.rpc("Operator.Usage", request)
+    out = await api.agent.rpc(methods.OPERATOR_USAGE, request)
     found = dict(out.usage or {})
     if req.has("global"):
-        for name in await api.agent.rpc("Catalog.ListDatacenters", DatacentersRequest()):
+        for name in (
+            await api.agent.rpc(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest()) or ()
+        ):
             if name not in found:
                 asked = replace(request, datacenter=name, min_query_index=0)
-                found.update((await api.agent.rpc("Operator.Usage", asked)).usage or {})
+                found.update((await api.agent.rpc(methods.OPERATOR_USAGE, asked)).usage or {})
     view = {name: _usage(found[name]) for name in sorted(found)}
     return api.json(req, {"Usage": view}, api.meta(out))
 

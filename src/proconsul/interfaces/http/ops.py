@@ -18,7 +18,6 @@ from proconsul.domain.operator import (
     EventFireRequest,
     KeyringRequest,
     KeyringResponse,
-    KeyringResponses,
 )
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
@@ -26,6 +25,7 @@ from proconsul.interfaces.http.long_json import Rows, costly_bytes, each
 from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
@@ -68,7 +68,7 @@ async def keyring(api: HttpApi, req: ApiRequest) -> Response:
         relay_factor=factor,
         local_only=local_only and method == "GET",
     )
-    answer: KeyringResponses = await api.agent.rpc("Internal.KeyringOperation", request)
+    answer = await api.agent.rpc(methods.INTERNAL_KEYRING_OPERATION, request)
     rows = answer.responses or []
     if problem := _problems(rows):
         raise HttpError(500, problem)
@@ -170,7 +170,7 @@ async def event_fire(api: HttpApi, req: ApiRequest) -> Response:
         allow_stale=True,
     )
     try:
-        await api.agent.rpc("Internal.EventFire", request)
+        await api.agent.rpc(methods.INTERNAL_EVENT_FIRE, request)
     except ProconsulError as error:
         if ACL_NOT_FOUND in str(error):
             raise HttpError(500, str(error)) from None  # Consul does not answer 403 here

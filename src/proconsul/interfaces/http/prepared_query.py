@@ -21,6 +21,8 @@ from proconsul.interfaces.http.options import consistency_of, query_options, que
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.interfaces.http.views import plain
 from proconsul.net.http import Response
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method, QueryT, ResultT
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps
@@ -38,7 +40,7 @@ def general(api: HttpApi, req: ApiRequest) -> HandlerResult:
     def render(out: q.IndexedPreparedQueries) -> HandlerResult:
         return api.long_json(req, Rows(out.queries or (), each(view)), api.meta(out, request))
 
-    return api.query("PreparedQuery.List", request, render)
+    return api.query(methods.PREPARED_QUERY_LIST, request, render)
 
 
 async def specific(api: HttpApi, req: ApiRequest) -> Response:
@@ -76,7 +78,7 @@ async def _apply(api: HttpApi, req: ApiRequest, op: str, query: q.PreparedQuery)
         query=query,
         token=api.token(req),
     )
-    return str(await api.agent.rpc("PreparedQuery.Apply", request))
+    return await api.agent.rpc(methods.PREPARED_QUERY_APPLY, request)
 
 
 def _with_datacenters(query: Any) -> Steps[Any]:
@@ -112,7 +114,7 @@ async def _decoded(api: HttpApi, body: bytes) -> q.PreparedQuery:
 async def _get(api: HttpApi, req: ApiRequest) -> Response:
     options = query_options(req, api.config)
     request = q.PreparedQuerySpecificRequest(query_id=req.rest, **options)
-    out = await _asked(api, "PreparedQuery.Get", request)
+    out = await _asked(api, methods.PREPARED_QUERY_GET, request)
     return api.json(req, [view(query) for query in out.queries or ()], api.meta(out, request))
 
 
@@ -141,17 +143,17 @@ async def _execute(api: HttpApi, req: ApiRequest, name: str) -> Response:
 
     if api.may_use_cache(request):
         return await api.cached(PREPARED_QUERY, request, render)
-    return await complete(render(await _asked(api, "PreparedQuery.Execute", request)))
+    return await complete(render(await _asked(api, methods.PREPARED_QUERY_EXECUTE, request)))
 
 
 async def _explain(api: HttpApi, req: ApiRequest, name: str) -> Response:
     request = _request(api, req, name)
-    out: q.PreparedQueryExplainResponse = await _asked(api, "PreparedQuery.Explain", request)
+    out = await _asked(api, methods.PREPARED_QUERY_EXPLAIN, request)
     body = {"Query": view(out.query), **_meta_view(out, request)}
     return api.json(req, body, api.meta(out, request))
 
 
-async def _asked(api: HttpApi, method: str, request: Any) -> Any:
+async def _asked(api: HttpApi, method: Method[QueryT, ResultT], request: QueryT) -> ResultT:
     try:
         out = await api.agent.rpc(method, request)
         if request.allow_stale and 0 < request.max_stale_duration_ns < out.last_contact_ns:

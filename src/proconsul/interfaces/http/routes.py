@@ -77,9 +77,9 @@ ACL_ROUTES: tuple[Entry, ...] = tuple(
         ("/v1/acl/binding-rules", ROWS, GET, acl.rules),
         ("/v1/acl/binding-rule", POINT, PUT, acl.no_logins),
         ("/v1/acl/binding-rule/", POINT, ROW, acl.rule),
-        ("/v1/acl/auth-methods", ROWS, GET, acl.methods),
+        ("/v1/acl/auth-methods", ROWS, GET, acl.auth_methods),
         ("/v1/acl/auth-method", POINT, PUT, acl.no_logins),
-        ("/v1/acl/auth-method/", POINT, ROW, acl.method),
+        ("/v1/acl/auth-method/", POINT, ROW, acl.auth_method),
         ("/v1/internal/acl/rights", ROWS, GET, acl_rights.rights),
         ("/v1/internal/acl/authorize", ROWS, POST, acl_tokens.authorize),
     )

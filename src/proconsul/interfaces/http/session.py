@@ -10,7 +10,6 @@ from proconsul.domain.catalog import (
     CONSUL_SERVICE,
     CRITICAL,
     SERF_CHECK_ID,
-    IndexedCheckServiceNodes,
 )
 from proconsul.domain.golang.decode import object_steps, struct_steps
 from proconsul.domain.golang.parse import GoDecodeError
@@ -31,6 +30,8 @@ from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.views import plain
 from proconsul.net.http import Response
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method, QueryT
 
 LOCK_DELAY_NS = 15_000_000_000
 _LOW_DELAY = 1000
@@ -59,7 +60,7 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
     if is_remote and not session.node:
         session = await _held_by_ttl(api, session, write)
     request = SessionRequest(op=SESSION_CREATE, session=_checks_fixed(session), **write)
-    return api.json(req, {"ID": await api.agent.rpc("Session.Apply", request)})
+    return api.json(req, {"ID": await api.agent.rpc(methods.SESSION_APPLY, request)})
 
 
 async def _held_by_ttl(api: HttpApi, session: Session, where: dict[str, str]) -> Session:
@@ -76,7 +77,7 @@ async def _held_by_ttl(api: HttpApi, session: Session, where: dict[str, str]) ->
     query = ServiceSpecificRequest(
         service_name=CONSUL_SERVICE, datacenter=where["datacenter"], token=where["token"]
     )
-    found: IndexedCheckServiceNodes = await api.agent.rpc("Health.ServiceNodes", query)
+    found = await api.agent.rpc(methods.HEALTH_SERVICE_NODES, query)
     healthy = [
         row.node.node
         for row in found.nodes or ()
@@ -129,14 +130,14 @@ async def destroy(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/session/destroy/:id"""
     session = Session(id=_named(req, "Missing session"))
     request = SessionRequest(op=SESSION_DESTROY, session=session, **_write(api, req))
-    await api.agent.rpc("Session.Apply", request)
+    await api.agent.rpc(methods.SESSION_APPLY, request)
     return api.json(req, True)
 
 
 async def renew(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/session/renew/:id"""
     request = _specific(api, req)
-    out: IndexedSessions = await api.agent.rpc("Session.Renew", request)
+    out = await api.agent.rpc(methods.SESSION_RENEW, request)
     if out.sessions is None:
         raise HttpError(404, f"Session id '{request.session_id}' not found")
     return api.json(req, [_view(session) for session in out.sessions])
@@ -144,23 +145,25 @@ async def renew(api: HttpApi, req: ApiRequest) -> Response:
 
 def info(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/session/info/:id"""
-    return _listed(api, req, "Session.Get", _specific(api, req))
+    return _listed(api, req, methods.SESSION_GET, _specific(api, req))
 
 
 def every(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/session/list"""
     request = SessionSpecificRequest(**query_options(req, api.config))
-    return _listed(api, req, "Session.List", request)
+    return _listed(api, req, methods.SESSION_LIST, request)
 
 
 def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/session/node/:node"""
     options = query_options(req, api.config)
     request = NodeSpecificRequest(node=_named(req, "Missing node name"), **options)
-    return _listed(api, req, "Session.NodeSessions", request)
+    return _listed(api, req, methods.SESSION_NODE_SESSIONS, request)
 
 
-def _listed(api: HttpApi, req: ApiRequest, method: str, request: Any) -> HandlerResult:
+def _listed(
+    api: HttpApi, req: ApiRequest, method: Method[QueryT, IndexedSessions], request: QueryT
+) -> HandlerResult:
     def render(out: IndexedSessions) -> HandlerResult:
         return api.long_json(req, Rows(out.sessions or (), each(_view)), api.meta(out))
 

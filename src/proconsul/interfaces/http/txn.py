@@ -38,6 +38,7 @@ from proconsul.interfaces.http.long_json import Rows, each, packed_bytes
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.runtime.clients import BusyError
 from proconsul.util import gobase64
 from proconsul.util.goquote import go_quote
@@ -90,13 +91,13 @@ async def txn(api: HttpApi, req: ApiRequest) -> Response:
         request = TxnRequest(
             datacenter=req.first("dc") or api.config.datacenter, ops=ops, token=api.token(req)
         )
-        out: TxnResponse = await api.agent.rpc("Txn.Apply", request)
+        out = await api.agent.rpc(methods.TXN_APPLY, request)
         try:
             return await api.long_json(req, _view(out), status=409 if out.errors else 200)
         except BusyError as error:  # the client must not simply repeat the transaction
             raise OutcomeUnknownError(str(error)) from error
     read = TxnReadRequest(ops=ops, **query_options(req, api.config))
-    found: TxnReadResponse = await api.agent.rpc("Txn.Read", read)
+    found = await api.agent.rpc(methods.TXN_READ, read)
     view = _view(found) | {
         "Index": found.index,
         "LastContact": found.last_contact_ns,

@@ -17,12 +17,10 @@ from proconsul.domain.bounds import ITEMS_MAX
 from proconsul.domain.catalog import (
     CONNECT_PROXY,
     CheckServiceNode,
-    IndexedCheckServiceNodes,
-    IndexedNodeDump,
     NodeInfo,
 )
 from proconsul.domain.errors import is_no_leader
-from proconsul.domain.gateways import GatewayService, IndexedServiceDump, ServiceInfo
+from proconsul.domain.gateways import GatewayService, ServiceInfo
 from proconsul.domain.options import (
     DCSpecificRequest,
     NodeSpecificRequest,
@@ -36,7 +34,9 @@ from proconsul.interfaces.http.long_json import HEAVY, Rows, packed_bytes, trees
 from proconsul.interfaces.http.options import query_options, wait_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.rpc.blocking import BlockingLimits, wait_s
+from proconsul.rpc.table import Method, QueryT, ResponseT
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.workers import load
 from proconsul.util.distinct import DistinctTexts
@@ -50,7 +50,7 @@ EXTERNAL_SOURCE = "external-source"
 async def nodes(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/nodes"""
     request = DCSpecificRequest(**query_options(req, api.config))
-    out: IndexedNodeDump = await _asked(api, "Internal.NodeDump", request)
+    out = await _asked(api, methods.INTERNAL_NODE_DUMP, request)
     return await api.long_json(req, trees(out.dump or (), _node), api.meta(out))
 
 
@@ -60,7 +60,7 @@ async def node(api: HttpApi, req: ApiRequest) -> Response:
     if not req.rest:
         raise bad_request("Missing node name")
     request = NodeSpecificRequest(node=req.rest, **options)
-    out: IndexedNodeDump = await _asked(api, "Internal.NodeInfo", request)
+    out = await _asked(api, methods.INTERNAL_NODE_INFO, request)
     if not out.dump:
         return Response(404)
     return await api.long_json(req, _node(out.dump[0]), api.meta(out))
@@ -77,7 +77,7 @@ def _node(row: NodeInfo) -> dict[str, Any]:
 async def services(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/services"""
     request = ServiceDumpRequest(**query_options(req, api.config))
-    out: IndexedCheckServiceNodes = await _asked(api, "Internal.ServiceDump", request)
+    out = await _asked(api, methods.INTERNAL_SERVICE_DUMP, request)
     rows = await run_steps(_summarised(out.nodes or (), {}))
     return await api.long_json(req, rows, api.meta(out))
 
@@ -112,7 +112,7 @@ async def gateway_services(api: HttpApi, req: ApiRequest) -> Response:
     if not req.rest:
         raise bad_request("Missing gateway name")
     request = ServiceSpecificRequest(service_name=req.rest, **options)
-    out: IndexedServiceDump = await _asked(api, "Internal.GatewayServiceDump", request)
+    out = await _asked(api, methods.INTERNAL_GATEWAY_SERVICE_DUMP, request)
     rows = await run_steps(_behind_gateway(api, out.dump or (), request.datacenter))
     return await api.long_json(req, rows, api.meta(out))
 
@@ -144,7 +144,7 @@ def _addresses(api: HttpApi, behind: GatewayService, datacenter: str) -> list[st
     return [f"{host}:{behind.port}" for host in hosts]
 
 
-async def _asked(api: HttpApi, method: str, request: Any) -> Any:
+async def _asked(api: HttpApi, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
     try:
         return await api.agent.rpc(method, request)
     except ProconsulError as error:

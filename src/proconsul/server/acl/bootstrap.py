@@ -15,7 +15,7 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.messages import MessageType
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import token_id
 from proconsul.server.acl.system import AclDisabledError, AclSystem
@@ -98,7 +98,7 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
     handler = Bootstrap(system).bootstrap
     return [
         Endpoint(
-            METHODS["ACL.BootstrapTokens"],
+            methods.ACL_BOOTSTRAP_TOKENS,
             Cost.WRITE,
             handler,
             prepare=system.check,

@@ -10,7 +10,7 @@ from proconsul.domain.acl.enforce import (
     RemoteACLAuthorizationRequest,
     answers,
 )
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl import bootstrap, leader, legacy, logins, policies, roles, tokens
 from proconsul.server.acl.system import AclSystem
@@ -29,7 +29,7 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
     modules = (bootstrap, tokens, policies, roles, logins, legacy)
     return [
         *(endpoint for module in modules for endpoint in module.endpoints(system)),
-        Endpoint(METHODS["ACL.Authorize"], Cost.ROWS, _authorize, system.check),
+        Endpoint(methods.ACL_AUTHORIZE, Cost.ROWS, _authorize, system.check),
     ]
 
 

@@ -18,7 +18,7 @@ from proconsul.domain.acl.rules import Syntax
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.checks import new_id
@@ -138,13 +138,13 @@ class Legacy:
 def endpoints(system: AclSystem) -> list[Endpoint]:
     legacy, check = Legacy(system), system.check
     return [
-        Endpoint(METHODS["ACL.Bootstrap"], Cost.WRITE, legacy.bootstrap, needs_token=False),
-        Endpoint(METHODS["ACL.Apply"], Cost.WRITE, legacy.apply, check),
-        Endpoint(METHODS["ACL.Get"], Cost.POINT, legacy.get, check, needs_token=False),
-        Endpoint(METHODS["ACL.List"], Cost.ROWS, legacy.list, check),
-        Endpoint(METHODS["ACL.GetPolicy"], Cost.ROWS, legacy.get_policy, needs_token=False),
+        Endpoint(methods.ACL_BOOTSTRAP, Cost.WRITE, legacy.bootstrap, needs_token=False),
+        Endpoint(methods.ACL_APPLY, Cost.WRITE, legacy.apply, check),
+        Endpoint(methods.ACL_GET, Cost.POINT, legacy.get, check, needs_token=False),
+        Endpoint(methods.ACL_LIST, Cost.ROWS, legacy.list, check),
+        Endpoint(methods.ACL_GET_POLICY, Cost.ROWS, legacy.get_policy, needs_token=False),
         Endpoint(
-            METHODS["ACL.ReplicationStatus"],
+            methods.ACL_REPLICATION_STATUS,
             Cost.POINT,
             legacy.replication_status,
             needs_token=False,

@@ -10,16 +10,21 @@ from typing import Any
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.rpc.methods import METHODS
-from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint, Method
 from proconsul.server.acl.filtering import require
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError, read
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES
 
-_UNSUPPORTED = (
-    "AuthMethodSet", "AuthMethodDelete", "BindingRuleSet", "BindingRuleDelete", "Login", "Logout",
-)  # fmt: skip
+_UNSUPPORTED: tuple[Method, ...] = (
+    methods.ACL_AUTH_METHOD_SET,
+    methods.ACL_AUTH_METHOD_DELETE,
+    methods.ACL_BINDING_RULE_SET,
+    methods.ACL_BINDING_RULE_DELETE,
+    methods.ACL_LOGIN,
+    methods.ACL_LOGOUT,
+)
 
 
 class Logins:
@@ -86,12 +91,12 @@ async def _refuse(_request: Any, _call: Call) -> None:  # noqa: ASYNC124 - as al
 def endpoints(system: AclSystem) -> list[Endpoint]:
     logins, prepare = Logins(system), system.to_logins
     return [
-        Endpoint(METHODS["ACL.BindingRuleRead"], Cost.POINT, logins.rule, prepare),
-        Endpoint(METHODS["ACL.BindingRuleList"], Cost.ROWS, logins.rules, prepare),
-        Endpoint(METHODS["ACL.AuthMethodRead"], Cost.POINT, logins.method, prepare),
-        Endpoint(METHODS["ACL.AuthMethodList"], Cost.ROWS, logins.methods, prepare),
+        Endpoint(methods.ACL_BINDING_RULE_READ, Cost.POINT, logins.rule, prepare),
+        Endpoint(methods.ACL_BINDING_RULE_LIST, Cost.ROWS, logins.rules, prepare),
+        Endpoint(methods.ACL_AUTH_METHOD_READ, Cost.POINT, logins.method, prepare),
+        Endpoint(methods.ACL_AUTH_METHOD_LIST, Cost.ROWS, logins.methods, prepare),
         *(
-            Endpoint(METHODS[f"ACL.{name}"], Cost.POINT, _refuse, prepare, needs_token=False)
-            for name in _UNSUPPORTED
+            Endpoint(method, Cost.POINT, _refuse, prepare, needs_token=False)
+            for method in _UNSUPPORTED
         ),
     ]

@@ -7,7 +7,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.identities import linked_policies
 from proconsul.domain.acl.rules import Syntax
 from proconsul.domain.messages import MessageType
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.checks import identified, rows_of_token
@@ -102,12 +102,10 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
     policies = Policies(system)
     check, to_primary = system.check, system.to_primary
     return [
-        Endpoint(METHODS["ACL.PolicyRead"], Cost.POINT, policies.read, check),
-        Endpoint(METHODS["ACL.PolicyList"], Cost.ROWS, policies.list, check),
-        Endpoint(METHODS["ACL.PolicyBatchRead"], Cost.ROWS, policies.batch_read, check),
-        Endpoint(
-            METHODS["ACL.PolicyResolve"], Cost.ROWS, policies.resolve, check, needs_token=False
-        ),
-        Endpoint(METHODS["ACL.PolicySet"], Cost.WRITE, policies.set, to_primary),
-        Endpoint(METHODS["ACL.PolicyDelete"], Cost.WRITE, policies.delete, to_primary),
+        Endpoint(methods.ACL_POLICY_READ, Cost.POINT, policies.read, check),
+        Endpoint(methods.ACL_POLICY_LIST, Cost.ROWS, policies.list, check),
+        Endpoint(methods.ACL_POLICY_BATCH_READ, Cost.ROWS, policies.batch_read, check),
+        Endpoint(methods.ACL_POLICY_RESOLVE, Cost.ROWS, policies.resolve, check, needs_token=False),
+        Endpoint(methods.ACL_POLICY_SET, Cost.WRITE, policies.set, to_primary),
+        Endpoint(methods.ACL_POLICY_DELETE, Cost.WRITE, policies.delete, to_primary),
     ]

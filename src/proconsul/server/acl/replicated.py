@@ -16,6 +16,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import PERMISSION_DENIED
 from proconsul.domain.messages import MessageType
+from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.state.acl import Named
@@ -88,7 +89,7 @@ class Policies:
         self, min_index: int, secret: str
     ) -> tuple[int, Sequence[t.ACLPolicyListStub]]:
         answer = await self._context.primary.read(
-            "ACL.PolicyList", token=secret, min_query_index=min_index
+            methods.ACL_POLICY_LIST, r.ACLPolicyListRequest(token=secret, min_query_index=min_index)
         )
         return answer.index, answer.policies or ()
 
@@ -98,7 +99,8 @@ class Policies:
         policies: list[t.ACLPolicy] = []
         for some in _portions(ids):
             answer = await self._context.primary.read(
-                "ACL.PolicyBatchRead", token=secret, policy_ids=some
+                methods.ACL_POLICY_BATCH_READ,
+                r.ACLPolicyBatchGetRequest(token=secret, policy_ids=some),
             )
             policies += answer.policies or ()
         return policies
@@ -135,7 +137,7 @@ class Roles:
 
     async def listed(self, min_index: int, secret: str) -> tuple[int, Sequence[t.ACLRole]]:
         answer = await self._context.primary.read(
-            "ACL.RoleList", token=secret, min_query_index=min_index
+            methods.ACL_ROLE_LIST, r.ACLRoleListRequest(token=secret, min_query_index=min_index)
         )
         return answer.index, answer.roles or ()
 
@@ -181,8 +183,10 @@ class Tokens:
         self._context, self._rows = context, context.store.acl
 
     async def listed(self, min_index: int, secret: str) -> tuple[int, Sequence[t.ACLTokenListStub]]:
-        options = {"include_global": True, "min_query_index": min_index}
-        answer = await self._context.primary.read("ACL.TokenList", token=secret, **options)
+        answer = await self._context.primary.read(
+            methods.ACL_TOKEN_LIST,
+            r.ACLTokenListRequest(token=secret, include_global=True, min_query_index=min_index),
+        )
         return answer.index, answer.tokens or ()
 
     async def whole(
@@ -195,7 +199,7 @@ class Tokens:
 
     async def _unredacted(self, ids: list[str], secret: str) -> list[t.ACLToken]:
         answer = await self._context.primary.read(
-            "ACL.TokenBatchRead", token=secret, accessor_ids=ids
+            methods.ACL_TOKEN_BATCH_READ, r.ACLTokenBatchGetRequest(token=secret, accessor_ids=ids)
         )
         tokens: list[t.ACLToken] = answer.tokens or []
         if answer.redacted or any(token.secret_id == t.REDACTED for token in tokens):

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.messages import MessageType
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.checks import (
@@ -108,10 +108,10 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
     roles = Roles(system)
     check, to_primary = system.check, system.to_primary
     return [
-        Endpoint(METHODS["ACL.RoleRead"], Cost.POINT, roles.read, check),
-        Endpoint(METHODS["ACL.RoleList"], Cost.ROWS, roles.list, check),
-        Endpoint(METHODS["ACL.RoleBatchRead"], Cost.ROWS, roles.batch_read, check),
-        Endpoint(METHODS["ACL.RoleResolve"], Cost.ROWS, roles.resolve, check, needs_token=False),
-        Endpoint(METHODS["ACL.RoleSet"], Cost.WRITE, roles.set, to_primary),
-        Endpoint(METHODS["ACL.RoleDelete"], Cost.WRITE, roles.delete, to_primary),
+        Endpoint(methods.ACL_ROLE_READ, Cost.POINT, roles.read, check),
+        Endpoint(methods.ACL_ROLE_LIST, Cost.ROWS, roles.list, check),
+        Endpoint(methods.ACL_ROLE_BATCH_READ, Cost.ROWS, roles.batch_read, check),
+        Endpoint(methods.ACL_ROLE_RESOLVE, Cost.ROWS, roles.resolve, check, needs_token=False),
+        Endpoint(methods.ACL_ROLE_SET, Cost.WRITE, roles.set, to_primary),
+        Endpoint(methods.ACL_ROLE_DELETE, Cost.WRITE, roles.delete, to_primary),
     ]

@@ -20,6 +20,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import ACL_DISABLED, DomainError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import QueryMeta, QueryOptions
+from proconsul.rpc.table import Method, ResponseT
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.replication import AclReplication
 from proconsul.server.context import ServerContext
@@ -88,7 +89,7 @@ class AclSystem:
         """The same request for the primary."""
         return replace(request, **{"datacenter": self.primary_datacenter})
 
-    async def ask_primary(self, method: str, request: GoStruct) -> Any:
+    async def ask_primary(self, method: Method[Request, ResponseT], request: Request) -> ResponseT:
         """The primary's answer to a request that turned out to be its business."""
         return await self.context.call_datacenter(
             method, self.primary_datacenter, self.moved(request)

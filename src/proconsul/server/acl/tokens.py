@@ -18,7 +18,7 @@ from proconsul.domain.base import NIL, raw_bytes
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import is_uuid
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import (
     links_by_id,
@@ -133,8 +133,7 @@ class Tokens:
         if token is None or token.is_expired(self._context.unix_ns()):
             raise AclNotFoundError
         if not self._system.is_primary and not token.local:
-            answer: t.ACLToken = await self._system.ask_primary("ACL.TokenClone", request)
-            return answer
+            return await self._system.ask_primary(methods.ACL_TOKEN_CLONE, request)
         if token.auth_method:
             raise RequestError("Cannot clone a token created from an auth method")
         if token.rules:
@@ -161,8 +160,7 @@ class Tokens:
         if token is not None and request.token == token.secret_id:
             raise RequestError("Deletion of the request's authorization token is not permitted")
         if not self._system.is_primary and (token is None or not token.local):
-            name: str = await self._system.ask_primary("ACL.TokenDelete", request)
-            return name
+            return await self._system.ask_primary(methods.ACL_TOKEN_DELETE, request)
         if token is None:
             return ""
         command = r.ACLTokenBatchDeleteRequest([accessor])
@@ -290,15 +288,15 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
     tokens, to_tokens = Tokens(system), system.to_tokens
     return [
         Endpoint(
-            METHODS["ACL.TokenRead"],
+            methods.ACL_TOKEN_READ,
             Cost.POINT,
             tokens.read,
             to_tokens,
             resolves=lambda request: request.token_id_type == t.ID_ACCESSOR,
         ),
-        Endpoint(METHODS["ACL.TokenList"], Cost.ROWS, tokens.list, tokens.to_listed),
-        Endpoint(METHODS["ACL.TokenBatchRead"], Cost.ROWS, tokens.batch_read, to_tokens),
-        Endpoint(METHODS["ACL.TokenSet"], Cost.WRITE, tokens.set, tokens.to_written),
-        Endpoint(METHODS["ACL.TokenClone"], Cost.WRITE, tokens.clone, to_tokens),
-        Endpoint(METHODS["ACL.TokenDelete"], Cost.WRITE, tokens.delete, to_tokens),
+        Endpoint(methods.ACL_TOKEN_LIST, Cost.ROWS, tokens.list, tokens.to_listed),
+        Endpoint(methods.ACL_TOKEN_BATCH_READ, Cost.ROWS, tokens.batch_read, to_tokens),
+        Endpoint(methods.ACL_TOKEN_SET, Cost.WRITE, tokens.set, tokens.to_written),
+        Endpoint(methods.ACL_TOKEN_CLONE, Cost.WRITE, tokens.clone, to_tokens),
+        Endpoint(methods.ACL_TOKEN_DELETE, Cost.WRITE, tokens.delete, to_tokens),
     ]

@@ -16,7 +16,7 @@ from proconsul.domain import options as o
 from proconsul.domain.errors import CONNECT_DISABLED, PermissionDeniedError
 from proconsul.domain.spiffe import ServiceId
 from proconsul.net.tls_config import TlsContexts
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.secondary import SecondaryCa
@@ -126,9 +126,9 @@ class AutoEncrypt:
         if request.datacenter not in ("", context.datacenter):
             raise RequestError("insecure dialing prohibited between datacenters")
         roots = await context.call(
-            "ConnectCA.Roots", o.DCSpecificRequest(datacenter=context.datacenter)
+            methods.CONNECT_CA_ROOTS, o.DCSpecificRequest(datacenter=context.datacenter)
         )
-        issued = await context.call("ConnectCA.Sign", request)
+        issued = await context.call(methods.CONNECT_CA_SIGN, request)
         if issued.service_uri:  # callers of this method need no certificate of their own
             raise RequestError(
                 "SPIFFE ID in CSR must be an agent ID: services get certificates from their agent"
@@ -146,12 +146,12 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
     authority = CertificateAuthority(context)
     ca = ConnectCa(context, authority, LeafSigner(authority))
     endpoints = [
-        Endpoint(METHODS["ConnectCA.Roots"], Cost.POINT, ca.roots, needs_token=False),
-        Endpoint(METHODS["ConnectCA.ConfigurationGet"], Cost.POINT, ca.get_configuration),
-        Endpoint(METHODS["ConnectCA.ConfigurationSet"], Cost.WRITE, ca.set_configuration),
-        Endpoint(METHODS["ConnectCA.Sign"], Cost.SIGNING, ca.sign),
-        Endpoint(METHODS["ConnectCA.SignIntermediate"], Cost.SIGNING, ca.sign_intermediate),
-        Endpoint(METHODS["AutoEncrypt.Sign"], Cost.SIGNING, AutoEncrypt(context, tls).sign),
+        Endpoint(methods.CONNECT_CA_ROOTS, Cost.POINT, ca.roots, needs_token=False),
+        Endpoint(methods.CONNECT_CA_CONFIGURATION_GET, Cost.POINT, ca.get_configuration),
+        Endpoint(methods.CONNECT_CA_CONFIGURATION_SET, Cost.WRITE, ca.set_configuration),
+        Endpoint(methods.CONNECT_CA_SIGN, Cost.SIGNING, ca.sign),
+        Endpoint(methods.CONNECT_CA_SIGN_INTERMEDIATE, Cost.SIGNING, ca.sign_intermediate),
+        Endpoint(methods.AUTO_ENCRYPT_SIGN, Cost.SIGNING, AutoEncrypt(context, tls).sign),
     ]
     if not context.config.connect_enabled:
         return Subsystem(endpoints)

@@ -17,7 +17,9 @@ from msgspec.structs import replace
 
 from proconsul.domain import connect as ca
 from proconsul.domain.federation import raw_time
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import Pace, Progress, Replicator
+from proconsul.rpc import methods
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.provider import CaError, Provider
 from proconsul.util.errors import ProconsulError
@@ -55,7 +57,9 @@ class SecondaryCa:
 
     async def fetch(self, min_index: int, _token: str) -> tuple[int, ca.IndexedCARoots]:
         """Returns the primary's index and roots, which everybody may read."""
-        response = await self._context.primary.read("ConnectCA.Roots", min_query_index=min_index)
+        response = await self._context.primary.read(
+            methods.CONNECT_CA_ROOTS, DCSpecificRequest(min_query_index=min_index)
+        )
         if not response.trust_domain or not response.roots:
             raise CaError(f"primary datacenter {self._primary} has no CA roots yet")
         return max(response.index, 1), response
@@ -158,7 +162,7 @@ class SecondaryCa:
         key_pem, request = await asyncio.to_thread(_request, provider)
         token = self._context.config.replication_token()
         pem = await self._context.call_datacenter(
-            "ConnectCA.SignIntermediate",
+            methods.CONNECT_CA_SIGN_INTERMEDIATE,
             self._primary,
             ca.CASignRequest(datacenter=self._primary, csr=request, token=token),
         )

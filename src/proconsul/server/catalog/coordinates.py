@@ -15,7 +15,8 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.gossip.core.serf import Coordinate, Member, MemberStatus
 from proconsul.gossip.pool import GossipPool
-from proconsul.rpc.methods import METHODS, Empty
+from proconsul.rpc import methods
+from proconsul.rpc.methods import Empty
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.catalog.reconcile import server_of
@@ -123,15 +124,15 @@ class Coordinates:
     def endpoints(self) -> list[Endpoint]:
         """All of `Coordinate`."""
         return [
-            Endpoint(METHODS["Coordinate.Update"], Cost.WRITE, self.update),
-            Endpoint(METHODS["Coordinate.ListNodes"], Cost.ROWS, self.list_nodes),
+            Endpoint(methods.COORDINATE_UPDATE, Cost.WRITE, self.update),
+            Endpoint(methods.COORDINATE_LIST_NODES, Cost.ROWS, self.list_nodes),
             Endpoint(
-                METHODS["Coordinate.ListDatacenters"],
+                methods.COORDINATE_LIST_DATACENTERS,
                 Cost.POINT,
                 self.list_datacenters,
                 needs_token=False,
             ),
-            Endpoint(METHODS["Coordinate.Node"], Cost.POINT, self.node),
+            Endpoint(methods.COORDINATE_NODE, Cost.POINT, self.node),
         ]
 
 

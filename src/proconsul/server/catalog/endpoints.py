@@ -15,7 +15,8 @@ from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import wrong_uuid
 from proconsul.gossip.pool import GossipPool
-from proconsul.rpc.methods import METHODS, Empty
+from proconsul.rpc import methods
+from proconsul.rpc.methods import Empty
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import (
@@ -229,22 +230,20 @@ class Catalog:
         with_limit = self._context.writers.with_limit
         register = with_limit(self._context.large_values.in_turn(self.register, _text_bytes))
         return [
-            Endpoint(METHODS["Catalog.Register"], Cost.WRITE, register),
+            Endpoint(methods.CATALOG_REGISTER, Cost.WRITE, register),
+            Endpoint(methods.CATALOG_DEREGISTER, Cost.WRITE, with_limit(self.deregister), _of_node),
             Endpoint(
-                METHODS["Catalog.Deregister"], Cost.WRITE, with_limit(self.deregister), _of_node
-            ),
-            Endpoint(
-                METHODS["Catalog.ListDatacenters"],
+                methods.CATALOG_LIST_DATACENTERS,
                 Cost.POINT,
                 self.list_datacenters,
                 needs_token=False,
             ),
-            Endpoint(METHODS["Catalog.ListNodes"], Cost.ROWS, self.list_nodes),
-            Endpoint(METHODS["Catalog.ListServices"], Cost.ROWS, self.list_services),
-            Endpoint(METHODS["Catalog.ServiceList"], Cost.ROWS, self.service_list),
-            Endpoint(METHODS["Catalog.ServiceNodes"], Cost.ROWS, self.service_nodes),
-            Endpoint(METHODS["Catalog.NodeServices"], Cost.ROWS, self.node_services),
-            Endpoint(METHODS["Catalog.NodeServiceList"], Cost.ROWS, self.node_service_list),
+            Endpoint(methods.CATALOG_LIST_NODES, Cost.ROWS, self.list_nodes),
+            Endpoint(methods.CATALOG_LIST_SERVICES, Cost.ROWS, self.list_services),
+            Endpoint(methods.CATALOG_SERVICE_LIST, Cost.ROWS, self.service_list),
+            Endpoint(methods.CATALOG_SERVICE_NODES, Cost.ROWS, self.service_nodes),
+            Endpoint(methods.CATALOG_NODE_SERVICES, Cost.ROWS, self.node_services),
+            Endpoint(methods.CATALOG_NODE_SERVICE_LIST, Cost.ROWS, self.node_service_list),
         ]
 
 

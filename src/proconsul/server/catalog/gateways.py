@@ -15,7 +15,7 @@ from proconsul.domain.gateways import (
     IndexedServiceDump,
     ServiceInfo,
 )
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
@@ -85,8 +85,8 @@ class Gateways:
     def endpoints(self) -> list[Endpoint]:
         """The methods of `Catalog` and `Internal` about gateways."""
         return [
-            Endpoint(METHODS["Catalog.GatewayServices"], Cost.ROWS, self.services),
-            Endpoint(METHODS["Internal.GatewayServiceDump"], Cost.ROWS, self.dump),
+            Endpoint(methods.CATALOG_GATEWAY_SERVICES, Cost.ROWS, self.services),
+            Endpoint(methods.INTERNAL_GATEWAY_SERVICE_DUMP, Cost.ROWS, self.dump),
         ]
 
 

@@ -10,7 +10,7 @@ from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.options import QuerySource
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import (
@@ -131,10 +131,10 @@ class Health:
     def endpoints(self) -> list[Endpoint]:
         """All of `Health`."""
         return [
-            Endpoint(METHODS["Health.ChecksInState"], Cost.ROWS, self.checks_in_state),
-            Endpoint(METHODS["Health.NodeChecks"], Cost.ROWS, self.node_checks),
-            Endpoint(METHODS["Health.ServiceChecks"], Cost.ROWS, self.service_checks),
-            Endpoint(METHODS["Health.ServiceNodes"], Cost.ROWS, self.service_nodes),
+            Endpoint(methods.HEALTH_CHECKS_IN_STATE, Cost.ROWS, self.checks_in_state),
+            Endpoint(methods.HEALTH_NODE_CHECKS, Cost.ROWS, self.node_checks),
+            Endpoint(methods.HEALTH_SERVICE_CHECKS, Cost.ROWS, self.service_checks),
+            Endpoint(methods.HEALTH_SERVICE_NODES, Cost.ROWS, self.service_nodes),
         ]
 
 

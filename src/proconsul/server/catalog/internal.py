@@ -7,7 +7,7 @@ from typing import Any
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
 from proconsul.domain.filters.filter import filter_in_steps
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import allowed_instances, visible_part
@@ -85,7 +85,7 @@ class Internal:
     def endpoints(self) -> list[Endpoint]:
         """The part of `Internal` that is about the catalog."""
         return [
-            Endpoint(METHODS["Internal.NodeInfo"], Cost.ROWS, self.node_info),
-            Endpoint(METHODS["Internal.NodeDump"], Cost.ROWS, self.node_dump),
-            Endpoint(METHODS["Internal.ServiceDump"], Cost.ROWS, self.service_dump),
+            Endpoint(methods.INTERNAL_NODE_INFO, Cost.ROWS, self.node_info),
+            Endpoint(methods.INTERNAL_NODE_DUMP, Cost.ROWS, self.node_dump),
+            Endpoint(methods.INTERNAL_SERVICE_DUMP, Cost.ROWS, self.service_dump),
         ]

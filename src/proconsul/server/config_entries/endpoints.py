@@ -28,7 +28,7 @@ from proconsul.domain.config_entries.services import (
 from proconsul.domain.config_entries.validation import validation_steps
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
@@ -247,20 +247,20 @@ def config_entries(context: ServerContext) -> Subsystem:
     return Subsystem(
         [
             Endpoint(
-                METHODS["ConfigEntry.Apply"],
+                methods.CONFIG_ENTRY_APPLY,
                 Cost.WRITE,
                 entries.apply,
                 prepare=entries.refuse_unreadable,
             ),
-            Endpoint(METHODS["ConfigEntry.Delete"], Cost.WRITE, entries.delete),
-            Endpoint(METHODS["ConfigEntry.Get"], Cost.POINT, entries.get),
-            Endpoint(METHODS["ConfigEntry.List"], Cost.ROWS, entries.list),
-            Endpoint(METHODS["ConfigEntry.ListAll"], Cost.ROWS, entries.list_all),
+            Endpoint(methods.CONFIG_ENTRY_DELETE, Cost.WRITE, entries.delete),
+            Endpoint(methods.CONFIG_ENTRY_GET, Cost.POINT, entries.get),
+            Endpoint(methods.CONFIG_ENTRY_LIST, Cost.ROWS, entries.list),
+            Endpoint(methods.CONFIG_ENTRY_LIST_ALL, Cost.ROWS, entries.list_all),
             Endpoint(
-                METHODS["ConfigEntry.ResolveServiceConfig"], Cost.ROWS, entries.resolve_service
+                methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, Cost.ROWS, entries.resolve_service
             ),
             Endpoint(
-                METHODS["DiscoveryChain.Get"],
+                methods.DISCOVERY_CHAIN_GET,
                 Cost.ROWS,
                 chains.get,
                 prepare=chains.refuse_if_disabled,

@@ -16,7 +16,9 @@ from proconsul.domain.commands import check_command
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import ConfigEntryRequest, IndexedGenericConfigEntries
 from proconsul.domain.messages import MessageType
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import CANNOT_STORE, NAMES_PER_LINE, Progress, Replicator
+from proconsul.rpc import methods
 from proconsul.server.config_entries.transition import Operation, content, key_of, plan
 from proconsul.state.errors import StateError
 from proconsul.util.errors import WireError
@@ -51,7 +53,8 @@ class ConfigEntryReplica:
         """`ConfigEntry.ListAll` of the primary."""
         kinds = sorted({*c.ENTRY_TYPES, *_LATER_KINDS} - {c.SERVICE_INTENTIONS})
         response = await self._context.primary.read(
-            "ConfigEntry.ListAll", token=token, min_query_index=min_index, kinds=kinds
+            methods.CONFIG_ENTRY_LIST_ALL,
+            DCSpecificRequest(token=token, min_query_index=min_index, kinds=kinds),
         )
         return response.index, response
 

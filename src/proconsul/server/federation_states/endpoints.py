@@ -14,7 +14,7 @@ from proconsul.domain.bounds import long_name
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.federation.anti_entropy import FederationStateAntiEntropy, prune_forever
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import allowed_instances
@@ -106,10 +106,10 @@ def federation_states(context: ServerContext, port: FederationPort) -> Subsystem
                 port, config.federation_prune_s
             )
     endpoints = [
-        Endpoint(METHODS["FederationState.Apply"], Cost.WRITE, states.apply),
-        Endpoint(METHODS["FederationState.Get"], Cost.POINT, states.get),
-        Endpoint(METHODS["FederationState.List"], Cost.ROWS, states.list),
-        Endpoint(METHODS["FederationState.ListMeshGateways"], Cost.ROWS, states.list_mesh_gateways),
+        Endpoint(methods.FEDERATION_STATE_APPLY, Cost.WRITE, states.apply),
+        Endpoint(methods.FEDERATION_STATE_GET, Cost.POINT, states.get),
+        Endpoint(methods.FEDERATION_STATE_LIST, Cost.ROWS, states.list),
+        Endpoint(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, Cost.ROWS, states.list_mesh_gateways),
     ]
     replicators = {"federation-states": port.replicator} if port.replicator is not None else {}
     return Subsystem(endpoints, leader_routines=leader_routines, replicators=replicators)

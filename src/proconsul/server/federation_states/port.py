@@ -23,6 +23,7 @@ from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.replication import federation_state_replicator
 from proconsul.federation.replicator import ReplicationStatus
 from proconsul.net.tls_config import TlsContexts
+from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.shared_result import SharedResult
 from proconsul.runtime.workers import load
@@ -102,13 +103,12 @@ class FederationPort:
             min_query_index=min_index,
             token=self._context.config.replication_token(),
         )
-        answer: IndexedFederationStates = await self._context.call("FederationState.List", request)
-        return answer
+        return await self._context.call(methods.FEDERATION_STATE_LIST, request)
 
     async def confirmed_datacenters(self) -> set[str]:
         primary, token = self._context.primary, self.replication_token()
         await primary.verify(token)
-        response = await primary.read("FederationState.List", token=token)
+        response = await primary.read(methods.FEDERATION_STATE_LIST, DCSpecificRequest(token=token))
         await primary.verify(token)
         return {state.datacenter for state in response.states or ()}
 
@@ -118,7 +118,7 @@ class FederationPort:
     async def apply_in_primary(self, request: FederationStateRequest) -> None:
         token = self._context.config.replication_token()
         try:
-            await self._context.call("FederationState.Apply", replace(request, token=token))
+            await self._context.call(methods.FEDERATION_STATE_APPLY, replace(request, token=token))
         except ProconsulError as error:
             self.publishing_error = str(error)
             raise
@@ -162,12 +162,12 @@ class FederationPort:
         primary, token = self.primary_datacenter, self._context.config.replication_token()
         query = FederationStateQuery(datacenter=primary, target_datacenter=primary, token=token)
         async with asyncio.timeout_at(deadline):
-            await self._context.call("FederationState.Get", query)
+            await self._context.call(methods.FEDERATION_STATE_GET, query)
 
     async def leader_of(self, datacenter: str, deadline: float) -> str:
         request = DCSpecificRequest(datacenter=datacenter)
         async with asyncio.timeout_at(deadline):
-            return str(await self._context.call("Status.Leader", request))
+            return await self._context.call(methods.STATUS_LEADER, request)
 
     async def report(self) -> dict[str, Any]:
         """Returns the report of `GET /v1/internal/federation-status`, within `STATUS_S` seconds.

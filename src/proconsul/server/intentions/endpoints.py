@@ -21,7 +21,7 @@ from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.intention_entries import source_id
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import id_problem
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
@@ -237,11 +237,11 @@ def intentions(context: ServerContext) -> Subsystem:
 
     return Subsystem(
         [
-            Endpoint(METHODS["Intention.Apply"], Cost.WRITE, endpoints.apply, prepare=to_primary),
-            Endpoint(METHODS["Intention.Get"], Cost.ROWS, endpoints.get, token_last=True),
-            Endpoint(METHODS["Intention.List"], Cost.ROWS, endpoints.list),
-            Endpoint(METHODS["Intention.Match"], Cost.ROWS, endpoints.match),
-            Endpoint(METHODS["Intention.Check"], Cost.ROWS, endpoints.check),
+            Endpoint(methods.INTENTION_APPLY, Cost.WRITE, endpoints.apply, prepare=to_primary),
+            Endpoint(methods.INTENTION_GET, Cost.ROWS, endpoints.get, token_last=True),
+            Endpoint(methods.INTENTION_LIST, Cost.ROWS, endpoints.list),
+            Endpoint(methods.INTENTION_MATCH, Cost.ROWS, endpoints.match),
+            Endpoint(methods.INTENTION_CHECK, Cost.ROWS, endpoints.check),
         ],
         leader_routines={"intention-replication": copying.run} if copying is not None else {},
         replicators={"intentions": copying} if copying is not None else {},

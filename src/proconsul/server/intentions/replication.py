@@ -20,8 +20,10 @@ from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.intention import Intention
 from proconsul.domain.intention_entries import as_rows
 from proconsul.domain.messages import MessageType
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.txn import TxnOp, TxnRequest
 from proconsul.federation.replicator import CANNOT_STORE, Pace, Progress, Replicator
+from proconsul.rpc import methods
 from proconsul.server.acl.replication import batches
 from proconsul.server.config_entries.replication import difference
 from proconsul.server.intentions.entries import commit_entry
@@ -65,7 +67,8 @@ class IntentionReplica:
     async def fetch(self, min_index: int, token: str) -> tuple[int, Stored]:
         """`Intention.List` of the primary."""
         answer = await self._context.primary.read(
-            "Intention.List", token=token, min_query_index=min_index, stored_intentions=True
+            methods.INTENTION_LIST,
+            DCSpecificRequest(token=token, min_query_index=min_index, stored_intentions=True),
         )
         return answer.index, Stored(answer.intentions or [], answer.entries or [])
 

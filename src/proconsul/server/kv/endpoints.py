@@ -12,7 +12,7 @@ from proconsul.domain.base import is_byte_field
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import id_problem
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import require
@@ -109,10 +109,10 @@ def key_value_store(context: ServerContext) -> Subsystem:
     kvs = Kvs(context, lock_delays)
     apply = context.large_values.in_turn(kvs.apply, lambda request: len(request.dir_ent.raw_value))
     endpoints = [
-        Endpoint(METHODS["KVS.Apply"], Cost.WRITE, apply),
-        Endpoint(METHODS["KVS.Get"], Cost.POINT, kvs.get),
-        Endpoint(METHODS["KVS.List"], Cost.ROWS, kvs.list),
-        Endpoint(METHODS["KVS.ListKeys"], Cost.ROWS, kvs.list_keys),
+        Endpoint(methods.KVS_APPLY, Cost.WRITE, apply),
+        Endpoint(methods.KVS_GET, Cost.POINT, kvs.get),
+        Endpoint(methods.KVS_LIST, Cost.ROWS, kvs.list),
+        Endpoint(methods.KVS_LIST_KEYS, Cost.ROWS, kvs.list_keys),
         *Txn(context, lock_delays).endpoints(),
     ]
     return Subsystem(endpoints, leader_routines={"tombstones": lambda: reap_forever(context)})

@@ -32,7 +32,7 @@ from proconsul.domain.txn import (
     TxnResult,
     writes,
 )
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.catalog.endpoints import check_node, refuse_surplus_gateway
@@ -164,8 +164,8 @@ class Txn:
         """All of `Txn`."""
         apply = self._context.writers.with_limit(self.apply, _may_be_long)
         return [
-            Endpoint(METHODS["Txn.Apply"], Cost.WRITE, apply),
-            Endpoint(METHODS["Txn.Read"], Cost.ROWS, self.read),
+            Endpoint(methods.TXN_APPLY, Cost.WRITE, apply),
+            Endpoint(methods.TXN_READ, Cost.ROWS, self.read),
         ]
 
 

@@ -14,7 +14,7 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import Member, MemberStatus, QueryParams
 from proconsul.gossip.pool import GossipPool
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint, UnknownMethod
 from proconsul.runtime.shared_result import SharedResult, Spawn
 
@@ -67,7 +67,7 @@ class CertificateCensus:
 
         return [
             Endpoint(
-                METHODS["Internal.Certificates"],
+                methods.INTERNAL_CERTIFICATES,
                 Cost.EVERYBODY,
                 self.certificates,
                 refuse_for_consul,

@@ -12,7 +12,8 @@ from proconsul.domain.autopilot import OperatorHealthReply
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.raft.node import RaftNode
-from proconsul.rpc.methods import METHODS, Empty
+from proconsul.rpc import methods
+from proconsul.rpc.methods import Empty
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
@@ -144,16 +145,16 @@ def operator(
     autopilot = Autopilot(context, raft, views, gossip, network.connections)
     operator = Operator(context, raft, views, autopilot)
     endpoints = [
-        Endpoint(METHODS["Operator.RaftGetConfiguration"], Cost.POINT, operator.raft_configuration),
+        Endpoint(methods.OPERATOR_RAFT_GET_CONFIGURATION, Cost.POINT, operator.raft_configuration),
         Endpoint(
-            METHODS["Operator.RaftRemovePeerByAddress"], Cost.WRITE, operator.remove_by_address
+            methods.OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS, Cost.WRITE, operator.remove_by_address
         ),
-        Endpoint(METHODS["Operator.RaftRemovePeerByID"], Cost.WRITE, operator.remove_by_id),
-        Endpoint(METHODS["Operator.TransferLeader"], Cost.WRITE, operator.transfer_leader),
-        Endpoint(METHODS["Operator.AutopilotGetConfiguration"], Cost.POINT, operator.autopilot),
-        Endpoint(METHODS["Operator.AutopilotSetConfiguration"], Cost.WRITE, operator.set_autopilot),
-        Endpoint(METHODS["Operator.ServerHealth"], Cost.POINT, operator.health),
-        Endpoint(METHODS["Operator.Usage"], Cost.ROWS, operator.usage),
+        Endpoint(methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID, Cost.WRITE, operator.remove_by_id),
+        Endpoint(methods.OPERATOR_TRANSFER_LEADER, Cost.WRITE, operator.transfer_leader),
+        Endpoint(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, Cost.POINT, operator.autopilot),
+        Endpoint(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, Cost.WRITE, operator.set_autopilot),
+        Endpoint(methods.OPERATOR_SERVER_HEALTH, Cost.POINT, operator.health),
+        Endpoint(methods.OPERATOR_USAGE, Cost.ROWS, operator.usage),
         *Status(views).endpoints(),
         *CertificateCensus(gossip.lan, context.spawn).endpoints(network.router),
         *GossipOps(context, gossip.lan, gossip.wan, network.router.datacenters).endpoints(),

@@ -13,7 +13,7 @@ from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.gossip.core.serf import SerfError
 from proconsul.gossip.key_manager import KeyManager
 from proconsul.gossip.pool import GossipPool
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
@@ -90,11 +90,9 @@ class GossipOps:
     async def _in_datacenter(
         self, datacenter: str, request: ops.KeyringRequest
     ) -> ops.KeyringResponses | ProconsulError | TimeoutError:
-        method = "Internal.KeyringOperation"
+        method = methods.INTERNAL_KEYRING_OPERATION
         try:
-            answer: ops.KeyringResponses = await self._context.call_datacenter(
-                method, datacenter, request
-            )
+            answer = await self._context.call_datacenter(method, datacenter, request)
         except (ProconsulError, TimeoutError) as error:
             return error
         return answer
@@ -117,6 +115,6 @@ class GossipOps:
     def endpoints(self) -> list[Endpoint]:
         """The part of `Internal` that is about gossip."""
         return [
-            Endpoint(METHODS["Internal.KeyringOperation"], Cost.EVERYBODY, self.keyring),
-            Endpoint(METHODS["Internal.EventFire"], Cost.EVERYBODY, self.event),
+            Endpoint(methods.INTERNAL_KEYRING_OPERATION, Cost.EVERYBODY, self.keyring),
+            Endpoint(methods.INTERNAL_EVENT_FIRE, Cost.EVERYBODY, self.event),
         ]

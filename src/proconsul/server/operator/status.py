@@ -9,7 +9,8 @@ from proconsul.domain import operator as op
 from proconsul.domain import options as o
 from proconsul.raft.node import RaftNode
 from proconsul.raft.stats import contact_text
-from proconsul.rpc.methods import METHODS, Empty, RaftStats
+from proconsul.rpc import methods
+from proconsul.rpc.methods import Empty, RaftStats
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.util.address import host_port
 from proconsul.wire.raft import Server, Suffrage
@@ -88,8 +89,8 @@ class Status:
     def endpoints(self) -> list[Endpoint]:
         """All of `Status`."""
         return [
-            Endpoint(METHODS["Status.Ping"], Cost.POINT, self.ping, needs_token=False),
-            Endpoint(METHODS["Status.Leader"], Cost.POINT, self.leader, needs_token=False),
-            Endpoint(METHODS["Status.Peers"], Cost.POINT, self.peers, needs_token=False),
-            Endpoint(METHODS["Status.RaftStats"], Cost.POINT, self.raft_stats, needs_token=False),
+            Endpoint(methods.STATUS_PING, Cost.POINT, self.ping, needs_token=False),
+            Endpoint(methods.STATUS_LEADER, Cost.POINT, self.leader, needs_token=False),
+            Endpoint(methods.STATUS_PEERS, Cost.POINT, self.peers, needs_token=False),
+            Endpoint(methods.STATUS_RAFT_STATS, Cost.POINT, self.raft_stats, needs_token=False),
         ]

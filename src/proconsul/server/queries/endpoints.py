@@ -18,7 +18,7 @@ from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.query_template import compile_template
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
@@ -201,15 +201,13 @@ def prepared_queries(
     execution = Execution(context, tokens, datacenters)
     queries = PreparedQueries(context, execution)
     endpoints = [
-        Endpoint(METHODS["PreparedQuery.Apply"], Cost.WRITE, queries.apply),
-        Endpoint(METHODS["PreparedQuery.Get"], Cost.POINT, queries.get, token_last=True),
-        Endpoint(METHODS["PreparedQuery.List"], Cost.ROWS, queries.every),
-        Endpoint(METHODS["PreparedQuery.Explain"], Cost.ROWS, queries.explain, token_last=True),
+        Endpoint(methods.PREPARED_QUERY_APPLY, Cost.WRITE, queries.apply),
+        Endpoint(methods.PREPARED_QUERY_GET, Cost.POINT, queries.get, token_last=True),
+        Endpoint(methods.PREPARED_QUERY_LIST, Cost.ROWS, queries.every),
+        Endpoint(methods.PREPARED_QUERY_EXPLAIN, Cost.ROWS, queries.explain, token_last=True),
+        Endpoint(methods.PREPARED_QUERY_EXECUTE, Cost.ROWS, execution.execute, resolves=_by_itself),
         Endpoint(
-            METHODS["PreparedQuery.Execute"], Cost.ROWS, execution.execute, resolves=_by_itself
-        ),
-        Endpoint(
-            METHODS["PreparedQuery.ExecuteRemote"],
+            methods.PREPARED_QUERY_EXECUTE_REMOTE,
             Cost.ROWS,
             execution.execute_remote,
             resolves=_by_itself,

@@ -17,6 +17,7 @@ from proconsul.domain import prepared_query as q
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.errors import QUERY_NOT_FOUND, DomainError
 from proconsul.domain.options import QueryOptions, QuerySource
+from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.filtering import allowed_instances, readable_services
@@ -156,7 +157,7 @@ class Execution:
             )
             try:
                 answer = await self._context.call_datacenter(
-                    "PreparedQuery.ExecuteRemote", datacenter, remote
+                    methods.PREPARED_QUERY_EXECUTE_REMOTE, datacenter, remote
                 )
             except (ProconsulError, TimeoutError) as error:
                 what = f"{query.service.service} {datacenter}"

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import Replicator
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
@@ -47,7 +47,7 @@ def replication(context: ServerContext, replicators: Mapping[str, Replicator]) -
 
     return Subsystem(
         [
-            Endpoint(METHODS["Internal.ReplicationProblems"], Cost.POINT, list_problems),
-            Endpoint(METHODS["Operator.FollowPrimary"], Cost.WRITE, follow),
+            Endpoint(methods.INTERNAL_REPLICATION_PROBLEMS, Cost.POINT, list_problems),
+            Endpoint(methods.OPERATOR_FOLLOW_PRIMARY, Cost.WRITE, follow),
         ]
     )

@@ -7,23 +7,25 @@ a new cluster generates anew. It protects against accidents. It does not authent
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Any, TypeAlias
+from collections.abc import Awaitable
+from typing import Any
 
 import msgspec
 from msgspec import Struct
 
 from proconsul.domain import connect as ca
+from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ID_SECRET, ACLToken
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import ACL_DISABLED, CONNECT_DISABLED
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
+from proconsul.rpc.table import Method, QueryT, ResponseT
 from proconsul.state.store import Store
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.gotime import decode_time
-
-Read: TypeAlias = Callable[..., Awaitable[Any]]
-"""`read(method, **fields)` makes a consistent read in the primary datacenter."""
 
 ROW_ID = "proconsul:primary-fingerprint"
 """The fingerprint is a row among the CA provider's states, which Consul stores without interpreting it."""
@@ -87,14 +89,18 @@ def stored_fingerprint(store: Store) -> Fingerprint:
     return Fingerprint(acls_created_ns=_created_ns(anonymous))
 
 
-async def fetch_fingerprint(read: Read, known: Fingerprint, token: str) -> Fingerprint:
+async def fetch_fingerprint(read: RpcCaller, known: Fingerprint, token: str) -> Fingerprint:
     """Returns the primary's fingerprint, comparable with `known`. Raises `ProconsulError`, `TimeoutError`.
 
     The CA and the ACLs are read without `token`, which a new cluster would not know.
     """
     roots, anonymous = await gather_in_order(
-        unless_disabled(read, "ConnectCA.Roots"),
-        unless_disabled(read, "ACL.TokenRead", token_id=ANONYMOUS_SECRET, token_id_type=ID_SECRET),
+        unless_disabled(read, methods.CONNECT_CA_ROOTS, DCSpecificRequest()),
+        unless_disabled(
+            read,
+            methods.ACL_TOKEN_READ,
+            r.ACLTokenGetRequest(token_id=ANONYMOUS_SECRET, token_id_type=ID_SECRET),
+        ),
     )
     roots = roots or ca.IndexedCARoots()
     seen = Fingerprint(
@@ -107,11 +113,11 @@ async def fetch_fingerprint(read: Read, known: Fingerprint, token: str) -> Finge
     return msgspec.structs.replace(seen, fallback_ids=await _fallback_ids(read, token))
 
 
-async def _fallback_ids(read: Read, token: str) -> tuple[str, ...]:
-    listed = await read("ConfigEntry.ListAll", token=token)
+async def _fallback_ids(read: RpcCaller, token: str) -> tuple[str, ...]:
+    listed = await read(methods.CONFIG_ENTRY_LIST_ALL, DCSpecificRequest(token=token))
     if listed.index <= 1:  # No entry was ever written.
         return ()
-    raft = await read("Operator.RaftGetConfiguration", token=token)
+    raft = await read(methods.OPERATOR_RAFT_GET_CONFIGURATION, DCSpecificRequest(token=token))
     newest = sorted(listed.entries, key=lambda entry: entry.create_index)[-1:]
     return (
         *sorted(server.id for server in raft.servers or ()),
@@ -124,10 +130,12 @@ def _created_ns(token: ACLToken | None) -> int:
     return max(0, decode_time(bytes_of(token.raw_create_time))) if token else 0
 
 
-async def unless_disabled(read: Read, method: str, **fields: Any) -> Any:
+async def unless_disabled(
+    read: RpcCaller, method: Method[QueryT, ResponseT], request: QueryT
+) -> ResponseT | None:
     """Returns the response, or None if the primary has the mesh or ACLs switched off."""
     try:
-        return await read(method, **fields)
+        return await read(method, request)
     except ProconsulError as error:
         if ACL_DISABLED in str(error) or CONNECT_DISABLED in str(error):
             return None

@@ -9,11 +9,14 @@ from typing import Literal, TypeAlias
 
 from proconsul.domain import errors
 from proconsul.domain.acl import identities
+from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.authorizers import authorizer
-from proconsul.domain.acl.enforce import ACLAuthorizationRequest
+from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.acl.rules import Syntax, parse_rules
 from proconsul.domain.acl.types import ID_SECRET, ACLPolicy, ACLRole, ACLToken
-from proconsul.server.replication.fingerprint import Read, gather_in_order, unless_disabled
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
+from proconsul.server.replication.fingerprint import gather_in_order, unless_disabled
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
@@ -24,14 +27,16 @@ _NAME_WITHOUT_RULE = "\x00"
 
 
 async def require_read_all(
-    read: Read, datacenter: str, secret: str, resource: FilteredResource
+    read: RpcCaller, datacenter: str, secret: str, resource: FilteredResource
 ) -> list[int]:
     """Raises `ProconsulError` unless the token may read `resource` for every name in `datacenter`.
 
     Returns the modify indexes of the token, its roles and its policies, which reveal a later change.
     """
     response = await unless_disabled(
-        read, "ACL.TokenRead", token_id=secret or ANONYMOUS_SECRET, token_id_type=ID_SECRET
+        read,
+        methods.ACL_TOKEN_READ,
+        r.ACLTokenGetRequest(token_id=secret or ANONYMOUS_SECRET, token_id_type=ID_SECRET),
     )
     if response is None:
         return []
@@ -43,24 +48,31 @@ async def require_read_all(
     if not is_allowed and authorizer(rules, default_allow=True).reads_all(resource):
         # The primary's default policy decides, and it may differ from ours.
         probe = ACLAuthorizationRequest(resource, _NAME_WITHOUT_RULE, "read")
-        is_allowed = (await read("ACL.Authorize", token=secret, requests=[probe]))[0].allow
+        request = RemoteACLAuthorizationRequest(token=secret, requests=[probe])
+        is_allowed = any(row.allow for row in await read(methods.ACL_AUTHORIZE, request) or ())
     if not is_allowed:
         raise errors.PermissionDeniedError(
             f"the replication token may not read every {resource} in {datacenter}, "
             "so the list may be incomplete and nothing is copied or deleted"
         )
-    return sorted(row.modify_index for row in (token, *roles, *policies))
+    rows: list[ACLToken | ACLRole | ACLPolicy] = [token, *roles, *policies]
+    return sorted(row.modify_index for row in rows)
 
 
 async def _linked_rows(
-    read: Read, datacenter: str, token: ACLToken
+    read: RpcCaller, datacenter: str, token: ACLToken
 ) -> tuple[list[ACLRole], list[ACLPolicy]]:
     if not identities.has_links(token):
         embedded = identities.embedded_policy(token)
         return [], [embedded] if embedded else []
     roles: list[ACLRole] = []
     if ids := [link.id for link in token.roles or ()]:
-        roles = (await read("ACL.RoleResolve", token=token.secret_id, role_ids=ids)).roles or []
+        roles = (
+            await read(
+                methods.ACL_ROLE_RESOLVE,
+                r.ACLRoleBatchGetRequest(token=token.secret_id, role_ids=ids),
+            )
+        ).roles or []
     ids = run_to_completion(identities.linked_policies(token, roles))
     found = await gather_in_order(*(_policy(read, token, policy_id) for policy_id in ids))
     return roles, run_to_completion(
@@ -68,10 +80,13 @@ async def _linked_rows(
     )
 
 
-async def _policy(read: Read, token: ACLToken, policy_id: str) -> ACLPolicy | None:
+async def _policy(read: RpcCaller, token: ACLToken, policy_id: str) -> ACLPolicy | None:
     """Consul denies a whole batch if a role's policy is for other datacenters, so each is read alone."""
     try:
-        response = await read("ACL.PolicyResolve", token=token.secret_id, policy_ids=[policy_id])
+        response = await read(
+            methods.ACL_POLICY_RESOLVE,
+            r.ACLPolicyBatchGetRequest(token=token.secret_id, policy_ids=[policy_id]),
+        )
     except ProconsulError as error:
         if errors.is_permission_denied(error):
             return None

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from proconsul.domain.messages import MessageType
 from proconsul.federation.replicator import ForeignPrimaryError, Source
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc.caller import with_options
+from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.server.replication.fingerprint import (
     Fingerprint,
     fetch_fingerprint,
@@ -37,13 +38,9 @@ class Primary:
     def datacenter(self) -> str:
         return self._context.config.identity.primary_datacenter
 
-    async def read(self, method: str, **fields: Any) -> Any:
+    async def read(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
         """Makes a consistent read. A server that is still catching up would report rows as missing."""
-        request = METHODS[method].request(
-            datacenter=self.datacenter,
-            require_consistent=True,
-            **fields,
-        )
+        request = with_options(request, datacenter=self.datacenter, require_consistent=True)
         return await self._context.call_datacenter(method, self.datacenter, request)
 
     def source(self, filtered_by: FilteredResource | None = None) -> Source:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import FOREIGN_PRIMARY, remedy_for
+from proconsul.rpc import methods
 from proconsul.server.replication.endpoints import RETRY_S, problems
 from proconsul.server.replication.fingerprint import gather_in_order
 from proconsul.util.errors import ProconsulError
@@ -44,7 +45,7 @@ async def _problems(server: Server, token: str) -> list[dict[str, Any]] | None:
         request = DCSpecificRequest(datacenter=context.datacenter, token=token)
         try:
             async with asyncio.timeout(2 * RETRY_S):
-                reasons = await context.call("Internal.ReplicationProblems", request)
+                reasons = await context.call(methods.INTERNAL_REPLICATION_PROBLEMS, request)
         except (ProconsulError, TimeoutError) as error:
             reason = f"the leader did not report: {str(error) or 'deadline exceeded'}"
             return [{"Kinds": sorted(loops), "Reason": reason, "Remedy": "run this on the leader"}]

@@ -21,10 +21,10 @@ from proconsul.domain.federation import (
 )
 from proconsul.federation.replicator import Replicator
 from proconsul.raft.node import RaftNode
+from proconsul.rpc import methods
 from proconsul.rpc.cross_dc import CROSS_DC_SERVERS_MAX
 from proconsul.rpc.dialer import Destination, HopError
-from proconsul.rpc.methods import METHODS
-from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.rpc.table import Call, Cost, Endpoint, Method
 from proconsul.runtime.shared_result import SharedResult
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
@@ -45,7 +45,11 @@ class Relay:
         self._identity, self._router, self._routes = context.config.identity, router, routes
 
     async def answer(
-        self, method: str, own: SharedResult[ServerReport], request: ServerReportRequest, call: Call
+        self,
+        method: Method[ServerReportRequest, ServerReport],
+        own: SharedResult[ServerReport],
+        request: ServerReportRequest,
+        call: Call,
     ) -> ServerReport:
         here, node = self._identity.datacenter, self._identity.node_name
         if not call.authorizer.operator_read():
@@ -76,13 +80,21 @@ class Relay:
             raise DomainError(f"{named[0].node} runs Consul {named[0].build}, and {CANNOT_REPORT}")
         return reporting[:CROSS_DC_SERVERS_MAX]
 
-    async def _ask(self, to: Destination, method: str, token: str, deadline: float) -> ServerReport:
+    async def _ask(
+        self,
+        to: Destination,
+        method: Method[ServerReportRequest, ServerReport],
+        token: str,
+        deadline: float,
+    ) -> ServerReport:
         if to.datacenter != self._identity.datacenter and self._routes.is_local_token(token):
             token = ""
         request = ServerReportRequest(
             datacenter=to.datacenter, node=to.node, forwarded=True, token=token
         )
-        return decode(await self._routes.send(to, method, encode(request), deadline), ServerReport)
+        return decode(
+            await self._routes.send(to, method.name, encode(request), deadline), ServerReport
+        )
 
 
 def reports(
@@ -110,10 +122,10 @@ def reports(
 
     survey = SharedResult("federation-survey", make_survey, context.spawn, FRESH_S)
     details = SharedResult("server-details", make_details, context.spawn, FRESH_S)
-    shared = {"Internal.FederationSurvey": survey, "Internal.ServerDetails": details}
+    shared = {methods.INTERNAL_FEDERATION_SURVEY: survey, methods.INTERNAL_SERVER_DETAILS: details}
     return Subsystem(
         [
-            Endpoint(METHODS[method], Cost.EVERYBODY, partial(relay.answer, method, own))
+            Endpoint(method, Cost.EVERYBODY, partial(relay.answer, method, own))
             for method, own in shared.items()
         ]
     )

@@ -14,7 +14,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.bounds import long_name
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc import methods
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
@@ -165,14 +165,14 @@ def sessions(context: ServerContext) -> Subsystem:
     sessions = Sessions(context, timers)
     endpoints = [
         Endpoint(
-            METHODS["Session.Apply"],
+            methods.SESSION_APPLY,
             Cost.WRITE,
             context.writers.with_limit(sessions.apply),
             _of_somebody,
         ),
-        Endpoint(METHODS["Session.Get"], Cost.POINT, sessions.get),
-        Endpoint(METHODS["Session.List"], Cost.ROWS, sessions.every),
-        Endpoint(METHODS["Session.NodeSessions"], Cost.ROWS, sessions.node_sessions),
-        Endpoint(METHODS["Session.Renew"], Cost.POINT, sessions.renew),
+        Endpoint(methods.SESSION_GET, Cost.POINT, sessions.get),
+        Endpoint(methods.SESSION_LIST, Cost.ROWS, sessions.every),
+        Endpoint(methods.SESSION_NODE_SESSIONS, Cost.ROWS, sessions.node_sessions),
+        Endpoint(methods.SESSION_RENEW, Cost.POINT, sessions.renew),
     ]
     return Subsystem(endpoints, leader_routines={"sessions": timers.run})

@@ -24,6 +24,8 @@ from proconsul.agent.checks.scripts import run_script
 from proconsul.agent.services.local import LocalState
 from proconsul.domain import catalog as c
 from proconsul.domain.errors import NoServersError
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.steps import run_to_completion
 
@@ -221,9 +223,9 @@ class Catalog:
         self.services: dict[str, c.NodeService] = {}
         self.asked: list[Any] = []
 
-    async def call(self, method: str, request: Any) -> Any:
+    async def __call__(self, method: Method, request: Any) -> Any:
         self.asked.append(request)
-        if method == "Catalog.NodeServices":
+        if method == methods.CATALOG_NODE_SERVICES:
             found = c.NodeServices(c.Node(node="n"), self.services)
             return c.IndexedNodeServices(node_services=found)
         if not self.answers:

@@ -23,7 +23,8 @@ from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.pki.certificates import key_pem_of
 from proconsul.pki.mesh_keys import generate
-from proconsul.rpc.table import Call
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.ca.endpoints import ConnectCa
 from proconsul.telemetry.metrics import Metrics
@@ -66,8 +67,8 @@ class Agent:
     def waiting(self) -> bool:
         return any(entry.waiting for entry in self.leaves._entries.values())
 
-    async def call(self, method: str, request: Any) -> Any:
-        if method == "ConnectCA.Sign":
+    async def __call__(self, method: Method, request: Any) -> Any:
+        if method == methods.CONNECT_CA_SIGN:
             self.signed += 1
             await asyncio.sleep(0)
             if self.failure is not None:

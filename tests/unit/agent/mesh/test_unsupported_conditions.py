@@ -23,6 +23,7 @@ from proconsul.domain.config_entries.kinds import ServiceIntentionsConfigEntry, 
 from proconsul.domain.intention_entries import as_rows
 from proconsul.domain.messages import MessageType
 from proconsul.envoy.rbac import access_of
+from proconsul.rpc import methods
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import run_to_completion
 
@@ -69,8 +70,8 @@ def _decisions(*rows: ixn.Intention) -> dict[str, bool]:
     mesh.dc1.sidecar("web", to_api())
     mesh.dc1.sidecar("api")
     api, agent = make()
-    agent.answers["Intention.Match"] = mesh.dc1.fixed["Intention.Match"] = matches
-    agent.answers["Intention.Check"] = ixn.IntentionQueryCheckResponse(True)
+    agent.answers[methods.INTENTION_MATCH] = mesh.dc1.fixed[methods.INTENTION_MATCH] = matches
+    agent.answers[methods.INTENTION_CHECK] = ixn.IntentionQueryCheckResponse(True)
     proxy = Inbound("api", Mock(), Mock(), Metrics())
     asyncio.run(
         proxy.take_intentions(
@@ -111,7 +112,7 @@ def test_another_namespace_does_not_pass_a_denial() -> None:
 def test_such_an_intention_cannot_be_written(condition: dict[str, Any]) -> None:
     with pytest.raises(ixn.InvalidIntentionError, match="not supported"):
         Datacenter("dc1").call(
-            "Intention.Apply", ixn.IntentionRequest(op="create", intention=_row(**condition))
+            methods.INTENTION_APPLY, ixn.IntentionRequest(op="create", intention=_row(**condition))
         )
     assert (
         asyncio.run(
@@ -130,7 +131,7 @@ def test_a_replicated_row_keeps_its_condition(condition: dict[str, Any]) -> None
         server.apply(MessageType.INTENTION, ixn.IntentionRequest(op="update", intention=row))
     )
     check = m.IntentionQueryCheck("default", "web", "default", "api", "consul")
-    assert not server.call("Intention.Check", m.IntentionQueryRequest(check=check)).allowed
+    assert not server.call(methods.INTENTION_CHECK, m.IntentionQueryRequest(check=check)).allowed
 
 
 def test_entries_become_rows_that_allow_no_more() -> None:

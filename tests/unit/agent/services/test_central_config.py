@@ -21,6 +21,8 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.config_entries.messages import ServiceConfigResponse, UpstreamConfig
 from proconsul.domain.mesh_requests import ServiceConfigRequest, ServiceId
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
@@ -74,8 +76,8 @@ class Servers:
         self.error: Exception | None = None
         self.changed = asyncio.Event()
 
-    async def call(self, method: str, request: ServiceConfigRequest) -> Any:
-        assert method == "ConfigEntry.ResolveServiceConfig"
+    async def __call__(self, method: Method, request: ServiceConfigRequest) -> Any:
+        assert method == methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG
         self.asked.append(request)
         if self.error is not None:
             raise self.error

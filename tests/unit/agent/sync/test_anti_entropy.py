@@ -13,6 +13,8 @@ from proconsul.agent.sync import anti_entropy, changes, delivery
 from proconsul.agent.sync.anti_entropy import AntiEntropy, scale_factor
 from proconsul.domain import catalog as c
 from proconsul.domain.errors import DomainError, NoLeaderError, NoServersError
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 
@@ -46,7 +48,7 @@ class _Agent:
             await self._task
 
     def registers(self) -> list[c.RegisterRequest]:
-        return [r for method, r in self.catalog.calls if method == "Catalog.Register"]
+        return [r for method, r in self.catalog.calls if method == methods.CATALOG_REGISTER]
 
 
 @pytest.mark.parametrize(
@@ -131,7 +133,7 @@ def test_an_agent_token_that_servers_do_not_know_holds_up_no_service(
 
     async def run() -> None:
         agent = _Agent()
-        agent.catalog.errors["Catalog.NodeServiceList"] = DomainError("ACL not found")
+        agent.catalog.errors[methods.CATALOG_NODE_SERVICE_LIST] = DomainError("ACL not found")
         agent.catalog.errors["late"] = denied()
         for name in ("early", "late"):
             agent.state.add_service(_service(name), token=name)
@@ -211,7 +213,7 @@ def test_permission_denied_is_not_repeated_until_the_next_comparison(
 def test_node_update_denied_is_not_repeated() -> None:
     async def run() -> None:
         agent = _Agent()
-        agent.catalog.errors["Catalog.Register"] = denied()
+        agent.catalog.errors[methods.CATALOG_REGISTER] = denied()
         async with agent:
             await until(lambda: agent.state.node_in_sync)
             assert agent.catalog.node is None
@@ -228,7 +230,7 @@ def test_servers_that_are_away_are_asked_again(
 
     async def run() -> None:
         agent = _Agent()
-        agent.catalog.errors["Health.NodeChecks"] = error  # type: ignore[assignment]
+        agent.catalog.errors[methods.HEALTH_NODE_CHECKS] = error  # type: ignore[assignment]
         agent.state.add_service(_service("web"))
         async with agent:
             await until(lambda: len(agent.catalog.calls) >= 4)
@@ -245,8 +247,8 @@ def test_comparison_asked_for_while_one_runs_is_not_lost() -> None:
         gate = asyncio.Event()
         answer, once = agent.catalog.call, []
 
-        async def slow(method: str, request: object) -> object:
-            if method == "Health.NodeChecks" and not once:
+        async def slow(method: Method, request: object) -> object:
+            if method == methods.HEALTH_NODE_CHECKS and not once:
                 once.append(1)
                 agent.sync.trigger_full()
                 await gate.wait()
@@ -256,7 +258,9 @@ def test_comparison_asked_for_while_one_runs_is_not_lost() -> None:
         async with agent:
             await until(lambda: bool(once))
             gate.set()
-            await until(lambda: [m for m, _ in agent.catalog.calls].count("Health.NodeChecks") == 2)
+            await until(
+                lambda: [m for m, _ in agent.catalog.calls].count(methods.HEALTH_NODE_CHECKS) == 2
+            )
 
     virtual_time.run(run())
 
@@ -266,12 +270,12 @@ def test_what_changed_while_it_was_sent_is_sent_again() -> None:
         agent = _Agent()
         answer = agent.catalog.call
 
-        async def racing(method: str, request: object) -> object:
+        async def racing(method: Method, request: object) -> object:
             result = await answer(method, request)
             service = getattr(request, "service", None)
             if service is not None and service.port == 1:
                 agent.state.add_service(_service("web", port=2))
-            if method == "Catalog.Deregister" and agent.state.service("web") is None:
+            if method == methods.CATALOG_DEREGISTER and agent.state.service("web") is None:
                 agent.state.add_service(_service("web", port=3))
             return result
 
@@ -363,7 +367,7 @@ def test_a_registration_is_settled_when_the_catalog_has_it() -> None:
 def test_nobody_waits_for_servers_that_cannot_be_reached(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         agent = _Agent()
-        agent.catalog.errors["Catalog.NodeServiceList"] = NoServersError()
+        agent.catalog.errors[methods.CATALOG_NODE_SERVICE_LIST] = NoServersError()
         async with agent:
             agent.state.add_service(_service("web"))
             async with asyncio.timeout(delivery.WAIT_S_MAX / 2):
@@ -383,7 +387,7 @@ def test_hung_servers_hold_up_one_registration_for_a_bounded_time(
         agent = _Agent()
         hung = asyncio.Event()
 
-        async def call(_method: str, _request: object) -> None:
+        async def call(_method: Method, _request: object) -> None:
             await hung.wait()
 
         monkeypatch.setattr(agent.catalog, "call", call)
@@ -404,7 +408,7 @@ def test_many_changes_are_sent_together_but_no_more_than_the_bound() -> None:
         under_way, most = 0, 0
         answer = agent.catalog.call
 
-        async def call(method: str, request: object) -> object:
+        async def call(method: Method, request: object) -> object:
             nonlocal under_way, most
             under_way += 1
             most = max(most, under_way)
@@ -430,10 +434,10 @@ def test_either_token_deregisters_a_service_even_if_the_agent_may_not_list_it(
     catalog = FakeCatalog(services={"web": _service("web")})
 
     class WithAcls:
-        async def call(self, method: str, request: Any) -> Any:
-            if method == "Catalog.NodeServiceList":
+        async def call(self, method: Method, request: Any) -> Any:
+            if method == methods.CATALOG_NODE_SERVICE_LIST:
                 return await FakeCatalog().call(method, request)
-            if method == "Catalog.Deregister" and request.token != valid_token:
+            if method == methods.CATALOG_DEREGISTER and request.token != valid_token:
                 raise RefusedError("ACL not found")
             return await catalog.call(method, request)
 

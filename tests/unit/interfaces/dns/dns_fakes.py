@@ -20,6 +20,8 @@ from proconsul.domain.prepared_query import (
 )
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 
@@ -75,40 +77,40 @@ class FakeAgent:
     def state_version(self) -> int | None:
         return self.version
 
-    def try_rpc(self, method: str, request: Any) -> Any | None:
+    def try_rpc(self, method: Method, request: Any) -> Any | None:
         return None if self.later else self._answer(method, request)
 
-    async def rpc(self, method: str, request: Any) -> Any:
+    async def rpc(self, method: Method, request: Any) -> Any:
         return self._answer(method, request)
 
-    def _answer(self, method: str, request: Any) -> Any:
+    def _answer(self, method: Method, request: Any) -> Any:
         self.calls.append((method, request))
         if self.error is not None:
             raise self.error
         stale = {"last_contact_ns": self.last_contact_ns if request.allow_stale else 0}
         rows = [row for rows in self.services.values() for row in rows]
         match method:
-            case "Health.ServiceNodes":
+            case methods.HEALTH_SERVICE_NODES:
                 found = self.services.get(request.service_name)
                 if request.tag_filter:
                     tags = {tag.lower() for tag in request.service_tags or ()}
                     found = [r for r in found or () if tags & set(r.service.tags or ())]
                 return c.IndexedCheckServiceNodes(nodes=found, **stale)
-            case "Catalog.NodeServices":
+            case methods.CATALOG_NODE_SERVICES:
                 nodes = [row.node for row in rows if row.node.node == request.node]
                 found = c.NodeServices(nodes[0]) if nodes else None
                 return c.IndexedNodeServices(node_services=found, **stale)
-            case "Catalog.ListDatacenters":
+            case methods.CATALOG_LIST_DATACENTERS:
                 return ["dc1", "DC2"]
-            case "Catalog.ListNodes":
+            case methods.CATALOG_LIST_NODES:
                 return c.IndexedNodes(nodes=[row.node for row in rows])
-            case "Catalog.ServiceNodes":
+            case methods.CATALOG_SERVICE_NODES:
                 return c.IndexedServiceNodes(service_nodes=[])
-            case "PreparedQuery.List":
+            case methods.PREPARED_QUERY_LIST:
                 return IndexedPreparedQueries(
                     queries=[PreparedQuery(name=name) for name in self.queries]
                 )
-            case "PreparedQuery.Execute":
+            case methods.PREPARED_QUERY_EXECUTE:
                 rows = self.services.get(request.query_id_or_name, [])
                 return PreparedQueryExecuteResponse(service="web", nodes=rows, datacenter="dc1")
         raise ProconsulError(f"rpc: can't find method {method}")

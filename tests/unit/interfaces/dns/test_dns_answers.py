@@ -19,6 +19,8 @@ from proconsul.interfaces.dns import answer_cache, parents, preparation, resolve
 from proconsul.interfaces.dns import server as dns_server
 from proconsul.interfaces.dns.instances import Instance, Shape, instances_of, rfc1464
 from proconsul.interfaces.dns.reverse import reverse_address
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.util.steps import Steps
 from proconsul.wire import dns
 
@@ -206,7 +208,7 @@ def test_equal_questions_that_others_answer_are_one_call(stale: bool, calls: int
     ask = Asked(agent, allow_stale=stale)
     query = bytes(dnslib.DNSRecord.question("web.service.consul").pack())
 
-    async def answered(method: str, request: Any) -> Any:
+    async def answered(method: Method, request: Any) -> Any:
         await asyncio.sleep(0.001)
         return await FakeAgent.rpc(agent, method, request)
 
@@ -246,7 +248,7 @@ def test_few_names_are_looked_up_for_one_answer(monkeypatch: pytest.MonkeyPatch)
     rows = [instance(f"n{n}", "10.0.0.1", own=f"m{n}.node.consul", port=n) for n in range(20)]
     agent = FakeAgent(web=rows)
     assert len(Asked(agent)("web.service.consul", "SRV", tcp=True).rr) == 20
-    assert [method for method, _ in agent.calls].count("Catalog.NodeServices") == 3
+    assert [method for method, _ in agent.calls].count(methods.CATALOG_NODE_SERVICES) == 3
 
 
 def test_the_largest_answers_fit_into_a_datagram() -> None:
@@ -446,7 +448,7 @@ def test_names_below_are_indexed_once_for_all_questions(monkeypatch: pytest.Monk
     rows = IndexedNodes(nodes=[row.node for row in agent.services["web"]])
     answer = agent._answer
     monkeypatch.setattr(
-        agent, "_answer", lambda m, r: rows if m == "Catalog.ListNodes" else answer(m, r)
+        agent, "_answer", lambda m, r: rows if m == methods.CATALOG_LIST_NODES else answer(m, r)
     )
     ask = Asked(agent)
     for number in range(20):
@@ -479,8 +481,8 @@ def test_prepared_queries_are_not_listed_for_each_question(monkeypatch: pytest.M
     lists: list[str] = []
     answer = agent._answer
 
-    def counted(method: str, request: Any) -> Any:
-        lists.extend([method] * (method == "PreparedQuery.List"))
+    def counted(method: Method, request: Any) -> Any:
+        lists.extend([method] * (method == methods.PREPARED_QUERY_LIST))
         return answer(method, request)
 
     monkeypatch.setattr(agent, "_answer", counted)

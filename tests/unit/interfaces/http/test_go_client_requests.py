@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 from http_asking import ask, make, put
 
+from proconsul.rpc import methods
+
 CHECK_DEFINITION_1_20 = {
     "HTTP": "", "Header": None, "Method": "", "Body": "", "TLSServerName": "",
     "TLSSkipVerify": False, "TCP": "", "TCPUseTLS": False, "UDP": "", "GRPC": "", "OSService": "",
@@ -31,12 +33,12 @@ SERVICE = {
     [
         (
             "catalog/deregister",
-            "Catalog.Deregister",
+            methods.CATALOG_DEREGISTER,
             {"Node": "n1", "Address": "10.0.0.1", "Datacenter": "", "ServiceID": "web", "CheckID": ""},
         ),
         (
             "catalog/register",
-            "Catalog.Register",
+            methods.CATALOG_REGISTER,
             {
                 "ID": "", "Node": "n1", "Address": "10.0.0.1", "TaggedAddresses": None, "NodeMeta": None,
                 "Datacenter": "", "Service": SERVICE, "Check": None, "Checks": [CHECK_1_20],
@@ -45,12 +47,12 @@ SERVICE = {
         ),
         (
             "txn",
-            "Txn.Apply",
+            methods.TXN_APPLY,
             [{"KV": None, "Node": None, "Service": None, "Check": {"Verb": "set", "Check": CHECK_1_20}}],
         ),
         (
             "query",
-            "PreparedQuery.Apply",
+            methods.PREPARED_QUERY_APPLY,
             {
                 "ID": "", "Name": "q", "Session": "", "Token": "", "DNS": {"TTL": ""},
                 "Service": {
@@ -75,13 +77,13 @@ def test_what_the_official_client_sends_is_taken(path: str, method: str, body: A
 @pytest.mark.parametrize(
     ("path", "method", "body"),
     [
-        ("coordinate/update", "Coordinate.Update", {"Node": "n", "Segment": "", "Coord": None}),
+        ("coordinate/update", methods.COORDINATE_UPDATE, {"Node": "n", "Segment": "", "Coord": None}),
         (
-            "session/create", "Session.Apply",
+            "session/create", methods.SESSION_APPLY,
             {"NodeChecks": [], "Name": "s", "LockDelay": "15000ms", "Behavior": "delete", "TTL": "10s"},
         ),
         (
-            "operator/autopilot/configuration", "Operator.AutopilotSetConfiguration",
+            "operator/autopilot/configuration", methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION,
             {
                 "CleanupDeadServers": True, "LastContactThreshold": "200ms", "MaxTrailingLogs": 250,
                 "MinQuorum": 0, "ServerStabilizationTime": "10s", "RedundancyZoneTag": "",
@@ -89,33 +91,34 @@ def test_what_the_official_client_sends_is_taken(path: str, method: str, body: A
             },
         ),
         (
-            "connect/ca/configuration", "ConnectCA.ConfigurationSet",
+            "connect/ca/configuration", methods.CONNECT_CA_CONFIGURATION_SET,
             {
                 "Provider": "consul", "Config": {"LeafCertTTL": "72h"}, "State": None,
                 "ForceWithoutCrossSigning": False, **INDEXES,
             },
         ),
         (
-            "acl/policy", "ACL.PolicySet",
+            "acl/policy", methods.ACL_POLICY_SET,
             {
                 "ID": "", "Name": "p", "Description": "", "Rules": "", "Datacenters": None,
                 "Hash": None, **INDEXES,
             },
         ),
-        ("acl/role", "ACL.RoleSet", {"ID": "", "Name": "r", "Description": "", "Hash": None, **INDEXES}),
+        ("acl/role", methods.ACL_ROLE_SET,
+         {"ID": "", "Name": "r", "Description": "", "Hash": None, **INDEXES}),
         (
-            "acl/token", "ACL.TokenSet",
+            "acl/token", methods.ACL_TOKEN_SET,
             {
                 "AccessorID": "", "SecretID": "", "Description": "", "Local": False,
                 "ExpirationTTL": 3600 * 10**9, "CreateTime": "0001-01-01T00:00:00Z", **INDEXES,
             },
         ),
         (
-            "config", "ConfigEntry.Apply",
+            "config", methods.CONFIG_ENTRY_APPLY,
             {"Kind": "service-defaults", "Name": "web", "MeshGateway": {}, "Expose": {}, **INDEXES},
         ),
         (
-            "config", "ConfigEntry.Apply",
+            "config", methods.CONFIG_ENTRY_APPLY,
             {
                 "Kind": "ingress-gateway", "Name": "in", "TLS": {"Enabled": False}, **INDEXES,
                 "Listeners": [{"Port": 80, "Protocol": "http", "Services": [{"Name": "web", "Hosts": None}]}],

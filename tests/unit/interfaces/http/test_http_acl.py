@@ -15,6 +15,8 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.base import raw_bytes
 from proconsul.interfaces.http.api import HttpApi
+from proconsul.rpc import methods
+from proconsul.rpc.methods import METHODS
 from proconsul.wire.gotime import encode_time
 
 TOKEN = t.ACLToken(
@@ -41,7 +43,7 @@ class Agent(FakeAgent):
 
 def _api(**answers: Any) -> tuple[HttpApi, Agent]:
     agent = Agent()
-    agent.answers |= {f"ACL.{method}": answer for method, answer in answers.items()}
+    agent.answers |= {METHODS[f"ACL.{method}"]: answer for method, answer in answers.items()}
     return make(agent, acls_enabled=True, primary_datacenter="dc0")[0], agent
 
 
@@ -78,7 +80,7 @@ def test_a_token_is_shown_as_go_shows_it() -> None:
         b'"CreateTime":"2020-09-13T12:26:40.5Z","Hash":"aA==","CreateIndex":0,"ModifyIndex":3}'
     )
     method, request = agent.calls[0]
-    assert method == "ACL.TokenRead"
+    assert method == methods.ACL_TOKEN_READ
     assert (request.token_id, request.token_id_type) == ("a", t.ID_ACCESSOR)
     assert (request.token, request.datacenter) == ("q", "dc2")
     get(api, "/v1/acl/token/self", x_consul_token="q")

@@ -19,7 +19,8 @@ from proconsul.domain import federation as f
 from proconsul.domain.errors import RETRY_ELSEWHERE, RETRY_LATER, DomainError
 from proconsul.interfaces.http.routes import routes
 from proconsul.net.http import Request
-from proconsul.rpc.table import Cost
+from proconsul.rpc import methods
+from proconsul.rpc.table import Cost, Method
 from proconsul.runtime.clients import ANONYMOUS, BUSY, BusyError, client
 from proconsul.runtime.scheduler import budget_s
 
@@ -129,13 +130,13 @@ def test_locks_are_taken_and_given_back(flag: str, op: str) -> None:
     api, agent = make()
     seen: list[Any] = []
 
-    async def rpc(method: str, request: Any) -> bool:
+    async def rpc(method: Method, request: Any) -> bool:
         seen.append((method, request.op, request.dir_ent.session))
         return False
 
     agent.rpc = rpc  # type: ignore[method-assign]
     assert put(api, f"/v1/kv/a?{flag}=abc", b"x").body == b"false"
-    assert seen == [("KVS.Apply", op, "abc")]
+    assert seen == [(methods.KVS_APPLY, op, "abc")]
 
 
 def test_value_limit_with_and_without_length() -> None:
@@ -233,7 +234,7 @@ def test_options_and_allow() -> None:
 
 def test_query_options_reach_the_rpc() -> None:
     api, agent = make()
-    agent.answers["Health.ServiceNodes"] = c.IndexedCheckServiceNodes(**META)
+    agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(**META)
     get(
         api,
         "/v1/health/service/web?dc=dc2&index=5&wait=10s&stale&tag=a&tag=b&node-meta=k:v&node-meta=z"
@@ -276,7 +277,7 @@ def test_tokens(target: str, headers: dict[str, str], token: str) -> None:
 def test_health_service_shape_and_filter() -> None:
     api, agent = make()
     rows = [web_instance(), web_instance(status="critical")]
-    agent.answers["Health.ServiceNodes"] = c.IndexedCheckServiceNodes(nodes=rows, **META)
+    agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(nodes=rows, **META)
     answer = get(api, "/v1/health/service/web?passing=false")
     assert b"X-Consul-Effective-Consistency: leader\r\n" in answer.head
     first = json.loads(answer.body)[0]
@@ -300,7 +301,7 @@ def test_wan_addresses_are_announced_and_not_used_yet() -> None:
     api, agent = make(translate_wan_addrs=True)
     row = web_instance()
     far = replace(row.node, tagged_addresses={"wan": "192.0.2.9"}, datacenter="dc2")
-    agent.answers["Health.ServiceNodes"] = c.IndexedCheckServiceNodes(
+    agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(
         nodes=[replace(row, node=far)], **META
     )
     answer = get(api, "/v1/health/service/web?dc=dc2")
@@ -310,14 +311,14 @@ def test_wan_addresses_are_announced_and_not_used_yet() -> None:
 
 def test_encodings_are_shared_and_never_stale() -> None:
     api, agent = make()
-    agent.answers["Health.ServiceNodes"] = c.IndexedCheckServiceNodes(
+    agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(
         nodes=[web_instance()], **META
     )
     first = get(api, "/v1/health/service/web")
     assert get(api, "/v1/health/service/web?index=3&token=x").body == first.body
     assert api.encodings.hits == 1
     # The same index, but other content: as after a restore.
-    agent.answers["Health.ServiceNodes"] = c.IndexedCheckServiceNodes(
+    agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(
         nodes=[web_instance(tags=["new"])], **META
     )
     assert b'"Tags":["new"]' in get(api, "/v1/health/service/web").body
@@ -325,7 +326,7 @@ def test_encodings_are_shared_and_never_stale() -> None:
 
 def test_answers_older_than_max_stale_are_asked_of_the_leader() -> None:
     api, agent = make()
-    agent.answers["Catalog.ListNodes"] = c.IndexedNodes(last_contact_ns=10**10, **META)
+    agent.answers[methods.CATALOG_LIST_NODES] = c.IndexedNodes(last_contact_ns=10**10, **META)
     answer = get(api, "/v1/catalog/nodes?max_stale=5s")
     assert [call[1].allow_stale for call in agent.calls] == [True, False]
     assert b"X-Consul-Lastcontact: 10000\r\n" in answer.head
@@ -334,7 +335,9 @@ def test_answers_older_than_max_stale_are_asked_of_the_leader() -> None:
 
 def test_federation_states() -> None:
     api, agent = make()
-    agent.answers["FederationState.Get"] = f.FederationStateResponse(state=dc1_state(), **META)
+    agent.answers[methods.FEDERATION_STATE_GET] = f.FederationStateResponse(
+        state=dc1_state(), **META
+    )
     assert get(api, "/v1/internal/federation-state/dc1").body == (
         b'{"State":{"Datacenter":"dc1","UpdatedAt":"2023-11-14T22:13:20.000000005Z",'
         b'"PrimaryModifyIndex":3,"CreateIndex":3,"ModifyIndex":3},"Index":7,"LastContact":0,'
@@ -342,12 +345,14 @@ def test_federation_states() -> None:
     )
     request = agent.calls[-1][1]
     assert (request.datacenter, request.target_datacenter) == ("dc1", "dc1")
-    agent.answers["FederationState.Get"] = f.FederationStateResponse(**META)
+    agent.answers[methods.FEDERATION_STATE_GET] = f.FederationStateResponse(**META)
     assert get(api, "/v1/internal/federation-state/dc9").status == 404
-    agent.answers["FederationState.List"] = f.IndexedFederationStates(**META)
+    agent.answers[methods.FEDERATION_STATE_LIST] = f.IndexedFederationStates(**META)
     assert get(api, "/v1/internal/federation-states").body == b"[]"
-    agent.answers["FederationState.ListMeshGateways"] = c.DatacenterIndexedCheckServiceNodes(
-        datacenter_nodes={"dc2": [web_instance()], "dc1": None}, **META
+    agent.answers[methods.FEDERATION_STATE_LIST_MESH_GATEWAYS] = (
+        c.DatacenterIndexedCheckServiceNodes(
+            datacenter_nodes={"dc2": [web_instance()], "dc1": None}, **META
+        )
     )
     shown = json.loads(get(api, "/v1/internal/federation-states/mesh-gateways").body)
     assert list(shown) == ["dc1", "dc2"]
@@ -405,7 +410,7 @@ def test_a_key_that_a_transaction_made_can_be_deleted() -> None:
 
 def test_work_is_done_in_the_name_of_who_asks() -> None:
     class Agent(FakeAgent):
-        def try_rpc(self, method: str, request: Any) -> Any | None:
+        def try_rpc(self, method: Method, request: Any) -> Any | None:
             seen.append(client.get())
             return super().try_rpc(method, request)
 
@@ -421,7 +426,7 @@ def test_work_is_done_in_the_name_of_who_asks() -> None:
 
 def test_an_agent_that_has_too_much_to_do_says_so_with_503() -> None:
     api, agent = make()
-    agent.answers["Catalog.ListNodes"] = BusyError(BUSY)
+    agent.answers[methods.CATALOG_LIST_NODES] = BusyError(BUSY)
     response = get(api, "/v1/catalog/nodes")
     assert (response.status, response.body) == (503, BUSY.encode())
 
@@ -429,14 +434,14 @@ def test_an_agent_that_has_too_much_to_do_says_so_with_503() -> None:
 @pytest.mark.parametrize(("text", "status"), [(RETRY_ELSEWHERE, 429), (RETRY_LATER, 503)])
 def test_requests_beyond_the_limits_of_a_server_have_consuls_status(text: str, status: int) -> None:
     api, agent = make()
-    agent.answers["Catalog.ListNodes"] = DomainError(text)
+    agent.answers[methods.CATALOG_LIST_NODES] = DomainError(text)
     response = get(api, "/v1/catalog/nodes")
     assert (response.status, response.body) == (status, text.encode())
 
 
 def test_computations_are_held_to_the_time_of_the_routes_cost() -> None:
     class Agent(FakeAgent):
-        def try_rpc(self, method: str, request: Any) -> Any | None:
+        def try_rpc(self, method: Method, request: Any) -> Any | None:
             seen.append(budget_s.get())
             return super().try_rpc(method, request)
 

@@ -19,6 +19,7 @@ from proconsul.domain.golang.parse import VALUES_MAX
 from proconsul.interfaces.http import api as api_module
 from proconsul.interfaces.http.api import BODY_BYTES_MAX, VETTED_BYTES_MIN, HttpApi
 from proconsul.net.http import Request
+from proconsul.rpc import methods
 from proconsul.testing.durations import assert_brief
 
 PAUSE_CPU_S_MAX = 0.1
@@ -77,7 +78,7 @@ async def longest_pause(api: HttpApi, target: str, body: bytes) -> float:
 def api() -> Iterator[HttpApi]:
     """As in an agent, what was there before is not looked at by the garbage collector."""
     api, agent = make(acls_enabled=True)
-    agent.answers = dict.fromkeys(("Catalog.Register", "ConfigEntry.Apply"), None)
+    agent.answers = dict.fromkeys((methods.CATALOG_REGISTER, methods.CONFIG_ENTRY_APPLY), None)
     gc.collect()
     gc.freeze()
     yield api

@@ -16,6 +16,7 @@ from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv import DirEntry
 from proconsul.interfaces.http.kv import entries_view
 from proconsul.interfaces.http.responses import indented
+from proconsul.rpc import methods
 
 NAMES = [f"<service-{number}>" for number in range(1000)]
 SERVICES = [kinds.IngressService(name=name) for name in NAMES]
@@ -39,7 +40,7 @@ def portions_of(agent: FakeAgent, target: str) -> bytes:
 @pytest.mark.parametrize("entry", ENTRIES, ids=["a nested list", "a map"])
 def test_a_large_config_entry_is_encoded_in_portions(entry: Any) -> None:
     agent = FakeAgent()
-    agent.answers["ConfigEntry.Get"] = ConfigEntryResponse(entry=entry)
+    agent.answers[methods.CONFIG_ENTRY_GET] = ConfigEntryResponse(entry=entry)
     assert portions_of(agent, "/v1/config/kind/a") == to_json(view(entry))
     assert portions_of(agent, "/v1/config/kind/a?pretty") == indented(to_json(view(entry)))
 

@@ -36,6 +36,7 @@ from proconsul.interfaces.http.encodings import SharedEncodings
 from proconsul.interfaces.http.long_json import Rows, plain
 from proconsul.interfaces.http.responses import indented
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.util.steps import run_to_completion
 
 COUNT = 300
@@ -77,52 +78,64 @@ def agent() -> FakeAgent:
     for n in many:
         found.local.add_check(replace(checks[n], check_id=named(n)), now=0)
     found.answers = {
-        "Catalog.ListNodes": c.IndexedNodes(nodes=[one.node for one in instances], **META),
-        "Catalog.ListServices": c.IndexedServices(services={named(n): ["<"] for n in many}, **META),
-        "Catalog.ServiceNodes": c.IndexedServiceNodes(
+        methods.CATALOG_LIST_NODES: c.IndexedNodes(nodes=[one.node for one in instances], **META),
+        methods.CATALOG_LIST_SERVICES: c.IndexedServices(
+            services={named(n): ["<"] for n in many}, **META
+        ),
+        methods.CATALOG_SERVICE_NODES: c.IndexedServiceNodes(
             service_nodes=[c.ServiceNode(node=named(n), service_name="web") for n in many], **META
         ),
-        "Catalog.NodeServices": c.IndexedNodeServices(
+        methods.CATALOG_NODE_SERVICES: c.IndexedNodeServices(
             node_services=c.NodeServices(node=node, services=by_id), **META
         ),
-        "Catalog.NodeServiceList": c.IndexedNodeServiceList(
+        methods.CATALOG_NODE_SERVICE_LIST: c.IndexedNodeServiceList(
             node_services=c.NodeServiceList(node=node, services=services), **META
         ),
-        "Catalog.GatewayServices": g.IndexedGatewayServices(services=[gateway] * COUNT, **META),
-        "Health.ServiceNodes": c.IndexedCheckServiceNodes(nodes=instances, **META),
-        "Health.ServiceChecks": c.IndexedHealthChecks(health_checks=checks, **META),
-        "Internal.NodeDump": c.IndexedNodeDump(dump=[info, c.NodeInfo(node="n2"), info], **META),
-        "Internal.NodeInfo": c.IndexedNodeDump(dump=[info], **META),
-        "Internal.ServiceDump": c.IndexedCheckServiceNodes(
+        methods.CATALOG_GATEWAY_SERVICES: g.IndexedGatewayServices(
+            services=[gateway] * COUNT, **META
+        ),
+        methods.HEALTH_SERVICE_NODES: c.IndexedCheckServiceNodes(nodes=instances, **META),
+        methods.HEALTH_SERVICE_CHECKS: c.IndexedHealthChecks(health_checks=checks, **META),
+        methods.INTERNAL_NODE_DUMP: c.IndexedNodeDump(
+            dump=[info, c.NodeInfo(node="n2"), info], **META
+        ),
+        methods.INTERNAL_NODE_INFO: c.IndexedNodeDump(dump=[info], **META),
+        methods.INTERNAL_SERVICE_DUMP: c.IndexedCheckServiceNodes(
             nodes=[
                 replace(one, service=replace(one.service, service=named(n)))
                 for n, one in enumerate(instances)
             ],
             **META,
         ),
-        "FederationState.List": f.IndexedFederationStates(states=[dc1_state()] * COUNT, **META),
-        "FederationState.ListMeshGateways": c.DatacenterIndexedCheckServiceNodes(
+        methods.FEDERATION_STATE_LIST: f.IndexedFederationStates(
+            states=[dc1_state()] * COUNT, **META
+        ),
+        methods.FEDERATION_STATE_LIST_MESH_GATEWAYS: c.DatacenterIndexedCheckServiceNodes(
             datacenter_nodes={named(n): instances[:2] for n in many}, **META
         ),
-        "Intention.List": ixn.IndexedIntentions(intentions=intentions, **META),
-        "Intention.Match": ixn.IndexedIntentionMatches(matches=[intentions, None], **META),
-        "Coordinate.ListNodes": co.IndexedCoordinates(coordinates=coordinates, **META),
-        "Session.List": s.IndexedSessions(sessions=[s.Session(id=named(n)) for n in many], **META),
-        "PreparedQuery.List": q.IndexedPreparedQueries(
+        methods.INTENTION_LIST: ixn.IndexedIntentions(intentions=intentions, **META),
+        methods.INTENTION_MATCH: ixn.IndexedIntentionMatches(matches=[intentions, None], **META),
+        methods.COORDINATE_LIST_NODES: co.IndexedCoordinates(coordinates=coordinates, **META),
+        methods.SESSION_LIST: s.IndexedSessions(
+            sessions=[s.Session(id=named(n)) for n in many], **META
+        ),
+        methods.PREPARED_QUERY_LIST: q.IndexedPreparedQueries(
             queries=[q.PreparedQuery(id=named(n)) for n in many], **META
         ),
-        "PreparedQuery.Execute": q.PreparedQueryExecuteResponse(nodes=instances, **META),
-        "ACL.TokenList": r.ACLTokenListResponse(
+        methods.PREPARED_QUERY_EXECUTE: q.PreparedQueryExecuteResponse(nodes=instances, **META),
+        methods.ACL_TOKEN_LIST: r.ACLTokenListResponse(
             tokens=[t.ACLTokenListStub(accessor_id=named(n)) for n in many], **META
         ),
-        "ACL.PolicyList": r.ACLPolicyListResponse(
+        methods.ACL_POLICY_LIST: r.ACLPolicyListResponse(
             policies=[t.ACLPolicyListStub(id=named(n)) for n in many], **META
         ),
-        "ACL.RoleList": r.ACLRoleListResponse(roles=[t.ACLRole(id=named(n)) for n in many], **META),
-        "ConfigEntry.List": IndexedConfigEntries(
+        methods.ACL_ROLE_LIST: r.ACLRoleListResponse(
+            roles=[t.ACLRole(id=named(n)) for n in many], **META
+        ),
+        methods.CONFIG_ENTRY_LIST: IndexedConfigEntries(
             entries=tuple(e.ServiceConfigEntry(name=named(n)) for n in many), **META
         ),
-        "Txn.Read": x.TxnReadResponse(
+        methods.TXN_READ: x.TxnReadResponse(
             results=[x.TxnResult(kv=one) for one in found.entries.values()], **META
         ),
     }
@@ -169,7 +182,7 @@ def test_thousands_of_tags_of_one_service_are_not_encoded_at_once() -> None:
         found = FakeAgent()
         tags = [f"tag-{number}" for number in range(count)]
         services = {"web": tags, "db": [], "none": None}
-        found.answers["Catalog.ListServices"] = c.IndexedServices(services=services, **META)
+        found.answers[methods.CATALOG_LIST_SERVICES] = c.IndexedServices(services=services, **META)
         api, _ = make(found)
         response = await ask(api, "GET", "/v1/catalog/services")
         assert json.loads(whole(response)) == services
@@ -263,9 +276,9 @@ def test_an_equal_index_with_other_rows_is_another_answer() -> None:
         found = agent()
         api, _ = make(found)
         before = whole(await ask(api, "GET", "/v1/catalog/nodes"))
-        nodes = found.answers["Catalog.ListNodes"].nodes
+        nodes = found.answers[methods.CATALOG_LIST_NODES].nodes
         less = c.IndexedNodes(nodes=[*nodes[1:], c.Node(node="other")], **META)
-        found.answers["Catalog.ListNodes"] = less
+        found.answers[methods.CATALOG_LIST_NODES] = less
         after = whole(await ask(api, "GET", "/v1/catalog/nodes"))
         assert after != before
         assert b'"other"' in after
@@ -348,14 +361,16 @@ def _heavy() -> FakeAgent:
     found.local.add_service(instance.service)
     found.local.add_checks(checks, "", now=0)
     found.answers = {
-        "Health.ServiceNodes": c.IndexedCheckServiceNodes(nodes=instances, **META),
-        "Health.ServiceChecks": c.IndexedHealthChecks(health_checks=checks, **META),
-        "Catalog.ServiceNodes": c.IndexedServiceNodes(
+        methods.HEALTH_SERVICE_NODES: c.IndexedCheckServiceNodes(nodes=instances, **META),
+        methods.HEALTH_SERVICE_CHECKS: c.IndexedHealthChecks(health_checks=checks, **META),
+        methods.CATALOG_SERVICE_NODES: c.IndexedServiceNodes(
             service_nodes=[c.ServiceNode(service_tags=tags)] * 30, **META
         ),
-        "Catalog.ListServices": c.IndexedServices(services={"a": tags * 30, "b": []}, **META),
-        "Catalog.ListNodes": c.IndexedNodes(nodes=[c.Node(node=tags[0])] * 30, **META),
-        "Session.List": s.IndexedSessions(sessions=[s.Session(name=tags[0])] * 30, **META),
+        methods.CATALOG_LIST_SERVICES: c.IndexedServices(
+            services={"a": tags * 30, "b": []}, **META
+        ),
+        methods.CATALOG_LIST_NODES: c.IndexedNodes(nodes=[c.Node(node=tags[0])] * 30, **META),
+        methods.SESSION_LIST: s.IndexedSessions(sessions=[s.Session(name=tags[0])] * 30, **META),
     }
     return found
 
@@ -419,19 +434,21 @@ def test_the_upstreams_of_one_proxy_are_encoded_in_small_pieces(
     service, node = c.NodeService(id="web", service="web", proxy=proxy), c.Node(node="n1")
     found, pieces = FakeAgent(), list[int]()
     found.answers = {
-        "Health.ServiceNodes": c.IndexedCheckServiceNodes(
+        methods.HEALTH_SERVICE_NODES: c.IndexedCheckServiceNodes(
             nodes=[c.CheckServiceNode(node=node, service=service)], **META
         ),
-        "Catalog.ServiceNodes": c.IndexedServiceNodes(
+        methods.CATALOG_SERVICE_NODES: c.IndexedServiceNodes(
             service_nodes=[c.ServiceNode(service_proxy=proxy)], **META
         ),
-        "Catalog.NodeServices": c.IndexedNodeServices(
+        methods.CATALOG_NODE_SERVICES: c.IndexedNodeServices(
             node_services=c.NodeServices(node=node, services={"web": service}), **META
         ),
-        "Catalog.NodeServiceList": c.IndexedNodeServiceList(
+        methods.CATALOG_NODE_SERVICE_LIST: c.IndexedNodeServiceList(
             node_services=c.NodeServiceList(node=node, services=[service]), **META
         ),
-        "Internal.NodeInfo": c.IndexedNodeDump(dump=[c.NodeInfo(services=[service])], **META),
+        methods.INTERNAL_NODE_INFO: c.IndexedNodeDump(
+            dump=[c.NodeInfo(services=[service])], **META
+        ),
     }
 
     def encoded(value: object) -> bytes:

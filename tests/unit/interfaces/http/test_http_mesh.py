@@ -26,6 +26,7 @@ from proconsul.domain.discovery_chain.types import (
 )
 from proconsul.domain.errors import DomainError
 from proconsul.domain.gateways import GatewayService, IndexedGatewayServices
+from proconsul.rpc import methods
 
 IXN = "/v1/connect/intentions"
 ENTRY = normalize(from_map({"Kind": "service-defaults", "Name": "web", "Protocol": "HTTP"}))
@@ -33,7 +34,7 @@ ENTRY = normalize(from_map({"Kind": "service-defaults", "Name": "web", "Protocol
 
 def test_an_entry_is_written() -> None:
     api, agent = make()
-    agent.answers["ConfigEntry.Apply"] = True
+    agent.answers[methods.CONFIG_ENTRY_APPLY] = True
     body = {"kind": "proxy-defaults", "config": {"n": 1}}
     assert put(api, "/v1/config?dc=dc2&cas=0&token=t", body).body == b"true"
     ((_, request),) = agent.calls
@@ -65,22 +66,22 @@ def test_bodies_that_mean_nothing(target: str, body: Any, status: int, text: byt
 
 def test_entries_are_read_and_deleted() -> None:
     api, agent = make()
-    agent.answers["ConfigEntry.Get"] = ConfigEntryResponse(entry=ENTRY, **META)
+    agent.answers[methods.CONFIG_ENTRY_GET] = ConfigEntryResponse(entry=ENTRY, **META)
     answer = get(api, "/v1/config/service-defaults/a/b?stale")
     assert json.loads(answer.body)["Protocol"] == "http"
     assert b"X-Consul-Index: 7" in answer.head
     request = agent.calls[-1][1]
     assert (request.kind, request.name, request.allow_stale) == ("service-defaults", "a/b", True)
-    agent.answers["ConfigEntry.Get"] = ConfigEntryResponse(**META)
+    agent.answers[methods.CONFIG_ENTRY_GET] = ConfigEntryResponse(**META)
     answer = get(api, "/v1/config/service-defaults/web")
     assert (answer.status, answer.body) == (
         404, b'Config entry not found for "service-defaults" / "web"',
     )  # fmt: skip
-    agent.answers["ConfigEntry.List"] = IndexedConfigEntries(entries=(ENTRY,), **META)
+    agent.answers[methods.CONFIG_ENTRY_LIST] = IndexedConfigEntries(entries=(ENTRY,), **META)
     assert [row["Name"] for row in json.loads(get(api, "/v1/config/service-defaults").body)] == [
         "web"
     ]
-    agent.answers["ConfigEntry.Delete"] = None
+    agent.answers[methods.CONFIG_ENTRY_DELETE] = None
     answer = asyncio.run(ask(api, "DELETE", "/v1/config/service-defaults/web"))
     assert (answer.status, answer.body) == (200, b"{}")
     assert agent.calls[-1][1].entry.name == "web"
@@ -92,9 +93,9 @@ def with_intention() -> tuple[Any, FakeAgent, ixn.Intention]:
     api, agent = make()
     one = ixn.Intention(id="i", source_name="a", destination_name="b", action="allow")
     one = ixn.with_hash(ixn.completed(one.created(10**18)))
-    agent.answers["Intention.Apply"] = "i"
-    agent.answers["Intention.Get"] = ixn.IndexedIntentions(intentions=[one], **META)
-    agent.answers["Intention.List"] = ixn.IndexedIntentions(intentions=[one], **META)
+    agent.answers[methods.INTENTION_APPLY] = "i"
+    agent.answers[methods.INTENTION_GET] = ixn.IndexedIntentions(intentions=[one], **META)
+    agent.answers[methods.INTENTION_LIST] = ixn.IndexedIntentions(intentions=[one], **META)
     return api, agent, one
 
 
@@ -118,7 +119,7 @@ def test_intentions() -> None:
 def test_intentions_that_are_not_there() -> None:
     api, agent, _ = with_intention()
     for text, status in (("Intention not found", 404), ("index error: UUID must", 400), ("x", 500)):
-        agent.answers["Intention.Get"] = DomainError(text)
+        agent.answers[methods.INTENTION_GET] = DomainError(text)
         answer = get(api, f"{IXN}/i")
         assert answer.status == status
         assert answer.body.endswith(text.encode())
@@ -126,13 +127,15 @@ def test_intentions_that_are_not_there() -> None:
 
 def test_matches_and_checks() -> None:
     api, agent, one = with_intention()
-    agent.answers["Intention.Match"] = ixn.IndexedIntentionMatches(matches=[[one], None], **META)
+    agent.answers[methods.INTENTION_MATCH] = ixn.IndexedIntentionMatches(
+        matches=[[one], None], **META
+    )
     found = json.loads(get(api, f"{IXN}/match?by=source&name=z&name=n/a").body)
     assert list(found) == ["n/a", "z"], "in the order of Go's maps"
     assert (found["n/a"], len(found["z"])) == (None, 1)
     entries = agent.calls[-1][1].match.entries
     assert [(e.namespace, e.name) for e in entries] == [("default", "z"), ("n", "a")]
-    agent.answers["Intention.Check"] = ixn.IntentionQueryCheckResponse(True)
+    agent.answers[methods.INTENTION_CHECK] = ixn.IntentionQueryCheckResponse(True)
     answer = get(api, f"{IXN}/check?source=n/a&destination=b")
     assert answer.body == b'{"Allowed":true}'
     query = agent.calls[-2][1].check
@@ -148,7 +151,7 @@ def test_chains() -> None:
     chain = CompiledDiscoveryChain(
         "a", "default", "dc1", "", "tcp", "resolver:a", {"resolver:a": node}
     )
-    agent.answers["DiscoveryChain.Get"] = DiscoveryChainResponse(chain=chain, **META)
+    agent.answers[methods.DISCOVERY_CHAIN_GET] = DiscoveryChainResponse(chain=chain, **META)
     found = json.loads(get(api, "/v1/discovery-chain/a?compile-dc=dc2").body)["Chain"]
     assert found["Nodes"]["resolver:a"]["Resolver"] == {
         "ConnectTimeout": "5s", "Default": True, "Target": "t",
@@ -170,11 +173,11 @@ def test_chains() -> None:
 def test_services_behind_gateways() -> None:
     api, agent = make()
     row = GatewayService(ServiceName("g"), ServiceName("s"), "ingress-gateway", 80, "http")
-    agent.answers["Catalog.GatewayServices"] = IndexedGatewayServices(services=[row], **META)
+    agent.answers[methods.CATALOG_GATEWAY_SERVICES] = IndexedGatewayServices(services=[row], **META)
     assert json.loads(get(api, "/v1/catalog/gateway-services/g").body) == [
         {"Gateway": {"Name": "g"}, "Service": {"Name": "s"}, "GatewayKind": "ingress-gateway",
          "Port": 80, "Protocol": "http", "CreateIndex": 0, "ModifyIndex": 0},
     ]  # fmt: skip
-    agent.answers["Catalog.GatewayServices"] = IndexedGatewayServices(**META)
+    agent.answers[methods.CATALOG_GATEWAY_SERVICES] = IndexedGatewayServices(**META)
     assert get(api, "/v1/catalog/gateway-services/x").body == b"null"
     assert get(api, "/v1/catalog/gateway-services/").status == 400

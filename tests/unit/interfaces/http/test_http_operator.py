@@ -23,6 +23,7 @@ from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
+from proconsul.rpc import methods
 from proconsul.rpc.snapshot_stream import Answer
 from proconsul.wire.gotime import encode_time
 
@@ -88,7 +89,7 @@ def test_health_decides_the_status(agent: _Agent, api: HttpApi) -> None:
         id="i", name="n", address="a:1", serf_status=4, version="1.8.7", leader=True,
         last_contact_ns=1_500_000, last_term=2, last_index=3, voter=True, raw_stable_since=when,
     )  # fmt: skip
-    agent.answers["Operator.ServerHealth"] = ap.OperatorHealthReply(servers=[row])
+    agent.answers[methods.OPERATOR_SERVER_HEALTH] = ap.OperatorHealthReply(servers=[row])
     answer = ask(api, "GET", "/v1/operator/autopilot/health?dc=dc2")
     assert agent.calls[-1][1].datacenter == "dc2"
     assert answer.status == 429
@@ -104,27 +105,27 @@ def test_health_decides_the_status(agent: _Agent, api: HttpApi) -> None:
             }
         ],
     }  # fmt: skip
-    agent.answers["Operator.ServerHealth"] = ap.OperatorHealthReply(healthy=True)
+    agent.answers[methods.OPERATOR_SERVER_HEALTH] = ap.OperatorHealthReply(healthy=True)
     assert ask(api, "GET", "/v1/operator/autopilot/health").status == 200
 
 
 def test_peers_are_removed(agent: _Agent, api: HttpApi) -> None:
-    agent.answers["Operator.RaftRemovePeerByID"] = None
-    agent.answers["Operator.RaftRemovePeerByAddress"] = None
+    agent.answers[methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID] = None
+    agent.answers[methods.OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS] = None
     assert ask(api, "DELETE", "/v1/operator/raft/peer?id=x&token=t").status == 200
     assert agent.calls[-1] == (
-        "Operator.RaftRemovePeerByID",
+        methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID,
         op.RaftRemovePeerRequest(datacenter="dc1", id="x", token="t"),
     )
     assert ask(api, "DELETE", "/v1/operator/raft/peer?address=1.2.3.4:5&dc=d").status == 200
     assert agent.calls[-1][1].address == "1.2.3.4:5"
-    agent.answers["Operator.RaftRemovePeerByID"] = DomainError('id "x" was not found')
+    agent.answers[methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID] = DomainError('id "x" was not found')
     answer = ask(api, "DELETE", "/v1/operator/raft/peer?id=x")
     assert (answer.status, answer.body) == (500, b'id "x" was not found')
 
 
 def test_autopilot_is_set(agent: _Agent, api: HttpApi) -> None:
-    agent.answers["Operator.AutopilotSetConfiguration"] = False
+    agent.answers[methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION] = False
     body = b'{"MaxTrailingLogs":9,"LastContactThreshold":"1s","ModifyIndex":3}'
     path = "/v1/operator/autopilot/configuration"
     assert ask(api, "PUT", path, body).body == b"true"
@@ -188,7 +189,7 @@ def test_a_restore_that_is_refused_is_refused_before_its_bytes_are_sent(
 
 
 def test_sessions_have_consuls_defaults(agent: _Agent, api: HttpApi) -> None:
-    agent.answers["Session.Apply"] = "new-id"
+    agent.answers[methods.SESSION_APPLY] = "new-id"
     assert ask(api, "PUT", "/v1/session/create").body == b'{"ID":"new-id"}'
     plain = agent.calls[-1][1].session
     assert plain == s.Session(
@@ -199,7 +200,7 @@ def test_sessions_have_consuls_defaults(agent: _Agent, api: HttpApi) -> None:
     request = agent.calls[-1][1]
     assert (request.datacenter, request.session.lock_delay_ns) == ("d", 3_000_000_000)
     assert (request.session.node_checks, request.session.checks) == ([], None)
-    agent.answers["Session.Renew"] = s.IndexedSessions()
+    agent.answers[methods.SESSION_RENEW] = s.IndexedSessions()
     answer = ask(api, "PUT", "/v1/session/renew/x")
     assert (answer.status, answer.body) == (404, b"Session id 'x' not found")
 
@@ -238,13 +239,13 @@ def test_a_session_elsewhere_is_held_by_its_ttl_or_says_what_it_needs(
     agent: _Agent, api: HttpApi
 ) -> None:
     """This agent's node is not in that catalog, or a foreign node has its name."""
-    agent.answers["Session.Apply"] = "new-id"
+    agent.answers[methods.SESSION_APPLY] = "new-id"
     rows = [
         _server_row("s1", c.CRITICAL),
         _server_row("s3", c.PASSING),
         _server_row("s2", c.PASSING),
     ]
-    agent.answers["Health.ServiceNodes"] = c.IndexedCheckServiceNodes(nodes=rows)
+    agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(nodes=rows)
     ask(api, "PUT", "/v1/session/create?dc=dc2", b'{"TTL":"15s"}')
     session = agent.calls[-1][1].session
     assert (session.node, session.check_ids()) == ("s2", [])
@@ -253,6 +254,6 @@ def test_a_session_elsewhere_is_held_by_its_ttl_or_says_what_it_needs(
         answer = ask(api, "PUT", "/v1/session/create?dc=dc2", body)
         assert answer.status == 400
         assert b'needs a "Node" that is registered there' in answer.body
-    agent.answers["Health.ServiceNodes"] = c.IndexedCheckServiceNodes()
+    agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes()
     answer = ask(api, "PUT", "/v1/session/create?dc=dc2", b'{"TTL":"15s"}')
     assert (answer.status, b'give a "Node"' in answer.body) == (400, True)

@@ -22,6 +22,7 @@ from proconsul.domain.kv import DirEntry
 from proconsul.gossip.core.serf import UserEvent as GossipEvent
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.telemetry import logs
 
 IDS = ["b54fe110-7af5-cafc-d1fb-afc8ba432b1c", "4a1b9ff6-7d4e-4f0e-9be0-22b1b0d1ffff"]
@@ -52,7 +53,7 @@ class NoEvents(AllowAll):
 
 def answered(rows: list[ops.KeyringResponse]) -> tuple[HttpApi, Agent]:
     agent = Agent()
-    agent.answers["Internal.KeyringOperation"] = ops.KeyringResponses(responses=rows)
+    agent.answers[methods.INTERNAL_KEYRING_OPERATION] = ops.KeyringResponses(responses=rows)
     api, _ = make(agent)
     return api, agent
 
@@ -122,7 +123,7 @@ def test_keys_are_the_servers_business() -> None:
 
 def test_an_event_is_fired_through_the_servers() -> None:
     agent = Agent()
-    agent.answers["Internal.EventFire"] = ops.EventFireResponse()
+    agent.answers[methods.INTERNAL_EVENT_FIRE] = ops.EventFireResponse()
     api, _ = make(agent)
     answer = put(api, "/v1/event/fire/deploy?dc=dc2&node=^n&service=web&tag=v1&token=t", "1.2")
     view = json.loads(answer.body)
@@ -220,8 +221,8 @@ def test_reads_spare_the_log_and_writes_do_not() -> None:
     agent = Agent()
     entry = DirEntry.of("a", b"hi", flags=3)
     result = [txn.TxnResult(kv=entry)]
-    agent.answers["Txn.Read"] = txn.TxnReadResponse(results=result, known_leader=True)
-    agent.answers["Txn.Apply"] = txn.TxnResponse(errors=[txn.TxnError(1, "stale")])
+    agent.answers[methods.TXN_READ] = txn.TxnReadResponse(results=result, known_leader=True)
+    agent.answers[methods.TXN_APPLY] = txn.TxnResponse(errors=[txn.TxnError(1, "stale")])
     api, _ = make(agent)
     read = put(api, "/v1/txn?stale", [{"KV": {"Verb": "get", "Key": "a"}}])
     assert json.loads(read.body)["Results"][0]["KV"]["Value"] == "aGk="

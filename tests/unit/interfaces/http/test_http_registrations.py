@@ -11,11 +11,12 @@ from http_asking import ask, get, make, put
 
 from proconsul.domain import catalog as c
 from proconsul.domain.errors import DomainError
+from proconsul.rpc import methods
 
 
 def test_catalog_register() -> None:
     api, agent = make()
-    agent.answers["Catalog.Register"] = None
+    agent.answers[methods.CATALOG_REGISTER] = None
     body = {
         "node": "n1", "Address": "1.1.1.1", "NodeMeta": {"a": "b"},
         "Service": {"Service": "web", "Proxy": {"destination_service_name": "x"}},
@@ -27,7 +28,7 @@ def test_catalog_register() -> None:
     assert request.check.definition.interval_ns == 10**10
     assert request.check.definition.timeout_ns == 5
     assert request.service.proxy.destination_service_name == "x"
-    agent.answers["Catalog.Register"] = DomainError("Must provide node")
+    agent.answers[methods.CATALOG_REGISTER] = DomainError("Must provide node")
     refused = put(api, "/v1/catalog/register", "{}")
     assert (refused.status, refused.body) == (500, b"Must provide node")
 

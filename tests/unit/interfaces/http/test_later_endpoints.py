@@ -17,6 +17,8 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.config_entries.messages import ConfigEntryDeleteResponse
 from proconsul.domain.operator import ServiceUsage, TransferLeaderResponse, Usage
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 
 NEVER = "0001-01-01T00:00:00Z"
 EXACT = "/v1/connect/intentions/exact?source=a&destination=b"
@@ -74,7 +76,7 @@ def test_autopilots_state_is_made_of_the_servers_health() -> None:
         ap.ServerHealth(id="i", name="n", serf_status=1, healthy=True, leader=True, voter=True),
         ap.ServerHealth(id="j", name="m", serf_status=4, last_contact_ns=10**9),
     ]
-    agent.answers["Operator.ServerHealth"] = ap.OperatorHealthReply(False, 0, rows)
+    agent.answers[methods.OPERATOR_SERVER_HEALTH] = ap.OperatorHealthReply(False, 0, rows)
     answer = get(api, "/v1/operator/autopilot/state")
     shown = json.loads(answer.body)
     assert answer.status == 200, "unlike /health, also while a server is not healthy"
@@ -87,8 +89,8 @@ def test_autopilots_state_is_made_of_the_servers_health() -> None:
 class _Datacenters(FakeAgent):
     """Two datacenters, each of which tells its own usage."""
 
-    async def rpc(self, method: str, request: Any) -> Any:
-        if method == "Catalog.ListDatacenters":
+    async def rpc(self, method: Method, request: Any) -> Any:
+        if method == methods.CATALOG_LIST_DATACENTERS:
             return ["dc1", "dc2"]
         found = ServiceUsage(nodes=3, connect_service_instances={"connect-proxy": 2})
         return Usage(usage={request.datacenter: found}, **META)
@@ -115,8 +117,8 @@ def _with_intentions(*known: tuple[str, str]) -> tuple[Any, FakeAgent]:
         ixn.completed(ixn.Intention(id=f"{source}-{to}", source_name=source, destination_name=to))
         for source, to in known
     ]
-    agent.answers["Intention.Match"] = ixn.IndexedIntentionMatches(matches=[rows], **META)
-    agent.answers["Intention.Apply"] = ""
+    agent.answers[methods.INTENTION_MATCH] = ixn.IndexedIntentionMatches(matches=[rows], **META)
+    agent.answers[methods.INTENTION_APPLY] = ""
     return api, agent
 
 
@@ -150,13 +152,13 @@ def test_an_intention_is_deleted_by_its_two_services() -> None:
     assert (agent.calls[-1][1].op, agent.calls[-1][1].intention.id) == ("delete", "a-b")
     api, agent = _with_intentions(("*", "b"))
     assert asyncio.run(ask(api, "DELETE", EXACT)).body == b"true"
-    assert [method for method, _ in agent.calls] == ["Intention.Match"]
+    assert [method for method, _ in agent.calls] == [methods.INTENTION_MATCH]
 
 
 @pytest.mark.parametrize("deleted", [True, False])
 def test_a_config_entry_is_deleted_if_it_is_the_version_named(deleted: bool) -> None:
     api, agent = make()
-    agent.answers["ConfigEntry.Delete"] = ConfigEntryDeleteResponse(deleted=deleted)
+    agent.answers[methods.CONFIG_ENTRY_DELETE] = ConfigEntryDeleteResponse(deleted=deleted)
     answer = asyncio.run(ask(api, "DELETE", "/v1/config/service-defaults/web?cas=9"))
     assert answer.body == (b"true" if deleted else b"false")
     request = agent.calls[-1][1]
@@ -169,7 +171,7 @@ def test_tokens_are_listed_by_service() -> None:
         t.ACLTokenListStub(accessor_id=name, service_identities=[t.ACLServiceIdentity(name)])
         for name in ("web", "db")
     ]
-    agent.answers["ACL.TokenList"] = r.ACLTokenListResponse(tokens=stubs, **META)
+    agent.answers[methods.ACL_TOKEN_LIST] = r.ACLTokenListResponse(tokens=stubs, **META)
     shown = json.loads(get(api, "/v1/acl/tokens?servicename=web").body)
     assert [one["AccessorID"] for one in shown] == ["web"]
 
@@ -178,13 +180,15 @@ def test_a_token_is_shown_with_what_it_links() -> None:
     api, agent = make(acls_enabled=True, default_policy_allows=False, down_policy="deny")
     own, shared = t.ACLLink(id="p1"), t.ACLLink(id="p2")
     token = t.ACLToken(accessor_id="a", policies=[own, shared], roles=[t.ACLLink(id="r")])
-    agent.answers["ACL.TokenRead"] = r.ACLTokenResponse(token=token, **META)
+    agent.answers[methods.ACL_TOKEN_READ] = r.ACLTokenResponse(token=token, **META)
     role = t.ACLRole(id="r", policies=[shared])
-    agent.answers["ACL.RoleRead"] = r.ACLRoleResponse(role=role, **META)
+    agent.answers[methods.ACL_ROLE_READ] = r.ACLRoleResponse(role=role, **META)
     policy = t.ACLPolicy(name="p", rules='key_prefix "" { policy = "read" }')
-    agent.answers["ACL.PolicyRead"] = r.ACLPolicyResponse(policy=policy, **META)
+    agent.answers[methods.ACL_POLICY_READ] = r.ACLPolicyResponse(policy=policy, **META)
     shown = json.loads(get(api, "/v1/acl/token/a?expanded=true").body)
-    read = [request.policy_id for method, request in agent.calls if method == "ACL.PolicyRead"]
+    read = [
+        request.policy_id for method, request in agent.calls if method == methods.ACL_POLICY_READ
+    ]
     assert read == ["p1", "p2"], "each once"
     assert [one["Rules"] for one in shown["ExpandedPolicies"]] == [policy.rules] * 2
     assert [one["ID"] for one in shown["ExpandedRoles"]] == ["r"]
@@ -198,7 +202,7 @@ def test_a_token_is_shown_with_what_it_links() -> None:
 )
 def test_a_query_fails_over_to_targets_that_are_datacenters(target: Any, status: int) -> None:
     api, agent = make()
-    agent.answers["PreparedQuery.Apply"] = "i"
+    agent.answers[methods.PREPARED_QUERY_APPLY] = "i"
     failover = {"NearestN": 0, "Datacenters": None, "Targets": [target]}
     body = json.dumps({"Name": "q", "Service": {"Service": "web", "Failover": failover}})
     assert asyncio.run(ask(api, "POST", "/v1/query", body)).status == status
@@ -208,7 +212,7 @@ def test_a_query_fails_over_to_targets_that_are_datacenters(target: Any, status:
 
 def test_leadership_is_handed_over() -> None:
     api, agent = make()
-    agent.answers["Operator.TransferLeader"] = TransferLeaderResponse(success=True)
+    agent.answers[methods.OPERATOR_TRANSFER_LEADER] = TransferLeaderResponse(success=True)
     answer = asyncio.run(ask(api, "POST", "/v1/operator/raft/transfer-leader?id=i"))
     assert answer.body == b'{"Success":true}'
     assert agent.calls[-1][1].id == "i"

@@ -23,6 +23,7 @@ from proconsul.domain.coordinate import Coordinate, CoordinateUpdateRequest
 from proconsul.domain.kv import KeyRequest
 from proconsul.domain.messages import MessageType
 from proconsul.interfaces.http.response_cache import ENTRY_FRACTION, REQUEST_BYTES_MAX
+from proconsul.rpc import methods
 from proconsul.rpc.grounds import collecting
 from proconsul.rpc.limits import Rates
 from proconsul.state.kv import COMMITS_COMPARED_MAX
@@ -227,8 +228,11 @@ def test_work_that_a_request_leaves_behind_changes_nothing_about_its_answer() ->
 
     async def test(http: HttpInMemory) -> None:
         with collecting() as grounds, noting() as counted:
-            assert http.core.try_rpc("KVS.Get", KeyRequest(datacenter="dc1", key="k")) is not None
-            later = asyncio.create_task(http.core.rpc("KVS.Get", KeyRequest(key="other")))
+            assert (
+                http.core.try_rpc(methods.KVS_GET, KeyRequest(datacenter="dc1", key="k"))
+                is not None
+            )
+            later = asyncio.create_task(http.core.rpc(methods.KVS_GET, KeyRequest(key="other")))
         watch, counters = grounds.watch, list(counted.counters)
         await later
         assert grounds.are_complete

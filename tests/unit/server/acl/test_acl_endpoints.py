@@ -18,6 +18,8 @@ from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.acl.rules import parse_rules
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.rpc import methods
+from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, EndpointTable
 from proconsul.server.acl import endpoints as acl
 from proconsul.server.acl.bootstrap import RESET_FILE
@@ -37,11 +39,11 @@ class Asked(AclInMemory):
         self._table = EndpointTable(acl.endpoints(self.system))
 
     def prepared(self, method: str, request: Any) -> Any:
-        prepare = self._table[f"ACL.{method}"].prepare
+        prepare = self._table[METHODS[f"ACL.{method}"]].prepare
         return request if prepare is None else prepare(request)
 
     def __call__(self, method: str, request: Any, may: Authorizer = WRITER) -> Any:
-        endpoint = self._table[f"ACL.{method}"]
+        endpoint = self._table[METHODS[f"ACL.{method}"]]
         request = self.prepared(method, request)
         return asyncio.run(endpoint.handler(request, Call(may, None)))
 
@@ -162,7 +164,7 @@ def test_global_tokens_of_a_secondary_are_the_primarys_business() -> None:
     request = r.ACLTokenSetRequest(acl_token=t.ACLToken(accessor_id=token.accessor_id))
     assert asked("TokenClone", request) == "remote"
     assert asked("TokenDelete", r.ACLTokenDeleteRequest(token_id=token.accessor_id)) == "remote"
-    assert asked.elsewhere == [("ACL.TokenClone", "dc1"), ("ACL.TokenDelete", "dc1")]
+    assert asked.elsewhere == [(methods.ACL_TOKEN_CLONE, "dc1"), (methods.ACL_TOKEN_DELETE, "dc1")]
 
 
 def _with_management_policy(data_dir: Path) -> Asked:

@@ -16,6 +16,8 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.messages import MessageType
 from proconsul.federation.replicator import Pace, Progress, ReplicationStatus, Source
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.server.acl import replication as acl
 from proconsul.server.acl.replicated import Policies, Roles
 from proconsul.state.table import POLICIES, ROLES
@@ -68,23 +70,23 @@ class Secondary(AclInMemory):
         )
         self.rows = self.system.rows
 
-    async def call(self, method: str, _datacenter: str, request: Any) -> Any:
+    async def call(self, method: Method, _datacenter: str, request: Any) -> Any:
         self.calls.append((method, request))
         index: dict[str, Any] = {"index": self.primary_index}
         if request.min_query_index >= self.primary_index:
             await asyncio.Event().wait()
         match method:
-            case "ACL.PolicyList":
+            case methods.ACL_POLICY_LIST:
                 stubs = [t.stub_of(row, t.ACLPolicyListStub) for row in self.policies]
                 return r.ACLPolicyListResponse(policies=stubs, **index)
-            case "ACL.PolicyBatchRead":
+            case methods.ACL_POLICY_BATCH_READ:
                 rows = [row for row in self.policies if row.id in request.policy_ids]
                 return r.ACLPolicyBatchResponse(policies=rows, **index)
-            case "ACL.TokenList":
+            case methods.ACL_TOKEN_LIST:
                 return r.ACLTokenListResponse(
                     tokens=[t.stub_of(row, t.ACLTokenListStub) for row in self.tokens], **index
                 )
-            case "ACL.TokenBatchRead":
+            case methods.ACL_TOKEN_BATCH_READ:
                 return r.ACLTokenBatchResponse(tokens=self.tokens, redacted=self.redacted, **index)
             case _:
                 return r.ACLRoleListResponse(roles=None, **index)

@@ -16,6 +16,7 @@ from proconsul.domain.acl.rules import RulesError
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.messages import MessageType, encode_command
+from proconsul.rpc.table import Method
 from proconsul.server.acl.source import StoreSource
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
@@ -45,7 +46,7 @@ class World:
         return NOW_NS + int(self.now * 1e9)
 
     @staticmethod
-    async def _call(_method: str, _request: Any) -> Any:
+    async def _call(_method: Method, _request: Any) -> Any:
         raise errors.NoPathToDatacenterError
 
     def apply(self, type_: MessageType, request: Any) -> None:

@@ -13,6 +13,7 @@ from proconsul.domain import catalog as c
 from proconsul.domain import kv
 from proconsul.domain import options as o
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.rpc import methods
 from proconsul.server.reads import RequestError
 
 NODE = 'node "ok-node" { policy = "write" }'
@@ -29,7 +30,7 @@ def server() -> ServerInMemory:
         c.HealthCheck(check_id="disk", node="ok-node"),
     ]
     service = c.NodeService(id="web1", service="web")
-    server.call("Catalog.Register", registration(service=service, checks=checks))
+    server.call(methods.CATALOG_REGISTER, registration(service=service, checks=checks))
     return server
 
 
@@ -50,7 +51,7 @@ def server() -> ServerInMemory:
 def test_registrations_that_are_allowed(
     server: ServerInMemory, rights: str, fields: dict[str, Any]
 ) -> None:
-    server.call("Catalog.Register", registration(**fields), may(rights))
+    server.call(methods.CATALOG_REGISTER, registration(**fields), may(rights))
 
 
 @pytest.mark.parametrize(
@@ -67,7 +68,7 @@ def test_registrations_that_are_refused(
     server: ServerInMemory, rights: str, fields: dict[str, Any]
 ) -> None:
     with pytest.raises(PermissionDeniedError):
-        server.call("Catalog.Register", registration(**fields), may(rights))
+        server.call(methods.CATALOG_REGISTER, registration(**fields), may(rights))
 
 
 @pytest.mark.parametrize(
@@ -83,7 +84,7 @@ def test_checks_that_belong_nowhere_are_refused_with_acls_alone(
     server: ServerInMemory, fields: dict[str, Any], reason: str
 ) -> None:
     with pytest.raises(RequestError) as caught:
-        server.call("Catalog.Register", registration(**fields), may(NODE))
+        server.call(methods.CATALOG_REGISTER, registration(**fields), may(NODE))
     assert str(caught.value) == reason
 
 
@@ -104,21 +105,23 @@ def test_deregistrations(
 ) -> None:
     request = c.DeregisterRequest(node="ok-node", **fields)
     if allowed:
-        server.call("Catalog.Deregister", request, may(rights))
+        server.call(methods.CATALOG_DEREGISTER, request, may(rights))
         return
     with pytest.raises(PermissionDeniedError):
-        server.call("Catalog.Deregister", request, may(rights))
+        server.call(methods.CATALOG_DEREGISTER, request, may(rights))
 
 
 @pytest.mark.parametrize("fields", [{"service_id": "none"}, {"check_id": "none"}])
 def test_what_is_not_there_cannot_be_vetted(server: ServerInMemory, fields: dict[str, str]) -> None:
     with pytest.raises(RequestError, match=r"Unknown (service|check) 'none'"):
-        server.call("Catalog.Deregister", c.DeregisterRequest(node="ok-node", **fields), may(WEB))
+        server.call(
+            methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="ok-node", **fields), may(WEB)
+        )
 
 
 def test_a_dump_shows_of_a_node_what_may_be_read(server: ServerInMemory) -> None:
     rights = may('node_prefix "" { policy = "read" }')
-    found = server.call("Internal.NodeDump", o.DCSpecificRequest(), rights).dump
+    found = server.call(methods.INTERNAL_NODE_DUMP, o.DCSpecificRequest(), rights).dump
     assert [(row.node, row.services, [one.check_id for one in row.checks]) for row in found] == [
         ("ok-node", [], ["disk"])
     ]
@@ -129,9 +132,9 @@ def test_services_of_a_node_are_shown_by_their_names_and_not_by_their_ids(
 ) -> None:
     request = o.NodeSpecificRequest(node="ok-node")
     reads = 'node_prefix "" { policy = "read" } service "%s" { policy = "read" }'
-    shown = server.call("Catalog.NodeServices", request, may(reads % "web1")).node_services
+    shown = server.call(methods.CATALOG_NODE_SERVICES, request, may(reads % "web1")).node_services
     assert shown.services == {}
-    shown = server.call("Catalog.NodeServices", request, may(reads % "web")).node_services
+    shown = server.call(methods.CATALOG_NODE_SERVICES, request, may(reads % "web")).node_services
     assert list(shown.services) == ["web1"]
 
 
@@ -139,21 +142,21 @@ def test_keys_are_cut_at_a_separator_after_those_that_may_not_be_read_are_gone()
     server = ServerInMemory()
     for key in ("a/secret/1", "a/open/1", "b"):
         entry = kv.DirEntry(key=key)
-        server.call("KVS.Apply", kv.KVSRequest(op=kv.KV_SET, dir_ent=entry))
+        server.call(methods.KVS_APPLY, kv.KVSRequest(op=kv.KV_SET, dir_ent=entry))
     rights = may('key_prefix "a/open/" { policy = "read" }')
     request = kv.KeyListRequest(prefix="a/", separator="/")
-    assert server.call("KVS.ListKeys", request, rights).keys == ["a/open/"]
+    assert server.call(methods.KVS_LIST_KEYS, request, rights).keys == ["a/open/"]
 
 
 def test_keys_are_listed_for_who_may_list_them_if_that_is_asked_for() -> None:
     server = ServerInMemory()
     reads, lists = (may(f'key_prefix "" {{ policy = "{p}" }}') for p in ("read", "list"))
-    server.call("KVS.List", kv.KeyRequest(key="a"), reads)
+    server.call(methods.KVS_LIST, kv.KeyRequest(key="a"), reads)
     server.config = replace(server.config, acl=AclSettings(enable_key_list_policy=True))
-    server.call("KVS.List", kv.KeyRequest(key="a"), lists)
+    server.call(methods.KVS_LIST, kv.KeyRequest(key="a"), lists)
     for method, request in (
-        ("KVS.List", kv.KeyRequest(key="a")),
-        ("KVS.ListKeys", kv.KeyListRequest(prefix="a")),
+        (methods.KVS_LIST, kv.KeyRequest(key="a")),
+        (methods.KVS_LIST_KEYS, kv.KeyListRequest(prefix="a")),
     ):
         with pytest.raises(PermissionDeniedError):
             server.call(method, request, reads)

@@ -17,8 +17,9 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.spiffe import AgentId, ServiceId
 from proconsul.net.stream import PeerInfo
+from proconsul.rpc import methods
 from proconsul.rpc.insecure import only_insecure
-from proconsul.rpc.table import Call
+from proconsul.rpc.table import Call, Method
 from proconsul.server.ca.endpoints import AutoEncrypt, ConnectCa
 from proconsul.util.errors import ProconsulError
 
@@ -155,9 +156,13 @@ def test_roots_are_everybodys_but_for_their_keys() -> None:
 def test_auto_encrypt_asks_the_leader_with_the_callers_token() -> None:
     asked: list[tuple[str, Any]] = []
 
-    async def ask(method: str, request: Any) -> Any:
+    async def ask(method: Method, request: Any) -> Any:
         asked.append((method, request))
-        return SIGNED if method == "ConnectCA.Sign" else ca.IndexedCARoots(trust_domain="x.consul")
+        return (
+            SIGNED
+            if method == methods.CONNECT_CA_SIGN
+            else ca.IndexedCARoots(trust_domain="x.consul")
+        )
 
     def auto_encrypt(**settings: bool) -> AutoEncrypt:
         context = server(**settings)
@@ -170,7 +175,7 @@ def test_auto_encrypt_asks_the_leader_with_the_callers_token() -> None:
     assert answer.issued_cert == SIGNED
     assert answer.connect_ca_roots.trust_domain == "x.consul"
     assert answer.manual_ca_roots == ["CA"]
-    assert ("ConnectCA.Sign", request) in asked
+    assert (methods.CONNECT_CA_SIGN, request) in asked
     elsewhere = _outcome(endpoints.sign(ca.CASignRequest(datacenter="dc2"), _call("")))
     assert elsewhere == "insecure dialing prohibited between datacenters"
     off = auto_encrypt(auto_encrypt=False)
@@ -189,7 +194,7 @@ def test_without_a_certificate_nothing_else_exists() -> None:
 
 
 def test_auto_encrypt_gives_out_no_certificate_of_a_service() -> None:
-    async def ask(_method: str, _request: Any) -> Any:
+    async def ask(_method: Method, _request: Any) -> Any:
         return ca.IssuedCert(service_uri="spiffe://x.consul/ns/default/dc/dc1/svc/web")
 
     context = server()

@@ -13,6 +13,8 @@ from proconsul.domain import kv
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
 from proconsul.server.reads import RequestError
 from proconsul.util.errors import ProconsulError
 
@@ -63,17 +65,19 @@ NODE_ID = "11111111-2222-3333-4444-555555555555"
 def test_registrations_that_make_no_sense(fields: dict[str, Any], text: str) -> None:
     server = ServerInMemory()
     with pytest.raises(ProconsulError, match=text):
-        server.call("Catalog.Register", registration(**fields))
+        server.call(methods.CATALOG_REGISTER, registration(**fields))
 
 
-@pytest.mark.parametrize("method", ["Catalog.ServiceNodes", "Health.ServiceNodes"])
-def test_names_that_callers_make_up_are_not_kept(method: str) -> None:
+@pytest.mark.parametrize("method", [methods.CATALOG_SERVICE_NODES, methods.HEALTH_SERVICE_NODES])
+def test_names_that_callers_make_up_are_not_kept(method: Method) -> None:
     """Metrics keep each label, and anybody may ask for services with names of 60 KB."""
     server = ServerInMemory()
-    server.call("Catalog.Register", registration(service=c.NodeService(id="w", service="web")))
+    server.call(
+        methods.CATALOG_REGISTER, registration(service=c.NodeService(id="w", service="web"))
+    )
     for name in ("web", "WEB", "x" * 60_000, "none"):
         server.call(method, o.ServiceSpecificRequest(service_name=name))
-    metric = f"consul.{method.partition('.')[0].lower()}.service.query"
+    metric = f"consul.{method.name.partition('.')[0].lower()}.service.query"
     counters = {(*one["Labels"].values(), one["Count"]) for one in server.metrics.summary()["Counters"]
                 if one["Name"] == metric}  # fmt: skip
     assert counters == {("web", 2), (2,)}
@@ -85,13 +89,13 @@ def test_registrations_are_completed() -> None:
     checks = [c.HealthCheck(name="n", definition=definition), c.HealthCheck(check_id="m", type="x")]
     service = c.NodeService(service="web")
     server.call(
-        "Catalog.Register",
+        methods.CATALOG_REGISTER,
         registration(id=NODE_ID, service=service, checks=checks, check=c.HealthCheck(name="last")),
     )
-    found = server.call("Health.NodeChecks", o.NodeSpecificRequest(node="ok-node"))
+    found = server.call(methods.HEALTH_NODE_CHECKS, o.NodeSpecificRequest(node="ok-node"))
     rows = {k.check_id: (k.node, k.type) for k in found.health_checks}
     assert rows == {"n": ("ok-node", "tcp"), "m": ("ok-node", "x"), "last": ("ok-node", "")}
-    services = server.call("Catalog.NodeServices", o.NodeSpecificRequest(node="ok-node"))
+    services = server.call(methods.CATALOG_NODE_SERVICES, o.NodeSpecificRequest(node="ok-node"))
     assert set(services.node_services.services) == {"web"}
     assert (services.index, services.known_leader, services.last_contact_ns) == (11, True, 5)
 
@@ -133,18 +137,18 @@ def test_types_of_checks_registered_by_definition(definition: dict[str, Any], ki
 def test_registrations_need_write_rights(fields: dict[str, Any]) -> None:
     server = ServerInMemory()
     with pytest.raises(PermissionDeniedError):
-        server.call("Catalog.Register", registration(**fields), only_ok())
+        server.call(methods.CATALOG_REGISTER, registration(**fields), only_ok())
     allowed = c.NodeService(service="ok-web")
-    server.call("Catalog.Register", registration(service=allowed), only_ok())
+    server.call(methods.CATALOG_REGISTER, registration(service=allowed), only_ok())
 
 
 def test_deregistrations() -> None:
     server = filled()
     with pytest.raises(RequestError, match="Must provide node"):
-        server.call("Catalog.Deregister", c.DeregisterRequest())
+        server.call(methods.CATALOG_DEREGISTER, c.DeregisterRequest())
     with pytest.raises(PermissionDeniedError):
-        server.call("Catalog.Deregister", c.DeregisterRequest(node="other"), only_ok())
-    server.call("Catalog.Deregister", c.DeregisterRequest(node="ok-node"), only_ok())
+        server.call(methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="other"), only_ok())
+    server.call(methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="ok-node"), only_ok())
     assert server.store.catalog.node("ok-node").value is None
 
 
@@ -154,50 +158,52 @@ def test_answers_show_only_what_may_be_read() -> None:
     db, node = o.ServiceSpecificRequest(service_name="db"), o.NodeSpecificRequest(node="ok-node")
     other = o.NodeSpecificRequest(node="other")
 
-    def ask(method: str, request: Any) -> Any:
+    def ask(method: Method, request: Any) -> Any:
         return server.call(method, request, may)
 
-    assert [n.node for n in ask("Catalog.ListNodes", dc).nodes] == ["ok-node"]
-    assert set(ask("Catalog.ListServices", dc).services) == {"ok-web"}
-    assert [s.name for s in ask("Catalog.ServiceList", dc).services] == ["ok-web"]
-    assert [r.node for r in ask("Catalog.ServiceNodes", web).service_nodes] == ["ok-node"]
-    assert not ask("Catalog.ServiceNodes", db).service_nodes
-    assert set(ask("Catalog.NodeServices", node).node_services.services) == {"ok-web"}
-    assert ask("Catalog.NodeServices", other).node_services is None
-    listed = ask("Catalog.NodeServiceList", node).node_services
+    assert [n.node for n in ask(methods.CATALOG_LIST_NODES, dc).nodes] == ["ok-node"]
+    assert set(ask(methods.CATALOG_LIST_SERVICES, dc).services) == {"ok-web"}
+    assert [s.name for s in ask(methods.CATALOG_SERVICE_LIST, dc).services] == ["ok-web"]
+    assert [r.node for r in ask(methods.CATALOG_SERVICE_NODES, web).service_nodes] == ["ok-node"]
+    assert not ask(methods.CATALOG_SERVICE_NODES, db).service_nodes
+    assert set(ask(methods.CATALOG_NODE_SERVICES, node).node_services.services) == {"ok-web"}
+    assert ask(methods.CATALOG_NODE_SERVICES, other).node_services is None
+    listed = ask(methods.CATALOG_NODE_SERVICE_LIST, node).node_services
     assert [s.service for s in listed.services] == ["ok-web"]
-    assert ask("Catalog.NodeServiceList", other).node_services.node is None
+    assert ask(methods.CATALOG_NODE_SERVICE_LIST, other).node_services.node is None
     state = o.ChecksInStateRequest(state="any")
-    assert [k.service_name for k in ask("Health.ChecksInState", state).health_checks] == ["ok-web"]
-    assert [k.node for k in ask("Health.ServiceChecks", web).health_checks] == ["ok-node"]
-    assert [r.node.node for r in ask("Health.ServiceNodes", web).nodes] == ["ok-node"]
+    assert [k.service_name for k in ask(methods.HEALTH_CHECKS_IN_STATE, state).health_checks] == [
+        "ok-web"
+    ]
+    assert [k.node for k in ask(methods.HEALTH_SERVICE_CHECKS, web).health_checks] == ["ok-node"]
+    assert [r.node.node for r in ask(methods.HEALTH_SERVICE_NODES, web).nodes] == ["ok-node"]
     connect = o.ServiceSpecificRequest(service_name="db", connect=True)
-    assert not ask("Health.ServiceNodes", connect).nodes
-    assert [d.node for d in ask("Internal.NodeDump", dc).dump] == ["ok-node"]
-    assert not ask("Internal.NodeInfo", other).dump
+    assert not ask(methods.HEALTH_SERVICE_NODES, connect).nodes
+    assert [d.node for d in ask(methods.INTERNAL_NODE_DUMP, dc).dump] == ["ok-node"]
+    assert not ask(methods.INTERNAL_NODE_INFO, other).dump
     dump = o.ServiceDumpRequest()
-    assert {r.service.service for r in ask("Internal.ServiceDump", dump).nodes} == {"ok-web"}
-    for method in ("FederationState.List", "Operator.RaftGetConfiguration"):
+    assert {r.service.service for r in ask(methods.INTERNAL_SERVICE_DUMP, dump).nodes} == {"ok-web"}
+    for method in (methods.FEDERATION_STATE_LIST, methods.OPERATOR_RAFT_GET_CONFIGURATION):
         with pytest.raises(PermissionDeniedError):
             ask(method, dc)
     with pytest.raises(PermissionDeniedError):
-        ask("Operator.AutopilotGetConfiguration", dc)
+        ask(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, dc)
     with pytest.raises(PermissionDeniedError):
-        ask("FederationState.Get", f.FederationStateQuery(datacenter="dc1"))
+        ask(methods.FEDERATION_STATE_GET, f.FederationStateQuery(datacenter="dc1"))
     with pytest.raises(PermissionDeniedError):
-        ask("Coordinate.Node", other)
+        ask(methods.COORDINATE_NODE, other)
 
 
 def test_services_are_chosen_by_their_instances() -> None:
     server = ServerInMemory()
     for node, tag in (("ok-1", "v1"), ("ok-2", "v2"), ("hidden", "v3")):
         service = c.NodeService(service="ok-web", tags=[tag])
-        server.call("Catalog.Register", registration(node=node, service=service))
-    server.call("Catalog.Register", registration(service=c.NodeService(service="ok-db")))
+        server.call(methods.CATALOG_REGISTER, registration(node=node, service=service))
+    server.call(methods.CATALOG_REGISTER, registration(service=c.NodeService(service="ok-db")))
 
     def chosen(expression: str, may: Authorizer | None = None) -> Any:
         request = o.DCSpecificRequest(filter=expression)
-        return server.call("Catalog.ListServices", request, may).services
+        return server.call(methods.CATALOG_LIST_SERVICES, request, may).services
 
     assert chosen("ServiceName == `ok-web`") == {"ok-web": ["v1", "v2", "v3"]}
     assert chosen("`v2` in ServiceTags") == {"ok-web": ["v2"]}
@@ -209,44 +215,44 @@ def test_queries_are_narrowed_down() -> None:
     server = filled()
     zone = {"zone": "other"}
     web = o.ServiceSpecificRequest(service_name="ok-web", node_meta_filters=zone)
-    assert [r.node.node for r in server.call("Health.ServiceNodes", web).nodes] == ["other"]
+    assert [r.node.node for r in server.call(methods.HEALTH_SERVICE_NODES, web).nodes] == ["other"]
     for tags, count in ((["v1"], 2), (["v2"], 0)):
         tagged = o.ServiceSpecificRequest(service_name="ok-web", tag_filter=True, service_tags=tags)
-        assert len(server.call("Catalog.ServiceNodes", tagged).service_nodes) == count
+        assert len(server.call(methods.CATALOG_SERVICE_NODES, tagged).service_nodes) == count
         old = o.ServiceSpecificRequest(service_name="ok-web", tag_filter=True, service_tag=tags[0])
-        assert len(server.call("Health.ServiceNodes", old).nodes) == count
+        assert len(server.call(methods.HEALTH_SERVICE_NODES, old).nodes) == count
     kind = o.ServiceDumpRequest(service_kind=c.MESH_GATEWAY, use_service_kind=True)
-    assert not server.call("Internal.ServiceDump", kind).nodes
+    assert not server.call(methods.INTERNAL_SERVICE_DUMP, kind).nodes
 
 
 @pytest.mark.parametrize(
     ("method", "request_", "text"),
     [
-        ("Catalog.ServiceNodes", o.ServiceSpecificRequest(), "Must provide service name"),
-        ("Catalog.NodeServices", o.NodeSpecificRequest(), "Must provide node"),
-        ("Catalog.NodeServiceList", o.NodeSpecificRequest(), "Must provide node"),
-        ("Health.ServiceNodes", o.ServiceSpecificRequest(), "Must provide service name"),
+        (methods.CATALOG_SERVICE_NODES, o.ServiceSpecificRequest(), "Must provide service name"),
+        (methods.CATALOG_NODE_SERVICES, o.NodeSpecificRequest(), "Must provide node"),
+        (methods.CATALOG_NODE_SERVICE_LIST, o.NodeSpecificRequest(), "Must provide node"),
+        (methods.HEALTH_SERVICE_NODES, o.ServiceSpecificRequest(), "Must provide service name"),
         (
-            "Health.ServiceChecks",
+            methods.HEALTH_SERVICE_CHECKS,
             o.ServiceSpecificRequest(service_name="x", tag_filter=True),
             "Tag filtering is not supported",
         ),
-        ("Catalog.ListNodes", o.DCSpecificRequest(filter="Nod == x"), 'Selector "Nod"'),
-        ("KVS.Apply", kv.KVSRequest(op=kv.KV_SET), "Must provide key"),
+        (methods.CATALOG_LIST_NODES, o.DCSpecificRequest(filter="Nod == x"), 'Selector "Nod"'),
+        (methods.KVS_APPLY, kv.KVSRequest(op=kv.KV_SET), "Must provide key"),
         (
-            "KVS.Apply",
+            methods.KVS_APPLY,
             kv.KVSRequest(op="nonsense", dir_ent=kv.DirEntry.of("a")),
             "Invalid KVS operation 'nonsense'",
         ),
-        ("FederationState.Apply", f.FederationStateRequest(), "missing federation state"),
+        (methods.FEDERATION_STATE_APPLY, f.FederationStateRequest(), "missing federation state"),
         (
-            "FederationState.Apply",
+            methods.FEDERATION_STATE_APPLY,
             f.FederationStateRequest(op="x", state=f.FederationState(datacenter="dc1")),
             "Invalid federation state operation: x",
         ),
     ],
 )
-def test_questions_that_make_no_sense(method: str, request_: Any, text: str) -> None:
+def test_questions_that_make_no_sense(method: Method, request_: Any, text: str) -> None:
     with pytest.raises(ProconsulError, match=text):
         ServerInMemory().call(method, request_)
 
@@ -256,14 +262,16 @@ def test_a_mesh_gateway_gets_only_the_services_that_have_changed() -> None:
 
     def register(name: str, port: int, *, native: bool = True) -> None:
         service = c.NodeService(service=name, port=port, connect=c.ServiceConnect(native=native))
-        server.call("Catalog.Register", registration(service=service))
+        server.call(methods.CATALOG_REGISTER, registration(service=service))
 
     register("db", 1)
     register("web", 1)
     register("outside", 1, native=False)
-    first = server.call("Internal.ServiceDump", o.ServiceDumpRequest(mesh_since=0))
+    first = server.call(methods.INTERNAL_SERVICE_DUMP, o.ServiceDumpRequest(mesh_since=0))
     assert [row.service.service for row in first.nodes] == ["db", "web"]
     register("web", 2)
-    second = server.call("Internal.ServiceDump", o.ServiceDumpRequest(mesh_since=first.index))
+    second = server.call(
+        methods.INTERNAL_SERVICE_DUMP, o.ServiceDumpRequest(mesh_since=first.index)
+    )
     assert [row.service.service for row in second.nodes] == ["web"]
     assert second.versions == {"db": first.versions["db"], "web": (second.index, 1)}

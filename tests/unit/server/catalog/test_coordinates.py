@@ -11,6 +11,7 @@ from endpoint_support import ServerInMemory, only_ok, registration
 from proconsul.domain import coordinate as co
 from proconsul.domain import options as o
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty
 from proconsul.server.catalog import coordinates
 from proconsul.server.reads import RequestError
@@ -25,16 +26,16 @@ def test_coordinates_are_gathered_and_written_in_batches(
     for bad, text in ((None, "invalid"), (co.Coordinate([float("nan")] * 8), "invalid"),
                       (co.Coordinate([0.0]), "incompatible")):  # fmt: skip
         with pytest.raises(RequestError, match=f"{text} coordinate"):
-            server.call("Coordinate.Update", co.CoordinateUpdateRequest(node="n", coord=bad))
+            server.call(methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="n", coord=bad))
     with pytest.raises(PermissionDeniedError):
         server.call(
-            "Coordinate.Update", co.CoordinateUpdateRequest(node="n", coord=good), only_ok()
+            methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="n", coord=good), only_ok()
         )
     for number in range(6):
         name = f"ok-{number}"
-        server.call("Catalog.Register", registration(node=name))
+        server.call(methods.CATALOG_REGISTER, registration(node=name))
         assert server.call(
-            "Coordinate.Update", co.CoordinateUpdateRequest(node=name, coord=good)
+            methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node=name, coord=good)
         ) == Empty()  # fmt: skip
 
     async def flush(until: Callable[[], bool]) -> None:
@@ -47,16 +48,16 @@ def test_coordinates_are_gathered_and_written_in_batches(
         await asyncio.wait([flushing])
 
     def stored() -> list[str]:
-        rows = server.call("Coordinate.ListNodes", o.DCSpecificRequest()).coordinates
+        rows = server.call(methods.COORDINATE_LIST_NODES, o.DCSpecificRequest()).coordinates
         return [r.node for r in rows]
 
     asyncio.run(flush(lambda: server.store.coordinates.all().value != []))
     assert stored() == ["ok-0", "ok-1", "ok-2", "ok-3"]  # what is too much waits for the next
-    own = server.call("Coordinate.Node", o.NodeSpecificRequest(node="ok-1"))
+    own = server.call(methods.COORDINATE_NODE, o.NodeSpecificRequest(node="ok-1"))
     assert own.coordinates[0].coord == good
     server.refuses = 1
-    server.call("Coordinate.Update", co.CoordinateUpdateRequest(node="ok-4", coord=good))
+    server.call(methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="ok-4", coord=good))
     asyncio.run(flush(lambda: server.refuses == 0))
-    server.call("Coordinate.Update", co.CoordinateUpdateRequest(node="ok-5", coord=good))
+    server.call(methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="ok-5", coord=good))
     asyncio.run(flush(lambda: len(server.store.coordinates.all().value) == 5))
     assert stored()[-1] == "ok-5"

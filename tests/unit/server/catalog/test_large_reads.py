@@ -16,7 +16,8 @@ from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.catalog import HealthCheck, NodeService, RegisterRequest
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.txn import TxnKVOp, TxnOp, TxnReadRequest, TxnReadResponse
-from proconsul.rpc.table import Call
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Method
 from proconsul.server.reads import RequestError
 from proconsul.state import kv as state_kv
 from proconsul.state.catalog.nodes import ensure_registration
@@ -27,16 +28,16 @@ KEYS, NODES = 20_000, 4_000
 EVERYBODY, NOBODY = AllowAll(), PolicyAuthorizer(NO_RULES, default_allow=False)
 
 READS: dict[str, Any] = {
-    "KVS.List": kv.KeyRequest(key="k"),
-    "KVS.ListKeys": kv.KeyListRequest(prefix="k"),
-    "Catalog.ListNodes": o.DCSpecificRequest(),
-    "Catalog.ListServices": o.DCSpecificRequest(),
-    "Catalog.ServiceNodes": o.ServiceSpecificRequest(service_name="web"),
-    "Health.ServiceNodes": o.ServiceSpecificRequest(service_name="web"),
-    "Health.ServiceChecks": o.ServiceSpecificRequest(service_name="web"),
-    "Health.ChecksInState": o.ChecksInStateRequest(state="any"),
-    "Internal.NodeDump": o.DCSpecificRequest(),
-    "Internal.ServiceDump": o.ServiceDumpRequest(),
+    methods.KVS_LIST: kv.KeyRequest(key="k"),
+    methods.KVS_LIST_KEYS: kv.KeyListRequest(prefix="k"),
+    methods.CATALOG_LIST_NODES: o.DCSpecificRequest(),
+    methods.CATALOG_LIST_SERVICES: o.DCSpecificRequest(),
+    methods.CATALOG_SERVICE_NODES: o.ServiceSpecificRequest(service_name="web"),
+    methods.HEALTH_SERVICE_NODES: o.ServiceSpecificRequest(service_name="web"),
+    methods.HEALTH_SERVICE_CHECKS: o.ServiceSpecificRequest(service_name="web"),
+    methods.HEALTH_CHECKS_IN_STATE: o.ChecksInStateRequest(state="any"),
+    methods.INTERNAL_NODE_DUMP: o.DCSpecificRequest(),
+    methods.INTERNAL_SERVICE_DUMP: o.ServiceDumpRequest(),
 }
 
 
@@ -60,7 +61,7 @@ def server() -> ServerInMemory:
 
 @pytest.mark.parametrize("method", READS)
 def test_who_may_read_nothing_is_answered_without_any_row_being_looked_at(
-    server: ServerInMemory, method: str, monkeypatch: pytest.MonkeyPatch
+    server: ServerInMemory, method: Method, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Views, "moment", lambda _views: {})
     monkeypatch.delattr("proconsul.state.catalog_queries.in_order")
@@ -74,7 +75,7 @@ def test_a_transaction_does_not_read_the_whole_store_many_times(server: ServerIn
 
     def read(trees: int) -> TxnReadResponse:
         ops = [TxnOp(kv=TxnKVOp(kv.KV_GET_TREE, DirEntry.of("k")))] * trees
-        endpoint = server.table["Txn.Read"]
+        endpoint = server.table[methods.TXN_READ]
         answer: TxnReadResponse = asyncio.run(
             endpoint.handler(TxnReadRequest(ops=ops), Call(EVERYBODY, None))  # type: ignore[arg-type]
         )

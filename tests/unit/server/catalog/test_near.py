@@ -11,6 +11,7 @@ from proconsul.domain import catalog as c
 from proconsul.domain import coordinate as co
 from proconsul.domain import options as o
 from proconsul.domain.messages import MessageType
+from proconsul.rpc import methods
 from proconsul.server.catalog.coordinates import COORDINATE_BATCH, COORDINATE_BATCHES_MAX
 from proconsul.server.reads import RequestError
 
@@ -24,7 +25,7 @@ def placed(*rows: co.NodeCoordinate) -> ServerInMemory:
     for node in ("a", "b", "c", "d"):
         service = c.NodeService(id="web", service="web")
         check = c.HealthCheck(check_id="up", name="up", status=c.PASSING, service_id="web")
-        server.call("Catalog.Register", registration(node=node, service=service, check=check))
+        server.call(methods.CATALOG_REGISTER, registration(node=node, service=service, check=check))
     asyncio.run(server.apply(MessageType.COORDINATE_BATCH_UPDATE, list(rows), may_ignore=True))
     return server
 
@@ -35,11 +36,11 @@ def order(server: ServerInMemory, source: o.QuerySource) -> list[list[str]]:
     state = o.ChecksInStateRequest(state="passing", source=source)
     every = o.DCSpecificRequest(source=source)
     return [
-        [row.node for row in server.call("Catalog.ListNodes", every).nodes],
-        [row.node for row in server.call("Catalog.ServiceNodes", about).service_nodes],
-        [row.node.node for row in server.call("Health.ServiceNodes", about).nodes],
-        [row.node for row in server.call("Health.ServiceChecks", about).health_checks],
-        [row.node for row in server.call("Health.ChecksInState", state).health_checks],
+        [row.node for row in server.call(methods.CATALOG_LIST_NODES, every).nodes],
+        [row.node for row in server.call(methods.CATALOG_SERVICE_NODES, about).service_nodes],
+        [row.node.node for row in server.call(methods.HEALTH_SERVICE_NODES, about).nodes],
+        [row.node for row in server.call(methods.HEALTH_SERVICE_CHECKS, about).health_checks],
+        [row.node for row in server.call(methods.HEALTH_CHECKS_IN_STATE, state).health_checks],
     ]
 
 
@@ -60,7 +61,7 @@ def test_only_one_segment_is_compared() -> None:
 
 def test_a_missing_coordinate_is_invalid() -> None:
     with pytest.raises(RequestError, match="invalid coordinate"):
-        placed().call("Coordinate.Update", co.CoordinateUpdateRequest(node="a"))
+        placed().call(methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="a"))
 
 
 def test_updates_beyond_the_limit_are_refused_and_invented_nodes_get_half_of_it(
@@ -69,12 +70,16 @@ def test_updates_beyond_the_limit_are_refused_and_invented_nodes_get_half_of_it(
     server = placed()
     for number in range(COORDINATE_BATCH * COORDINATE_BATCHES_MAX // 2 + 3):
         coord = far("", number / 1000).coord
-        server.call("Coordinate.Update", co.CoordinateUpdateRequest(node=f"n{number}", coord=coord))
-    server.call("Coordinate.Update", co.CoordinateUpdateRequest(node="n0", coord=far("", 9).coord))
+        server.call(
+            methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node=f"n{number}", coord=coord)
+        )
+    server.call(
+        methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="n0", coord=far("", 9).coord)
+    )
     for number in range(COORDINATE_BATCH * COORDINATE_BATCHES_MAX // 2 + 1):
-        server.call("Catalog.Register", registration(node=f"real{number}"))
+        server.call(methods.CATALOG_REGISTER, registration(node=f"real{number}"))
         update = co.CoordinateUpdateRequest(node=f"real{number}", coord=far("", 9).coord)
-        server.call("Coordinate.Update", update)
+        server.call(methods.COORDINATE_UPDATE, update)
 
     async def flush() -> None:
         flushing = asyncio.ensure_future(server.subsystems["catalog"].loops["coordinates"]())

@@ -7,6 +7,7 @@ from endpoint_support import ServerInMemory, registration
 from proconsul.domain import catalog as c
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.txn import TxnCheckOp, TxnOp, TxnRequest, TxnServiceOp
+from proconsul.rpc import methods
 
 NODE = c.DeregisterRequest(node="ok-node")
 
@@ -28,7 +29,7 @@ def with_instances(count: int) -> ServerInMemory:
 def test_no_reader_sees_a_part_of_a_large_node() -> None:
     server, seen = with_instances(2000), list[int]()
     server.store.catalog.version().watch.add(lambda: seen.append(len(server.store.tables.checks)))
-    server.call("Catalog.Deregister", NODE)
+    server.call(methods.CATALOG_DEREGISTER, NODE)
     assert seen == [0]
     assert not server.store.tables.nodes
 

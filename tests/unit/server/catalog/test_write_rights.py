@@ -16,7 +16,8 @@ from proconsul.domain.acl.identities import service_policy
 from proconsul.domain.acl.types import ACLServiceIdentity
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
-from proconsul.rpc.table import Call
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Method
 from proconsul.server.reads import RequestError
 
 WEB = 'service "web" { policy = "write" }'
@@ -28,13 +29,13 @@ DENIED = "Permission denied"
 def server() -> ServerInMemory:
     """Node `far` (ID `1...1`) with `db-9` of service db, its check, a check of the node, and `web-1`."""
     server = ServerInMemory()
-    server.call("Catalog.Register", registration(
+    server.call(methods.CATALOG_REGISTER, registration(
         node="far", id="1" * 8 + "-1111-1111-1111-" + "1" * 12,
         service=c.NodeService(id="db-9", service="db"),
         checks=[c.HealthCheck(check_id="service:db-9", status="passing", service_id="db-9"),
                 c.HealthCheck(check_id="disk", status="passing")],
     ))  # fmt: skip
-    server.call("Catalog.Register", registration(
+    server.call(methods.CATALOG_REGISTER, registration(
         node="far", skip_node_update=True, service=c.NodeService(id="web-1", service="web")))  # fmt: skip
     return server
 
@@ -56,12 +57,12 @@ def key(verb: str, name: str) -> txn.TxnOp:
 
 
 def applied(server: ServerInMemory, rights: PolicyAuthorizer, *ops: txn.TxnOp) -> Any:
-    handler = server.table["Txn.Apply"].handler
+    handler = server.table[methods.TXN_APPLY].handler
     return asyncio.run(handler(txn.TxnRequest(ops=list(ops)), Call(rights, None)))  # type: ignore[arg-type]
 
 
 def read(server: ServerInMemory, rights: PolicyAuthorizer, *ops: txn.TxnOp) -> Any:
-    handler = server.table["Txn.Read"].handler
+    handler = server.table[methods.TXN_READ].handler
     return asyncio.run(handler(txn.TxnReadRequest(ops=list(ops)), Call(rights, None)))  # type: ignore[arg-type]
 
 
@@ -125,7 +126,7 @@ def test_a_node_id_is_not_taken_from_a_node_that_the_caller_may_not_write(
     taken = node("set", node="mine", address="10.0.0.9", id=ID)
     assert errors_of(applied(server, rights, taken)) == [(0, DENIED)]
     with pytest.raises(PermissionDeniedError):
-        server.call("Catalog.Register", registration(node="mine", id=ID), rights)
+        server.call(methods.CATALOG_REGISTER, registration(node="mine", id=ID), rights)
     assert server.store.catalog.node("far").value is not None
 
 
@@ -149,14 +150,14 @@ def test_a_registration_takes_no_check_from_another_service_or_from_the_node(
         checks=[c.HealthCheck(**fields)],  # type: ignore[arg-type]
     )
     with pytest.raises(PermissionDeniedError):
-        server.call("Catalog.Register", request, may(WEB))
+        server.call(methods.CATALOG_REGISTER, request, may(WEB))
 
 
 def test_an_id_in_other_letters_is_the_same_service(server: ServerInMemory) -> None:
     taken = c.NodeService(id="DB-9", service="web")
     request = registration(node="far", skip_node_update=True, service=taken)
     with pytest.raises(PermissionDeniedError):
-        server.call("Catalog.Register", request, may(WEB))
+        server.call(methods.CATALOG_REGISTER, request, may(WEB))
 
 
 def test_nobody_adds_instances_to_a_service_by_writing_its_name_in_other_letters(
@@ -171,13 +172,13 @@ def test_nobody_adds_instances_to_a_service_by_writing_its_name_in_other_letters
         added = c.NodeService(id="new", **fields)  # type: ignore[arg-type]
         request = registration(node="far", skip_node_update=True, service=added)
         with pytest.raises(PermissionDeniedError):
-            server.call("Catalog.Register", request, all_but_db)
+            server.call(methods.CATALOG_REGISTER, request, all_but_db)
 
 
 def test_a_node_in_other_letters_is_the_same_node(server: ServerInMemory) -> None:
     rights = may('node "FAR" { policy = "write" }')
     with pytest.raises(PermissionDeniedError):
-        server.call("Catalog.Deregister", c.DeregisterRequest(node="FAR"), rights)
+        server.call(methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="FAR"), rights)
 
 
 # --- what exists is not told
@@ -187,7 +188,7 @@ def test_a_node_in_other_letters_is_the_same_node(server: ServerInMemory) -> Non
 def test_a_transaction_does_not_tell_whether_a_hidden_row_exists(
     server: ServerInMemory, ask: Any
 ) -> None:
-    server.call("KVS.Apply", kv.KVSRequest(op=kv.KV_SET, dir_ent=kv.DirEntry(key="secret")))
+    server.call(methods.KVS_APPLY, kv.KVSRequest(op=kv.KV_SET, dir_ent=kv.DirEntry(key="secret")))
     pairs = [
         (key("get", "secret"), key("get", "none")),
         (key("check-index", "secret"), key("check-index", "none")),
@@ -225,7 +226,7 @@ def test_a_deregistration_does_not_tell_what_exists(
         fields = {field: text % name for field, text in wanted.items()}
         request = c.DeregisterRequest(node="far", **fields)  # type: ignore[arg-type]
         with pytest.raises((PermissionDeniedError, RequestError)) as caught:
-            server.call("Catalog.Deregister", request, may(rights))
+            server.call(methods.CATALOG_DEREGISTER, request, may(rights))
         return str(caught.value).replace(name, "*")
 
     assert answer(SEES_NODES, "db-9") == answer(SEES_NODES, "none") == DENIED
@@ -236,25 +237,29 @@ def test_a_deregistration_does_not_tell_what_exists(
 
 
 def _kv(server: ServerInMemory, key: str) -> None:
-    server.call("KVS.Apply", kv.KVSRequest(op=kv.KV_SET, dir_ent=kv.DirEntry(key=key)))
+    server.call(methods.KVS_APPLY, kv.KVSRequest(op=kv.KV_SET, dir_ent=kv.DirEntry(key=key)))
 
 
 @pytest.mark.parametrize(
     ("method", "hidden", "missing"),
     [
-        ("KVS.List", kv.KeyRequest(key="secret/"), kv.KeyRequest(key="none/")),
-        ("KVS.ListKeys", kv.KeyListRequest(prefix="secret/"), kv.KeyListRequest(prefix="none/")),
-        ("Catalog.ServiceNodes", _of_service("db"), _of_service("none")),
-        ("Health.ServiceNodes", _of_service("db"), _of_service("none")),
-        ("Health.ServiceChecks", _of_service("db"), _of_service("none")),
-        ("Catalog.NodeServices", _of_node("far"), _of_node("none")),
-        ("Catalog.NodeServiceList", _of_node("far"), _of_node("none")),
-        ("Internal.NodeInfo", _of_node("far"), _of_node("none")),
-        ("Health.NodeChecks", _of_node("far"), _of_node("none")),
+        (methods.KVS_LIST, kv.KeyRequest(key="secret/"), kv.KeyRequest(key="none/")),
+        (
+            methods.KVS_LIST_KEYS,
+            kv.KeyListRequest(prefix="secret/"),
+            kv.KeyListRequest(prefix="none/"),
+        ),
+        (methods.CATALOG_SERVICE_NODES, _of_service("db"), _of_service("none")),
+        (methods.HEALTH_SERVICE_NODES, _of_service("db"), _of_service("none")),
+        (methods.HEALTH_SERVICE_CHECKS, _of_service("db"), _of_service("none")),
+        (methods.CATALOG_NODE_SERVICES, _of_node("far"), _of_node("none")),
+        (methods.CATALOG_NODE_SERVICE_LIST, _of_node("far"), _of_node("none")),
+        (methods.INTERNAL_NODE_INFO, _of_node("far"), _of_node("none")),
+        (methods.HEALTH_NODE_CHECKS, _of_node("far"), _of_node("none")),
     ],
 )
 def test_what_is_hidden_has_the_index_of_what_does_not_exist(
-    server: ServerInMemory, method: str, hidden: Any, missing: Any
+    server: ServerInMemory, method: Method, hidden: Any, missing: Any
 ) -> None:
     _kv(server, "secret/a")
     _kv(server, "other")
@@ -271,7 +276,7 @@ def test_a_change_of_hidden_keys_wakes_nobody(server: ServerInMemory) -> None:
         _kv(server, key)
 
     async def main() -> None:
-        endpoint = server.table["KVS.List"]
+        endpoint = server.table[methods.KVS_LIST]
         call = Call(rights, None)
         first = await endpoint.handler(kv.KeyRequest(key="a/"), call)
         request = kv.KeyRequest(
@@ -300,7 +305,7 @@ def test_the_checks_of_a_registration_do_not_repeat_the_same_question(
 
     checks = [c.HealthCheck(check_id=f"c{number}") for number in range(1024)]
     for _ in range(2):
-        server.call("Catalog.Register", registration(checks=checks), Counting())
+        server.call(methods.CATALOG_REGISTER, registration(checks=checks), Counting())
     assert len(asked) == 2
     assert server.store.catalog.check("ok-node", "c1023") is not None
 
@@ -334,9 +339,9 @@ def _gateway(name: str, service_id: str = "new", kind: str = c.MESH_GATEWAY) -> 
 def test_an_application_cannot_become_a_mesh_gateway(
     server: ServerInMemory, name: str, service_id: str, rules: str
 ) -> None:
-    server.call("Catalog.Register", _gateway("real", "real"))
+    server.call(methods.CATALOG_REGISTER, _gateway("real", "real"))
     with pytest.raises(PermissionDeniedError, match="Missing mesh:write"):
-        server.call("Catalog.Register", _gateway(name, service_id), may(rules))
+        server.call(methods.CATALOG_REGISTER, _gateway(name, service_id), may(rules))
     for verb in ("set", "cas"):
         op = service(verb, kind=c.MESH_GATEWAY, id=service_id, service=name, port=8443)
         assert "Missing mesh:write" in applied(server, may(rules), op).errors[0].what
@@ -359,11 +364,11 @@ def test_an_application_cannot_become_a_mesh_gateway(
 def test_gateways_of_the_guides_and_of_a_migrated_catalog_register(
     server: ServerInMemory, name: str, rules: str
 ) -> None:
-    server.call("Catalog.Register", _gateway("migrated", "old"))
-    server.call("Catalog.Register", _gateway(name), may(rules))
+    server.call(methods.CATALOG_REGISTER, _gateway("migrated", "old"))
+    server.call(methods.CATALOG_REGISTER, _gateway(name), may(rules))
     assert server.store.catalog.count_of_kind(c.MESH_GATEWAY) == 2
 
 
 def test_another_spelling_of_the_kind_is_refused(server: ServerInMemory) -> None:
     with pytest.raises(RequestError, match="is unknown"):
-        server.call("Catalog.Register", _gateway("web", kind="Mesh-Gateway"), may(WEB))
+        server.call(methods.CATALOG_REGISTER, _gateway("web", kind="Mesh-Gateway"), may(WEB))

@@ -25,7 +25,8 @@ from proconsul.domain.discovery_chain.graph import ChainError, Graph
 from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.rpc.table import EndpointTable
+from proconsul.rpc import methods
+from proconsul.rpc.table import EndpointTable, Method
 from proconsul.server.config_entries import admission
 from proconsul.server.config_entries.endpoints import config_entries
 from proconsul.server.intentions.endpoints import intentions
@@ -58,12 +59,12 @@ class MeshServerInMemory(ServerInMemory):
         )
 
     def write(self, raw: dict[str, Any], op: str = "upsert") -> Any:
-        return self.call("ConfigEntry.Apply", ConfigEntryRequest(op, "dc1", from_map(raw)))
+        return self.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest(op, "dc1", from_map(raw)))
 
     def create(self, source: str, to: str, action: str = "allow") -> str:
         one = ixn.Intention(source_name=source, destination_name=to, action=action)
         request = ixn.IntentionRequest(op="create", intention=one)
-        return str(self.call("Intention.Apply", request))
+        return str(self.call(methods.INTENTION_APPLY, request))
 
 
 # -- config entries
@@ -88,7 +89,7 @@ def test_a_name_in_other_letters_is_the_same_entry_and_needs_the_rights_to_it() 
     server = MeshServerInMemory()
     server.write(SERVICE | {"Name": "Ok-web"})
     request = ConfigEntryRequest("upsert", "dc1", from_map(SERVICE))
-    for method in ("ConfigEntry.Apply", "ConfigEntry.Delete"):
+    for method in (methods.CONFIG_ENTRY_APPLY, methods.CONFIG_ENTRY_DELETE):
         with pytest.raises(PermissionDeniedError):
             server.call(method, request, only_ok())
     server.write(SERVICE)
@@ -99,23 +100,27 @@ def test_entries_need_rights() -> None:
     server = MeshServerInMemory()
     for raw in (EXIT, SERVICE | {"Name": "db"}):
         request = ConfigEntryRequest("upsert", "dc1", from_map(raw))
-        for method in ("ConfigEntry.Apply", "ConfigEntry.Delete"):
+        for method in (methods.CONFIG_ENTRY_APPLY, methods.CONFIG_ENTRY_DELETE):
             with pytest.raises(PermissionDeniedError):
                 server.call(method, request, only_ok())
     request = ConfigEntryRequest("whatever", "dc1", from_map(SERVICE))
-    assert server.call("ConfigEntry.Apply", request, only_ok()) is True
+    assert server.call(methods.CONFIG_ENTRY_APPLY, request, only_ok()) is True
     server.write(SERVICE | {"Name": "db"})
     server.write({"Kind": "proxy-defaults"})
-    found = server.call("ConfigEntry.ListAll", o.DCSpecificRequest(), only_ok())
+    found = server.call(methods.CONFIG_ENTRY_LIST_ALL, o.DCSpecificRequest(), only_ok())
     assert [one.name for one in found.entries] == ["global", "ok-web"], "defaults are everyone's"
-    found = server.call("ConfigEntry.List", m.ConfigEntryQuery(kind="service-defaults"), only_ok())
+    found = server.call(
+        methods.CONFIG_ENTRY_LIST, m.ConfigEntryQuery(kind="service-defaults"), only_ok()
+    )
     assert [one.name for one in found.entries] == ["ok-web"]
     query = m.ConfigEntryQuery(kind="service-defaults", name="db")
     with pytest.raises(PermissionDeniedError):
-        server.call("ConfigEntry.Get", query, only_ok())
+        server.call(methods.CONFIG_ENTRY_GET, query, only_ok())
     with pytest.raises(PermissionDeniedError):
         server.call(
-            "ConfigEntry.ResolveServiceConfig", m.ServiceConfigRequest(name="db"), only_ok()
+            methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG,
+            m.ServiceConfigRequest(name="db"),
+            only_ok(),
         )
 
 
@@ -127,7 +132,7 @@ def test_only_the_version_that_is_named_is_deleted() -> None:
     for index, is_deleted in ((stored.modify_index - 1, False), (stored.modify_index, True)):
         entry = replace(from_map(SERVICE), modify_index=index)
         request = ConfigEntryRequest("delete-cas", "dc1", entry)
-        assert server.call("ConfigEntry.Delete", request).deleted is is_deleted
+        assert server.call(methods.CONFIG_ENTRY_DELETE, request).deleted is is_deleted
         found = server.store.config_entries.get("service-defaults", "ok-web").value
         assert (found is None) is is_deleted
 
@@ -137,7 +142,7 @@ def test_check_and_set() -> None:
     assert server.write(SERVICE, "upsert-cas") is True
     assert server.write(SERVICE, "upsert-cas") is False
     with pytest.raises(RequestError, match="invalid config entry kind: x"):
-        server.call("ConfigEntry.Get", m.ConfigEntryQuery(kind="x", name="y"))
+        server.call(methods.CONFIG_ENTRY_GET, m.ConfigEntryQuery(kind="x", name="y"))
 
 
 def test_resolved_configuration() -> None:
@@ -149,7 +154,7 @@ def test_resolved_configuration() -> None:
 
     def resolve(**fields: Any) -> Any:
         request = m.ServiceConfigRequest(name="ok-web", **fields)
-        return server.call("ConfigEntry.ResolveServiceConfig", request)
+        return server.call(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
 
     found = resolve(upstream_ids=[m.ServiceId("up"), m.ServiceId("none")])
     assert found.proxy_config == {"protocol": "http", "a": 1.0}
@@ -172,7 +177,7 @@ def test_intentions_need_rights_on_their_destination() -> None:
     def change(op: str, intention_id: str, to: str) -> None:
         one = ixn.Intention(id=intention_id, source_name="a", destination_name=to, action="deny")
         request = ixn.IntentionRequest(op=op, intention=one)
-        server.call("Intention.Apply", request, only_ok())
+        server.call(methods.INTENTION_APPLY, request, only_ok())
 
     for op, intention_id, to in (
         ("create", "", "db"), ("update", mine, "db"), ("update", other, "ok-db2"), ("delete", other, ""),
@@ -181,7 +186,7 @@ def test_intentions_need_rights_on_their_destination() -> None:
             change(op, intention_id, to)
     change("update", mine, "ok-db3")
     server.create("x", "y")
-    found = server.call("Intention.List", o.DCSpecificRequest(), only_ok())
+    found = server.call(methods.INTENTION_LIST, o.DCSpecificRequest(), only_ok())
     assert {one.id for one in found.intentions} == {mine, other}, "the source's reader sees it, too"
     change("delete", mine, "")
 
@@ -199,9 +204,9 @@ def test_what_intentions_refuse() -> None:
         one = ixn.Intention(id=intention_id, source_name="a", destination_name="b", action="deny")
         request = ixn.IntentionRequest(op=op, intention=one)
         with pytest.raises(RequestError, match=text):
-            server.call("Intention.Apply", request)
+            server.call(methods.INTENTION_APPLY, request)
     with pytest.raises(RequestError, match=r"^Intention not found$"):
-        server.call("Intention.Get", m.IntentionQueryRequest(intention_id=missing))
+        server.call(methods.INTENTION_GET, m.IntentionQueryRequest(intention_id=missing))
 
 
 @pytest.mark.parametrize("default_allow", [True, False])
@@ -212,7 +217,7 @@ def test_checks(default_allow: bool) -> None:
     def check(source: str, to: str, kind: str = "consul") -> Any:
         query = m.IntentionQueryCheck("default", source, "default", to, kind)
         return server.call(
-            "Intention.Check", m.IntentionQueryRequest(check=query), only_ok()
+            methods.INTENTION_CHECK, m.IntentionQueryRequest(check=query), only_ok()
         ).allowed
 
     assert check("a", "ok-db") is not default_allow
@@ -228,13 +233,13 @@ def test_matches_need_the_right_to_read_each_name() -> None:
     entries = [m.IntentionMatchEntry("default", "ok-a"), m.IntentionMatchEntry("default", "b")]
     query = m.IntentionQueryMatch("source", entries)
     with pytest.raises(PermissionDeniedError):
-        server.call("Intention.Match", m.IntentionQueryRequest(match=query), only_ok())
-    found = server.call("Intention.Match", m.IntentionQueryRequest(match=query))
+        server.call(methods.INTENTION_MATCH, m.IntentionQueryRequest(match=query), only_ok())
+    found = server.call(methods.INTENTION_MATCH, m.IntentionQueryRequest(match=query))
     assert found.matches == [None, None]
 
 
 def test_a_secondary_sends_changes_to_the_primary() -> None:
-    endpoint = MeshServerInMemory().table["Intention.Apply"]
+    endpoint = MeshServerInMemory().table[methods.INTENTION_APPLY]
     assert endpoint.prepare is not None
     assert endpoint.prepare(ixn.IntentionRequest(datacenter="dc1")).datacenter == "dc9"
 
@@ -243,7 +248,7 @@ def test_a_secondary_sends_changes_to_the_primary() -> None:
 
 
 def test_a_chain_needs_connect_a_name_and_a_trust_domain() -> None:
-    refuse = MeshServerInMemory(enabled=False).table["DiscoveryChain.Get"].prepare
+    refuse = MeshServerInMemory(enabled=False).table[methods.DISCOVERY_CHAIN_GET].prepare
     assert refuse is not None
     with pytest.raises(RequestError, match="Connect must be enabled in order to use this endpoint"):
         refuse(m.DiscoveryChainRequest())
@@ -253,9 +258,9 @@ def test_a_chain_needs_connect_a_name_and_a_trust_domain() -> None:
         (m.DiscoveryChainRequest(name="ok-a"), "no cluster ca config setup"),
     ):
         with pytest.raises(RequestError, match=text):
-            server.call("DiscoveryChain.Get", request)
+            server.call(methods.DISCOVERY_CHAIN_GET, request)
     with pytest.raises(PermissionDeniedError):
-        server.call("DiscoveryChain.Get", m.DiscoveryChainRequest(name="a"), only_ok())
+        server.call(methods.DISCOVERY_CHAIN_GET, m.DiscoveryChainRequest(name="a"), only_ok())
 
 
 def test_a_chain_is_evaluated_for_a_datacenter() -> None:
@@ -264,7 +269,7 @@ def test_a_chain_is_evaluated_for_a_datacenter() -> None:
     request = ca.CARequest(op="set-config", config=config)
     server.fsm.apply(9, encode_command(MessageType.CONNECT_CA, request))
     query = m.DiscoveryChainRequest(name="ok-a", evaluate_in_datacenter="dc3")
-    chain = server.call("DiscoveryChain.Get", query, only_ok()).chain
+    chain = server.call(methods.DISCOVERY_CHAIN_GET, query, only_ok()).chain
     assert list(chain.targets) == ["ok-a.default.dc3"]
     assert chain.targets["ok-a.default.dc3"].sni == "ok-a.default.dc3.internal.c.consul"
 
@@ -273,17 +278,17 @@ def test_services_behind_gateways_are_filtered() -> None:
     server = MeshServerInMemory()
     server.write(EXIT)
     service = c.NodeService(id="ok-web", service="ok-web")
-    server.call("Catalog.Register", registration(service=service))
+    server.call(methods.CATALOG_REGISTER, registration(service=service))
     request = o.ServiceSpecificRequest(service_name="ok-exit")
-    found = server.call("Catalog.GatewayServices", request, only_ok())
+    found = server.call(methods.CATALOG_GATEWAY_SERVICES, request, only_ok())
     assert [one.service.name for one in found.services] == ["ok-web"]
-    dump = server.call("Internal.GatewayServiceDump", request).dump
+    dump = server.call(methods.INTERNAL_GATEWAY_SERVICE_DUMP, request).dump
     assert [(one.gateway_service.service.name, one.node is None) for one in dump] == [
         ("db", True),
         ("ok-web", False),
     ]
-    assert len(server.call("Internal.GatewayServiceDump", request, only_ok()).dump) == 1
-    for method in ("Catalog.GatewayServices", "Internal.GatewayServiceDump"):
+    assert len(server.call(methods.INTERNAL_GATEWAY_SERVICE_DUMP, request, only_ok()).dump) == 1
+    for method in (methods.CATALOG_GATEWAY_SERVICES, methods.INTERNAL_GATEWAY_SERVICE_DUMP):
         with pytest.raises(PermissionDeniedError):
             server.call(method, o.ServiceSpecificRequest(service_name="exit"), only_ok())
 
@@ -326,7 +331,9 @@ def test_a_deletion_must_not_make_a_chain_too_large() -> None:
     for entry in (_HTTP, _FAR, splitter, _router("far")):
         server.write(entry)
     with pytest.raises(ChainError, match="is too large"):
-        server.call("ConfigEntry.Delete", ConfigEntryRequest("delete", "dc1", from_map(splitter)))
+        server.call(
+            methods.CONFIG_ENTRY_DELETE, ConfigEntryRequest("delete", "dc1", from_map(splitter))
+        )
 
 
 def test_the_state_compiles_a_large_chain_in_steps() -> None:
@@ -338,14 +345,15 @@ def test_the_state_compiles_a_large_chain_in_steps() -> None:
 @pytest.mark.parametrize(
     ("method", "request_"),
     [
-        ("ConfigEntry.Get", m.ConfigEntryQuery(kind="service-defaults", name="DB")),
-        ("ConfigEntry.ResolveServiceConfig", m.ServiceConfigRequest(name="DB")),
-        ("DiscoveryChain.Get", m.DiscoveryChainRequest(name="DB")),
-        ("ConfigEntry.Apply", {"Kind": "service-resolver", "Name": "DB"}),
-        ("ConfigEntry.Apply", {"Kind": "service-resolver", "Name": "a", "Redirect": {"Service": "DB"}}),
+        (methods.CONFIG_ENTRY_GET, m.ConfigEntryQuery(kind="service-defaults", name="DB")),
+        (methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, m.ServiceConfigRequest(name="DB")),
+        (methods.DISCOVERY_CHAIN_GET, m.DiscoveryChainRequest(name="DB")),
+        (methods.CONFIG_ENTRY_APPLY, {"Kind": "service-resolver", "Name": "DB"}),
+        (methods.CONFIG_ENTRY_APPLY,
+         {"Kind": "service-resolver", "Name": "a", "Redirect": {"Service": "DB"}}),
     ],
 )  # fmt: skip
-def test_another_spelling_does_not_get_around_a_denial(method: str, request_: Any) -> None:
+def test_another_spelling_does_not_get_around_a_denial(method: Method, request_: Any) -> None:
     server = MeshServerInMemory()
     server.write(SERVICE | {"Name": "db"})
     if isinstance(request_, dict):
@@ -356,17 +364,17 @@ def test_another_spelling_does_not_get_around_a_denial(method: str, request_: An
 
 def test_the_first_entry_of_a_service_needs_the_rights_to_its_instances() -> None:
     server = MeshServerInMemory()
-    server.call("Catalog.Register", registration(service=c.NodeService(service="db")))
+    server.call(methods.CATALOG_REGISTER, registration(service=c.NodeService(service="db")))
     request = ConfigEntryRequest("upsert", "dc1", from_map(SERVICE | {"Name": "DB"}))
     with pytest.raises(PermissionDeniedError):
-        server.call("ConfigEntry.Apply", request, ALL_BUT_DB)
+        server.call(methods.CONFIG_ENTRY_APPLY, request, ALL_BUT_DB)
 
 
 def test_a_gateway_in_another_spelling_does_not_show_its_services() -> None:
     server = MeshServerInMemory()
     server.write(EXIT | {"Name": "db"})
     request = o.ServiceSpecificRequest(service_name="DB")
-    assert server.call("Catalog.GatewayServices", request, ALL_BUT_DB).services == []
+    assert server.call(methods.CATALOG_GATEWAY_SERVICES, request, ALL_BUT_DB).services == []
 
 
 def test_an_empty_name_does_not_reveal_the_intentions_for_all_services() -> None:
@@ -374,7 +382,7 @@ def test_an_empty_name_does_not_reveal_the_intentions_for_all_services() -> None
     server.create("*", "*")
     match = m.IntentionQueryMatch("source", [m.IntentionMatchEntry("default", "")])
     check = m.IntentionQueryCheck(source_type="consul")
-    for method in ("Intention.Match", "Intention.Check"):
+    for method in (methods.INTENTION_MATCH, methods.INTENTION_CHECK):
         with pytest.raises(PermissionDeniedError):
             server.call(method, m.IntentionQueryRequest(match=match, check=check), may(""))
 
@@ -385,7 +393,7 @@ def test_many_names_do_not_multiply_the_intentions_with_wildcards() -> None:
         server.create("*", f"s{number}")
     match = m.IntentionQueryMatch("source", [m.IntentionMatchEntry("default", "a")] * 1000)
     with pytest.raises(RequestError, match="ask for fewer at once"):
-        server.call("Intention.Match", m.IntentionQueryRequest(match=match))
+        server.call(methods.INTENTION_MATCH, m.IntentionQueryRequest(match=match))
 
 
 def test_the_many_services_of_a_gateway_are_watched_together() -> None:
@@ -395,7 +403,7 @@ def test_the_many_services_of_a_gateway_are_watched_together() -> None:
     watch = server.store.catalog.merged(first, [first] * 500)
     assert len(watch._keys) < 10
     watch.add(lambda: woken.append(True))
-    server.call("Catalog.Register", registration(service=c.NodeService(service="s7")))
+    server.call(methods.CATALOG_REGISTER, registration(service=c.NodeService(service="s7")))
     assert woken
 
 
@@ -409,7 +417,7 @@ def test_one_entry_cannot_make_the_state_machine_compile_many_large_chains(
         entry = from_map(
             {"Kind": "service-resolver", "Name": name, "Redirect": {"Service": target}}
         )
-        server.call("ConfigEntry.Apply", ConfigEntryRequest("upsert", "dc1", entry))
+        server.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("upsert", "dc1", entry))
 
     for number in range(20):
         redirect(f"hop{number}", f"hop{number + 1}")

@@ -16,6 +16,7 @@ from proconsul.domain.config_entries.kinds import ConfigEntry
 from proconsul.domain.config_entries.messages import ConfigEntryRequest, IndexedGenericConfigEntries
 from proconsul.domain.config_entries.normal import normalize
 from proconsul.domain.messages import MessageType
+from proconsul.rpc import methods
 from proconsul.server.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.server.config_entries.replication import (
     ConfigEntryReplica,
@@ -127,7 +128,7 @@ def test_what_never_fits_is_an_error() -> None:
 
 
 def test_the_primary_is_asked_with_the_replication_token() -> None:
-    answers = {"ConfigEntry.ListAll": SimpleNamespace(index=7, entries=())}
+    answers = {methods.CONFIG_ENTRY_LIST_ALL: SimpleNamespace(index=7, entries=())}
     server: Any = Secondary(answers=answers)
     assert asyncio.run(ConfigEntryReplica(server).fetch(5, "secret"))[0] == 7
     ((_, request),) = server.asked

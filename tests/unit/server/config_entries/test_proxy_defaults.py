@@ -14,11 +14,12 @@ from proconsul.domain.config_entries.forms import ConfigEntryError
 from proconsul.domain.config_entries.kinds import ProxyConfigEntry
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh_requests import ServiceConfigRequest
+from proconsul.rpc import methods
 
 
 def test_another_name_does_not_stand_for_global() -> None:
     request = ConfigEntryRequest("", "dc1", ProxyConfigEntry(name="foobar"))
-    for method in ("ConfigEntry.Apply", "ConfigEntry.Delete"):
+    for method in (methods.CONFIG_ENTRY_APPLY, methods.CONFIG_ENTRY_DELETE):
         with pytest.raises(ConfigEntryError, match='only "global"'):
             Datacenter("dc1").call(method, request)
     api, agent = make()
@@ -34,7 +35,8 @@ def test_the_key_of_the_protocol_may_have_capitals() -> None:
     server.configure("service-splitter", "db", Splits=[{"Weight": 100}])  # tcp would refuse this
     server.configure("service-defaults", "web", Protocol="grpc")
     defaults = server.call(
-        "ConfigEntry.ResolveServiceConfig", ServiceConfigRequest(name="web", upstreams=["db"])
+        methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG,
+        ServiceConfigRequest(name="web", upstreams=["db"]),
     )
     assert defaults.upstream_configs == {"db": {"protocol": "http"}}
     assert defaults.proxy_config == {"protocol": "grpc"}

@@ -14,6 +14,8 @@ from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.mesh_requests import ConfigEntryQuery
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.rpc import methods
+from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import EndpointTable
 from proconsul.server.config_entries.endpoints import config_entries
 from proconsul.server.intentions.endpoints import intentions
@@ -33,18 +35,22 @@ class Server(ServerInMemory):
         )
 
     def write(self, raw: dict[str, Any], method: str = "Apply", authorizer: Any = None) -> None:
-        self.call(f"ConfigEntry.{method}", ConfigEntryRequest("", "dc1", from_map(raw)), authorizer)
+        self.call(
+            METHODS[f"ConfigEntry.{method}"],
+            ConfigEntryRequest("", "dc1", from_map(raw)),
+            authorizer,
+        )
 
     def allow(self) -> Any:
         row = ixn.Intention(source_name="web", destination_name="db", action="allow")
-        return self.call("Intention.Apply", ixn.IntentionRequest(op="create", intention=row))
+        return self.call(methods.INTENTION_APPLY, ixn.IntentionRequest(op="create", intention=row))
 
     def delete(self, intention_id: str, authorizer: Any = None) -> None:
         request = ixn.IntentionRequest(op="delete", intention=ixn.Intention(id=intention_id))
-        self.call("Intention.Apply", request, authorizer)
+        self.call(methods.INTENTION_APPLY, request, authorizer)
 
     def listed(self) -> Any:
-        return self.call("Intention.List", DCSpecificRequest()).intentions
+        return self.call(methods.INTENTION_LIST, DCSpecificRequest()).intentions
 
 
 def entry(*sources: dict[str, Any], **fields: Any) -> dict[str, Any]:
@@ -94,7 +100,7 @@ def test_an_entry_from_a_later_consul_is_normalised_and_survives_a_snapshot() ->
     old = {"Namespace": "default", "LegacyID": "a", "LegacyCreateTime": "2020-01-01T00:00:00Z"}
     server.write(entry(DENIED | {"Name": "*"}, DENIED | old, Partition="default"))
     restored.fsm.restore(server.fsm.snapshot())
-    answer = restored.call("ConfigEntry.Get", ConfigEntryQuery(kind=KIND, name="db"))
+    answer = restored.call(methods.CONFIG_ENTRY_GET, ConfigEntryQuery(kind=KIND, name="db"))
     assert view(answer.entry)["Sources"] == [
         {"Name": "web", "Action": "deny", "Precedence": 9, "Type": "consul"},
         {"Name": "*", "Action": "deny", "Precedence": 8, "Type": "consul"},
@@ -124,8 +130,8 @@ def test_entries_need_the_rights_to_intentions() -> None:
         server.delete(server.listed()[0].id, owner)
     blind = may('service "db" { policy = "read", intentions = "deny" }')
     for method, request in (
-        ("ConfigEntry.List", ConfigEntryQuery(kind=KIND)),
-        ("Intention.List", DCSpecificRequest(stored_intentions=True)),
+        (methods.CONFIG_ENTRY_LIST, ConfigEntryQuery(kind=KIND)),
+        (methods.INTENTION_LIST, DCSpecificRequest(stored_intentions=True)),
     ):
         assert server.call(method, request, owner).entries
         assert not server.call(method, request, blind).entries

@@ -13,6 +13,7 @@ from proconsul.domain import intention as ixn
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.rpc import methods
 from proconsul.server.intentions.replication import (
     IntentionReplica,
     replicator,
@@ -34,7 +35,7 @@ def copy(server: Any, rows: list[ixn.Intention], *entries: Any) -> Any:
 
 
 def test_the_primary_is_asked_with_the_replication_token() -> None:
-    server: Any = Secondary(answers={"Intention.List": ixn.IndexedIntentions(index=8)})
+    server: Any = Secondary(answers={methods.INTENTION_LIST: ixn.IndexedIntentions(index=8)})
     assert asyncio.run(IntentionReplica(server).fetch(6, "secret")) == (8, Stored([], []))
     ((_, request),) = server.asked
     assert request == DCSpecificRequest(

@@ -10,6 +10,7 @@ from endpoint_support import ServerInMemory, only_ok
 from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.rpc import methods
 
 
 def test_keys() -> None:
@@ -17,7 +18,7 @@ def test_keys() -> None:
 
     def put(op_: str, key: str, may: Authorizer | None = None, **entry: Any) -> bool:
         request = kv.KVSRequest(op=op_, dir_ent=kv.DirEntry.of(key, b"v", **entry))
-        return bool(server.call("KVS.Apply", request, may))
+        return bool(server.call(methods.KVS_APPLY, request, may))
 
     for key in ("ok/a", "ok/b/c", "no"):
         put(kv.KV_SET, key)
@@ -27,15 +28,15 @@ def test_keys() -> None:
         with pytest.raises(PermissionDeniedError):
             put(operation, "no", may)
     with pytest.raises(PermissionDeniedError):
-        server.call("KVS.Get", kv.KeyRequest(key="no"), may)
-    assert server.call("KVS.Get", kv.KeyRequest(key="none")).entries is None
-    rows = server.call("KVS.List", kv.KeyRequest(key=""), may).entries
+        server.call(methods.KVS_GET, kv.KeyRequest(key="no"), may)
+    assert server.call(methods.KVS_GET, kv.KeyRequest(key="none")).entries is None
+    rows = server.call(methods.KVS_LIST, kv.KeyRequest(key=""), may).entries
     assert [r.key for r in rows] == ["ok/a", "ok/b/c"]
-    assert server.call("KVS.List", kv.KeyRequest(key="none")).entries is None
+    assert server.call(methods.KVS_LIST, kv.KeyRequest(key="none")).entries is None
     keys = kv.KeyListRequest(prefix="ok/", separator="/")
-    assert server.call("KVS.ListKeys", keys).keys == ["ok/a", "ok/b/"]
+    assert server.call(methods.KVS_LIST_KEYS, keys).keys == ["ok/a", "ok/b/"]
     put(kv.KV_DELETE_TREE, "")
     consistent = kv.KeyRequest(key="ok/a", require_consistent=True)
-    assert server.call("KVS.Get", consistent).entries is None
+    assert server.call(methods.KVS_GET, consistent).entries is None
     assert server.consistent == 1
     assert server.metrics.counter("consul.rpc.query") > 0

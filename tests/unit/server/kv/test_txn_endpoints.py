@@ -15,13 +15,14 @@ from proconsul.domain import kv, txn
 from proconsul.domain import session as s
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.messages import MessageType
+from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.server.reads import RequestError
 
 
 def apply(server: ServerInMemory, *parts: txn.TxnOp, may: Authorizer | None = None) -> Any:
     table = server.table
-    handler = table["Txn.Apply"].handler
+    handler = table[methods.TXN_APPLY].handler
     request = txn.TxnRequest(datacenter="dc1", ops=list(parts))
     return asyncio.run(handler(request, Call(may or AllowAll(), None)))  # type: ignore[arg-type]
 
@@ -125,7 +126,7 @@ def test_a_transaction_ends_sessions_for_who_may_write_them_and_leaves_their_loc
 
 def test_what_reads_alone_does_not_write() -> None:
     server = ServerInMemory()
-    handler = server.table["Txn.Read"].handler
+    handler = server.table[methods.TXN_READ].handler
     parts = [
         txn.TxnOp(kv=txn.TxnKVOp("check-not-exists", kv.DirEntry(key="k"))),
         txn.TxnOp(kv=txn.TxnKVOp("set", kv.DirEntry(key="k"))),
@@ -141,7 +142,7 @@ def test_a_value_that_is_no_bytes_never_gets_into_the_log() -> None:
     entry = kv.DirEntry(key="k", raw_value=Raw(b"\x05"))
     answer = apply(server, txn.TxnOp(kv=txn.TxnKVOp("set", entry)))
     assert [one.what for one in answer.errors] == ["the value must be bytes"]
-    handler = server.table["KVS.Apply"].handler
+    handler = server.table[methods.KVS_APPLY].handler
     request = kv.KVSRequest(op="set", dir_ent=entry)
     with pytest.raises(RequestError, match="the value must be bytes"):
         asyncio.run(handler(request, Call(AllowAll(), None)))  # type: ignore[arg-type]

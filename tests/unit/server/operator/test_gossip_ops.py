@@ -13,10 +13,10 @@ from proconsul.domain import operator as ops
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.rpc import methods
 from proconsul.rpc.dialer import Hop, HopError
-from proconsul.rpc.methods import METHODS
 from proconsul.rpc.outcome import may_repeat
-from proconsul.rpc.table import Call, EndpointTable
+from proconsul.rpc.table import Call, EndpointTable, Method
 from proconsul.server.operator.gossip_ops import GossipOps
 from proconsul.server.reads import RequestError
 
@@ -40,8 +40,10 @@ class Gossip(GossipOps):
         self._wan_keys: Any = Keys() if wan else None
         self._broken = broken
 
-    async def _elsewhere(self, method: str, datacenter: str, request: Any) -> ops.KeyringResponses:
-        assert method == "Internal.KeyringOperation"
+    async def _elsewhere(
+        self, method: Method, datacenter: str, request: Any
+    ) -> ops.KeyringResponses:
+        assert method == methods.INTERNAL_KEYRING_OPERATION
         assert request.forwarded
         if datacenter == self._broken:
             raise HopError(Hop.DIAL, datacenter, "unreachable")
@@ -51,14 +53,14 @@ class Gossip(GossipOps):
         self.events.append((name, payload))
 
 
-def call(gossip: Gossip, method: str, request: Any, may: Authorizer | None = None) -> Any:
+def call(gossip: Gossip, method: Method, request: Any, may: Authorizer | None = None) -> Any:
     handler = EndpointTable(gossip.endpoints())[method].handler
     return asyncio.run(handler(request, Call(may or AllowAll(), None)))  # type: ignore[arg-type]
 
 
 def keyring(gossip: Gossip, may: Authorizer | None = None, **fields: Any) -> list[tuple[str, bool]]:
     request = ops.KeyringRequest(**{"operation": "list", **fields})
-    answer = call(gossip, "Internal.KeyringOperation", request, may)
+    answer = call(gossip, methods.INTERNAL_KEYRING_OPERATION, request, may)
     return [(row.datacenter, row.wan) for row in answer.responses]
 
 
@@ -75,7 +77,7 @@ def test_all_pools_of_all_datacenters_are_asked() -> None:
 def test_a_datacenter_that_cannot_be_asked_fails_all_and_nothing_is_repeated() -> None:
     with pytest.raises(RequestError, match="unreachable") as caught:
         keyring(Gossip(broken="dc3"))
-    method = METHODS["Internal.KeyringOperation"]
+    method = methods.INTERNAL_KEYRING_OPERATION
     assert not may_repeat(method, caught.value)
     assert may_repeat(method, HopError(Hop.DIAL, "dc3", "unreachable"))
 
@@ -101,7 +103,7 @@ def test_only_lists_are_local() -> None:
 def test_an_event_goes_to_gossip_if_it_may() -> None:
     gossip = Gossip()
     request = ops.EventFireRequest(name="ok-go", payload=raw_bytes(b"all of it"))
-    call(gossip, "Internal.EventFire", request, only_ok())
+    call(gossip, methods.INTERNAL_EVENT_FIRE, request, only_ok())
     assert gossip.events == [("consul:event:ok-go", b"all of it")]
     with pytest.raises(PermissionDeniedError):
-        call(gossip, "Internal.EventFire", ops.EventFireRequest(name="no"), only_ok())
+        call(gossip, methods.INTERNAL_EVENT_FIRE, ops.EventFireRequest(name="no"), only_ok())

@@ -12,7 +12,9 @@ from proconsul.domain import operator as op
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizers import NOBODY
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.rpc.methods import Empty
+from proconsul.rpc import methods
+from proconsul.rpc.methods import METHODS, Empty
+from proconsul.rpc.table import Method
 from proconsul.server.reads import RequestError
 from proconsul.util.errors import ProconsulError
 
@@ -20,45 +22,47 @@ from proconsul.util.errors import ProconsulError
 def test_peers_are_removed_by_address_or_id() -> None:
     server = ServerInMemory()
     by_id = op.RaftRemovePeerRequest(id="i")
-    assert server.call("Operator.RaftRemovePeerByID", by_id) == Empty()
+    assert server.call(methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID, by_id) == Empty()
     by_address = op.RaftRemovePeerRequest(address="127.0.0.1:8300")
-    assert server.call("Operator.RaftRemovePeerByAddress", by_address) == Empty()
+    assert server.call(methods.OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS, by_address) == Empty()
     assert server.raft.removed == ["i", "i"]
     absent = op.RaftRemovePeerRequest(address="1.2.3.4:1", id="x")
     for what, name in (("address", "Address"), ("id", "ID")):
         with pytest.raises(RequestError, match=f'{what} ".*" was not found in the Raft config'):
-            server.call(f"Operator.RaftRemovePeerBy{name}", absent)
+            server.call(METHODS[f"Operator.RaftRemovePeerBy{name}"], absent)
     server.raft.refuses = True
     with pytest.raises(ProconsulError, match="not now"):
-        server.call("Operator.RaftRemovePeerByID", by_id)
+        server.call(methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID, by_id)
 
 
 def test_autopilot_is_configured() -> None:
     server = ServerInMemory()
     dc = o.DCSpecificRequest()
     with pytest.raises(RequestError, match="autopilot config not initialized yet"):
-        server.call("Operator.AutopilotGetConfiguration", dc)
+        server.call(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, dc)
     write = op.AutopilotSetConfigRequest(config=op.DEFAULT_AUTOPILOT)
-    assert server.call("Operator.AutopilotSetConfiguration", write) is False  # no CAS, no answer
-    assert server.call("Operator.AutopilotGetConfiguration", dc).max_trailing_logs == 250
+    assert (
+        server.call(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, write) is False
+    )  # no CAS, no answer
+    assert server.call(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, dc).max_trailing_logs == 250
     stale = op.AutopilotSetConfigRequest(config=op.AutopilotConfig(modify_index=1), cas=True)
-    assert server.call("Operator.AutopilotSetConfiguration", stale) is False
+    assert server.call(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, stale) is False
     fresh = op.AutopilotSetConfigRequest(config=op.AutopilotConfig(modify_index=11), cas=True)
-    assert server.call("Operator.AutopilotSetConfiguration", fresh) is True
+    assert server.call(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, fresh) is True
 
 
 @pytest.mark.parametrize(
     ("method", "request_"),
     [
-        ("Operator.RaftGetConfiguration", o.DCSpecificRequest()),
-        ("Operator.RaftRemovePeerByAddress", op.RaftRemovePeerRequest()),
-        ("Operator.RaftRemovePeerByID", op.RaftRemovePeerRequest()),
-        ("Operator.AutopilotGetConfiguration", o.DCSpecificRequest()),
-        ("Operator.AutopilotSetConfiguration", op.AutopilotSetConfigRequest()),
-        ("Operator.ServerHealth", o.DCSpecificRequest()),
+        (methods.OPERATOR_RAFT_GET_CONFIGURATION, o.DCSpecificRequest()),
+        (methods.OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS, op.RaftRemovePeerRequest()),
+        (methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID, op.RaftRemovePeerRequest()),
+        (methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, o.DCSpecificRequest()),
+        (methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, op.AutopilotSetConfigRequest()),
+        (methods.OPERATOR_SERVER_HEALTH, o.DCSpecificRequest()),
     ],
 )
-def test_operators_need_rights(method: str, request_: Any) -> None:
+def test_operators_need_rights(method: Method, request_: Any) -> None:
     with pytest.raises(PermissionDeniedError):
         ServerInMemory().call(method, request_, only_ok())
 
@@ -66,13 +70,13 @@ def test_operators_need_rights(method: str, request_: Any) -> None:
 def test_status_and_operator() -> None:
     server = ServerInMemory()
     dc = o.DCSpecificRequest()
-    assert server.call("Status.Ping", None) == Empty()
-    assert server.call("Status.Leader", dc) == "127.0.0.1:8300"
-    assert server.call("Status.Peers", dc) == ["127.0.0.1:8300"]
-    assert server.call("Status.RaftStats", None).last_index == 3
-    assert server.call("Operator.RaftGetConfiguration", dc).servers
-    assert not server.call("Operator.ServerHealth", dc).healthy
-    assert server.call("Catalog.ListDatacenters", o.DatacentersRequest()) == ["dc1"]
+    assert server.call(methods.STATUS_PING, None) == Empty()
+    assert server.call(methods.STATUS_LEADER, dc) == "127.0.0.1:8300"
+    assert server.call(methods.STATUS_PEERS, dc) == ["127.0.0.1:8300"]
+    assert server.call(methods.STATUS_RAFT_STATS, None).last_index == 3
+    assert server.call(methods.OPERATOR_RAFT_GET_CONFIGURATION, dc).servers
+    assert not server.call(methods.OPERATOR_SERVER_HEALTH, dc).healthy
+    assert server.call(methods.CATALOG_LIST_DATACENTERS, o.DatacentersRequest()) == ["dc1"]
 
 
 def test_usage_counts_what_the_catalog_holds() -> None:
@@ -84,19 +88,19 @@ def test_usage_counts_what_the_catalog_holds() -> None:
         ("n2", c.NodeService(service="web")),
         ("n2", c.NodeService(service="web-proxy", kind=c.CONNECT_PROXY, port=1, proxy=proxy)),
     ):
-        server.call("Catalog.Register", registration(node=node, service=service))
-    found = server.call("Operator.Usage", o.DCSpecificRequest()).usage["dc1"]
+        server.call(methods.CATALOG_REGISTER, registration(node=node, service=service))
+    found = server.call(methods.OPERATOR_USAGE, o.DCSpecificRequest()).usage["dc1"]
     assert (found.nodes, found.services, found.service_instances) == (2, 3, 4)
     assert found.billable_service_instances == 2, "neither the server nor the proxy"
     kinds = {kind: many for kind, many in found.connect_service_instances.items() if many}
     assert kinds == {"connect-native": 1, "connect-proxy": 1}
     with pytest.raises(PermissionDeniedError):
-        server.call("Operator.Usage", o.DCSpecificRequest(), NOBODY)
+        server.call(methods.OPERATOR_USAGE, o.DCSpecificRequest(), NOBODY)
 
 
 def test_who_may_write_as_an_operator_hands_leadership_over() -> None:
     server, request = ServerInMemory(), op.TransferLeaderRequest(id="i")
     with pytest.raises(PermissionDeniedError):
-        server.call("Operator.TransferLeader", request, NOBODY)
-    assert server.call("Operator.TransferLeader", request).success
+        server.call(methods.OPERATOR_TRANSFER_LEADER, request, NOBODY)
+    assert server.call(methods.OPERATOR_TRANSFER_LEADER, request).success
     assert server.raft.led_by == ["i"]

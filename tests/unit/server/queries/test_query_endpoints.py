@@ -18,7 +18,8 @@ from proconsul.domain.acl.types import REDACTED
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import Session, SessionRequest
-from proconsul.rpc.table import Call, EndpointTable
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, EndpointTable, Method
 from proconsul.server.queries.endpoints import PreparedQueries, prepared_queries
 from proconsul.server.queries.execution import QueryNotFoundError
 from proconsul.server.reads import RequestError
@@ -38,8 +39,8 @@ class QueryServerInMemory(ServerInMemory):
         self.asked: list[tuple[str, Any]] = []
         self.remote: set[str] = set()
 
-    async def call_datacenter(self, method: str, datacenter: str, request: Any) -> Any:
-        assert method == "PreparedQuery.ExecuteRemote"
+    async def call_datacenter(self, method: Method, datacenter: str, request: Any) -> Any:
+        assert method == methods.PREPARED_QUERY_EXECUTE_REMOTE
         self.asked.append((datacenter, request))
         if datacenter == "broken":
             raise ProconsulError("no way there")
@@ -55,13 +56,15 @@ class QueryServerInMemory(ServerInMemory):
     def create(self, may: Authorizer | None = None, **fields: Any) -> str:
         fields.setdefault("service", q.ServiceQuery(service="ok-web"))
         request = q.PreparedQueryRequest(op=q.CREATE, query=q.PreparedQuery(**fields))
-        return str(self.call("PreparedQuery.Apply", request, may))
+        return str(self.call(methods.PREPARED_QUERY_APPLY, request, may))
 
     def execute(
         self, name: str, may: Authorizer | None = None, **fields: Any
     ) -> q.PreparedQueryExecuteResponse:
         request = q.PreparedQueryExecuteRequest(query_id_or_name=name, **fields)
-        answer: q.PreparedQueryExecuteResponse = self.call("PreparedQuery.Execute", request, may)
+        answer: q.PreparedQueryExecuteResponse = self.call(
+            methods.PREPARED_QUERY_EXECUTE, request, may
+        )
         return answer
 
     def instance(self, node: str, **fields: Any) -> None:
@@ -72,7 +75,7 @@ class QueryServerInMemory(ServerInMemory):
             service=replace(service, **fields.pop("service", {})),
             checks=[replace(check, **fields.pop("check", {}))], **fields,
         )  # fmt: skip
-        self.call("Catalog.Register", register)
+        self.call(methods.CATALOG_REGISTER, register)
 
 
 def nodes(answer: q.PreparedQueryExecuteResponse) -> list[str]:
@@ -170,11 +173,13 @@ def test_failing_over(server: QueryServerInMemory) -> None:
 def test_execution_for_another_datacenter(server: QueryServerInMemory) -> None:
     query = q.PreparedQuery(service=q.ServiceQuery(service="ok-web"))
     request = q.PreparedQueryExecuteRemoteRequest(query=query, limit=2, require_consistent=True)
-    answer = server.call("PreparedQuery.ExecuteRemote", request)
+    answer = server.call(methods.PREPARED_QUERY_EXECUTE_REMOTE, request)
     assert len(answer.nodes) == 2
     assert server.consistent == 1
     server.instance("bad5")
-    answer = server.call("PreparedQuery.ExecuteRemote", replace(request, limit=0), only_ok())
+    answer = server.call(
+        methods.PREPARED_QUERY_EXECUTE_REMOTE, replace(request, limit=0), only_ok()
+    )
     assert sorted(nodes(answer)) == ["ok-1", "ok-2", "ok-3"]
 
 
@@ -191,24 +196,24 @@ def test_rights_to_queries(server: QueryServerInMemory) -> None:
         server.create(only_ok(), name="bad")
     with pytest.raises(PermissionDeniedError):
         server.create(only_ok(), name="", template=TEMPLATE)
-    listed = server.call("PreparedQuery.List", o.DCSpecificRequest(), only_ok()).queries
+    listed = server.call(methods.PREPARED_QUERY_LIST, o.DCSpecificRequest(), only_ok()).queries
     assert [(one.id, one.token) for one in listed] == [(mine, REDACTED)]
-    assert len(server.call("PreparedQuery.List", o.DCSpecificRequest()).queries) == 2
+    assert len(server.call(methods.PREPARED_QUERY_LIST, o.DCSpecificRequest()).queries) == 2
     get = q.PreparedQuerySpecificRequest(query_id=other)
     for method, request in (
-        ("PreparedQuery.Get", get),
-        ("PreparedQuery.Explain", q.PreparedQueryExecuteRequest(query_id_or_name="other")),
+        (methods.PREPARED_QUERY_GET, get),
+        (methods.PREPARED_QUERY_EXPLAIN, q.PreparedQueryExecuteRequest(query_id_or_name="other")),
     ):
         with pytest.raises(PermissionDeniedError):
             server.call(method, request, only_ok())
-    assert server.call("PreparedQuery.Get", get).queries[0].name == "other"
+    assert server.call(methods.PREPARED_QUERY_GET, get).queries[0].name == "other"
     for op, query in (
         (q.DELETE, q.PreparedQuery(id=other)),
         (q.UPDATE, q.PreparedQuery(id=other, name="ok-now")),
     ):
         with pytest.raises(PermissionDeniedError):
             server.call(
-                "PreparedQuery.Apply", q.PreparedQueryRequest(op=op, query=query), only_ok()
+                methods.PREPARED_QUERY_APPLY, q.PreparedQueryRequest(op=op, query=query), only_ok()
             )
 
 
@@ -221,7 +226,7 @@ def test_what_is_refused(server: QueryServerInMemory) -> None:
         server.create(name="x", template=TEMPLATE, service=q.ServiceQuery(service="${1 + 1}"))
     query = q.PreparedQuery(id=server.create(name="there"))
     with pytest.raises(RequestError, match="Unknown prepared query operation: "):
-        server.call("PreparedQuery.Apply", q.PreparedQueryRequest(op="what", query=query))
+        server.call(methods.PREPARED_QUERY_APPLY, q.PreparedQueryRequest(op="what", query=query))
 
 
 def test_a_query_that_changes_hands_while_a_template_is_checked_is_not_overwritten(
@@ -239,7 +244,9 @@ def test_a_query_that_changes_hands_while_a_template_is_checked_is_not_overwritt
     monkeypatch.setattr(PreparedQueries, "_check_template", slowly)
     with pytest.raises(PermissionDeniedError):
         server.call(
-            "PreparedQuery.Apply", q.PreparedQueryRequest(op=q.UPDATE, query=stored), only_ok()
+            methods.PREPARED_QUERY_APPLY,
+            q.PreparedQueryRequest(op=q.UPDATE, query=stored),
+            only_ok(),
         )
 
 
@@ -257,7 +264,7 @@ LARGE = q.ServiceQuery(service="web", tags=["x" * 60_000])
 
 def new_session(server: QueryServerInMemory) -> str:
     session = Session(node="ok-1", node_checks=[])
-    return str(server.call("Session.Apply", SessionRequest(op="create", session=session)))
+    return str(server.call(methods.SESSION_APPLY, SessionRequest(op="create", session=session)))
 
 
 def test_queries_that_need_no_rights_are_limited_for_each_session_and_for_all(
@@ -274,7 +281,9 @@ def test_queries_that_need_no_rights_are_limited_for_each_session_and_for_all(
         server.create(nobody, session=second, service=LARGE)
     stored = q.PreparedQuery(id=ids[0], session=first, service=LARGE)
     for op in (q.UPDATE, q.DELETE):
-        server.call("PreparedQuery.Apply", q.PreparedQueryRequest(op=op, query=stored), nobody)
+        server.call(
+            methods.PREPARED_QUERY_APPLY, q.PreparedQueryRequest(op=op, query=stored), nobody
+        )
     server.create(nobody, session=first, service=LARGE)
     server.create(may('query_prefix "" { policy = "write" }'), session=first, service=LARGE)
 
@@ -285,7 +294,7 @@ def test_queries_that_arrive_together_cannot_pass_the_limit(
     monkeypatch.setattr(q, "SESSION_BYTES_MAX", 150_000)
     query = q.PreparedQuery(session=new_session(server), service=LARGE)
     request, apply = q.PreparedQueryRequest(op=q.CREATE, query=query), server.apply
-    handler: Any = server.table["PreparedQuery.Apply"].handler
+    handler: Any = server.table[methods.PREPARED_QUERY_APPLY].handler
 
     async def slowly(type_: MessageType, command: Any) -> Any:
         await asyncio.sleep(0)

@@ -16,6 +16,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import FederationState
 from proconsul.federation.replicator import FOREIGN_PRIMARY, TOKEN_RULES, remedy_for
+from proconsul.rpc import methods
 from proconsul.server.replication.fingerprint import ROW_ID
 from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError
@@ -39,7 +40,7 @@ async def fill(pair: Pair) -> dict[Any, Any]:
     primary = pair.primary
     await primary.write("service-defaults", "db", Protocol="http")
     for name in ("dc2", "dc3"):
-        await primary.rpc("FederationState.Apply", op="upsert", state=FederationState(name))
+        await primary.rpc(methods.FEDERATION_STATE_APPLY, op="upsert", state=FederationState(name))
     if primary.config.connect_enabled:
         await primary.deny("web", "db")
     if primary.config.acl.enabled:
@@ -65,7 +66,7 @@ async def test_a_wiped_primary_erases_nothing(setup: str, recovery: str) -> None
         assert ("federation-state", "dc2") in pair.primary.rows(), "it has a route back to us"
         if recovery == "restore":
             pair.primary.restore(backup)
-        assert await pair.secondary.rpc("Operator.FollowPrimary") is (recovery == "command")
+        assert await pair.secondary.rpc(methods.OPERATOR_FOLLOW_PRIMARY) is (recovery == "command")
         await pair.converged()
 
 
@@ -85,11 +86,11 @@ async def test_data_that_consul_replicated_are_protected_too(setup: str) -> None
 @in_virtual_time
 async def test_only_an_operator_of_a_secondary_may_accept_a_primary() -> None:
     async with federated() as pair:
-        for method in ("Operator.FollowPrimary", "Internal.ReplicationProblems"):
+        for method in (methods.OPERATOR_FOLLOW_PRIMARY, methods.INTERNAL_REPLICATION_PROBLEMS):
             with pytest.raises(PermissionDeniedError):
                 await pair.secondary.rpc(method, token="")
         with pytest.raises(ProconsulError, match="dc1 is the primary"):
-            await pair.primary.rpc("Operator.FollowPrimary")
+            await pair.primary.rpc(methods.OPERATOR_FOLLOW_PRIMARY)
 
 
 @pytest.mark.parametrize("repair", ["token", "policy"])
@@ -117,7 +118,7 @@ async def test_a_weak_token_deletes_nothing(rules: str, datacenters: Any, repair
         else:
             advised = "\n".join(TOKEN_RULES.split("`")[1::2])
             await pair.primary.rpc(
-                "ACL.PolicySet", policy=replace(policy, rules=advised, datacenters=None)
+                methods.ACL_POLICY_SET, policy=replace(policy, rules=advised, datacenters=None)
             )
         await pair.converged()
 
@@ -195,8 +196,8 @@ async def test_a_local_token_is_anonymous_in_other_datacenters() -> None:
         await fill(pair)
         row = t.ACLToken(local=True, policies=[t.ACLLink(t.POLICY_MANAGEMENT_ID)])
         rpc = pair.secondary.rpc
-        local = (await rpc("ACL.TokenSet", acl_token=row)).secret_id
-        assert (await rpc("Intention.List", token=local)).intentions
-        assert not (await rpc("Intention.List", datacenter="dc1", token=local)).intentions
+        local = (await rpc(methods.ACL_TOKEN_SET, acl_token=row)).secret_id
+        assert (await rpc(methods.INTENTION_LIST, token=local)).intentions
+        assert not (await rpc(methods.INTENTION_LIST, datacenter="dc1", token=local)).intentions
         with pytest.raises(ProconsulError, match="ACL not found"):
-            await rpc("Intention.List", datacenter="dc1", token="unknown")
+            await rpc(methods.INTENTION_LIST, datacenter="dc1", token="unknown")

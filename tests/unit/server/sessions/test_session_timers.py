@@ -10,6 +10,7 @@ from server_support import running, server_config
 from proconsul.domain import kv
 from proconsul.domain import session as s
 from proconsul.domain.messages import MessageType
+from proconsul.rpc import methods
 from proconsul.server.reads import RequestError
 from proconsul.server.server import Server
 from proconsul.server.sessions import timers as session_timers
@@ -90,13 +91,13 @@ def test_a_session_and_its_lock_on_a_server() -> None:
             async def create(**fields: object) -> str:
                 session = s.Session(node="s1", **fields)  # type: ignore[arg-type]
                 request = s.SessionRequest(datacenter="dc1", op=s.SESSION_CREATE, session=session)
-                found: str = await server.call("Session.Apply", request)
+                found: str = await server.call(methods.SESSION_APPLY, request)
                 return found
 
             async def lock(key: str, session: str) -> bool:
                 entry = kv.DirEntry.of(key, b"", session=session)
                 request = kv.KVSRequest(datacenter="dc1", op=kv.KV_LOCK, dir_ent=entry)
-                taken: bool = await server.call("KVS.Apply", request)
+                taken: bool = await server.call(methods.KVS_APPLY, request)
                 return taken
 
             for fields, text in (
@@ -115,7 +116,7 @@ def test_a_session_and_its_lock_on_a_server() -> None:
             assert await lock("k", short)
             assert not await lock("k", other)
             asked = s.SessionSpecificRequest(datacenter="dc1", session=short)  # the old name
-            renewed = await server.call("Session.Renew", asked)
+            renewed = await server.call(methods.SESSION_RENEW, asked)
             assert [row.id for row in renewed.sessions] == [short]
             await until(lambda: server.store.sessions.get(short).value is None)
             assert not await lock("k", other)  # it rests
@@ -123,8 +124,10 @@ def test_a_session_and_its_lock_on_a_server() -> None:
             while not await lock("k", other):
                 assert asyncio.get_running_loop().time() < deadline
                 await asyncio.sleep(0.02)
-            assert (await server.call("Session.Renew", asked)).sessions is None
-            listed = await server.call("Session.List", s.SessionSpecificRequest(datacenter="dc1"))
+            assert (await server.call(methods.SESSION_RENEW, asked)).sessions is None
+            listed = await server.call(
+                methods.SESSION_LIST, s.SessionSpecificRequest(datacenter="dc1")
+            )
             assert [row.id for row in listed.sessions] == [other]
 
     asyncio.run(run())

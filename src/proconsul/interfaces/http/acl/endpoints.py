@@ -21,6 +21,8 @@ from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import NO_ANSWER_HEAD, text_answer
 from proconsul.net.http import Response
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
@@ -54,7 +56,7 @@ async def decoded(api: HttpApi, read: Callable[[bytes], Steps[R]], req: ApiReque
         raise refused(f"{noun} decoding failed: {undecodable(error)}") from None
 
 
-async def asked(api: HttpApi, method: str, request: Any) -> Any:
+async def asked(api: HttpApi, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
     """Makes the RPC of a query. Its errors carry the headers of a query, too."""
     try:
         return await api.agent.rpc(method, request)
@@ -87,7 +89,7 @@ async def bootstrap(api: HttpApi, req: ApiRequest) -> Response:
         datacenter=api.config.datacenter, bootstrap_secret=given.bootstrap_secret
     )
     try:
-        token: t.ACLToken = await api.agent.rpc("ACL.BootstrapTokens", request)
+        token = await api.agent.rpc(methods.ACL_BOOTSTRAP_TOKENS, request)
     except ProconsulError as error:
         if BOOTSTRAP_NOT_ALLOWED in str(error):
             raise HttpError(403, f"Permission denied: {error}") from error
@@ -98,7 +100,7 @@ async def bootstrap(api: HttpApi, req: ApiRequest) -> Response:
 async def replication(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/replication"""
     request = DCSpecificRequest(**query_options(req, api.config))
-    status: r.ACLReplicationStatus = await api.agent.rpc("ACL.ReplicationStatus", request)
+    status = await api.agent.rpc(methods.ACL_REPLICATION_STATUS, request)
     return api.json(req, views.replication(status))
 
 
@@ -108,7 +110,7 @@ async def replication(api: HttpApi, req: ApiRequest) -> Response:
 async def policies(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/policies"""
     request = r.ACLPolicyListRequest(**query_options(req, api.config))
-    out: r.ACLPolicyListResponse = await asked(api, "ACL.PolicyList", request)
+    out = await asked(api, methods.ACL_POLICY_LIST, request)
     rows = Rows(out.policies or (), each(views.policy_stub))
     return await api.long_json(req, rows, api.meta(out))
 
@@ -133,7 +135,7 @@ async def policy(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("Missing policy ID")
     if method == "DELETE":
         gone = r.ACLPolicyDeleteRequest(policy_id=policy_id, **write_options(api, req))
-        await api.agent.rpc("ACL.PolicyDelete", gone)
+        await api.agent.rpc(methods.ACL_POLICY_DELETE, gone)
         return api.json(req, True)
     return await _read_policy(api, req, policy_id=policy_id)
 
@@ -147,13 +149,13 @@ async def policy_by_name(api: HttpApi, req: ApiRequest) -> Response:
 
 async def _read_policy(api: HttpApi, req: ApiRequest, **selector: Any) -> Response:
     request = r.ACLPolicyGetRequest(**selector, **query_options(req, api.config))
-    out: r.ACLPolicyResponse = await asked(api, "ACL.PolicyRead", request)
+    out = await asked(api, methods.ACL_POLICY_READ, request)
     return found_or_403(api, req, out.policy, views.policy, out)
 
 
 async def _set_policy(api: HttpApi, req: ApiRequest, row: t.ACLPolicy) -> Response:
     request = r.ACLPolicySetRequest(policy=row, **write_options(api, req))
-    return api.json(req, views.policy(await api.agent.rpc("ACL.PolicySet", request)))
+    return api.json(req, views.policy(await api.agent.rpc(methods.ACL_POLICY_SET, request)))
 
 
 # --- roles
@@ -162,7 +164,7 @@ async def _set_policy(api: HttpApi, req: ApiRequest, row: t.ACLPolicy) -> Respon
 async def roles(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/roles"""
     request = r.ACLRoleListRequest(policy=req.first("policy"), **query_options(req, api.config))
-    out: r.ACLRoleListResponse = await asked(api, "ACL.RoleList", request)
+    out = await asked(api, methods.ACL_ROLE_LIST, request)
     return await api.long_json(req, Rows(out.roles or (), each(views.role)), api.meta(out))
 
 
@@ -180,7 +182,7 @@ async def role(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("Missing role ID")
     if method == "DELETE":
         gone = r.ACLRoleDeleteRequest(role_id=role_id, **write_options(api, req))
-        await api.agent.rpc("ACL.RoleDelete", gone)
+        await api.agent.rpc(methods.ACL_ROLE_DELETE, gone)
         return api.json(req, True)
     return await _read_role(api, req, role_id=role_id)
 
@@ -194,7 +196,7 @@ async def role_by_name(api: HttpApi, req: ApiRequest) -> Response:
 
 async def _read_role(api: HttpApi, req: ApiRequest, **selector: Any) -> Response:
     request = r.ACLRoleGetRequest(**selector, **query_options(req, api.config))
-    out: r.ACLRoleResponse = await asked(api, "ACL.RoleRead", request)
+    out = await asked(api, methods.ACL_ROLE_READ, request)
     if out.role is None:
         return Response(404)
     return api.json(req, views.role(out.role), api.meta(out))
@@ -205,7 +207,7 @@ async def _set_role(api: HttpApi, req: ApiRequest, role_id: str) -> Response:
     if row.id not in ("", role_id):
         raise refused("Role ID in URL and payload do not match")
     request = r.ACLRoleSetRequest(role=replace(row, id=role_id), **write_options(api, req))
-    return api.json(req, views.role(await api.agent.rpc("ACL.RoleSet", request)))
+    return api.json(req, views.role(await api.agent.rpc(methods.ACL_ROLE_SET, request)))
 
 
 # --- auth methods and binding rules: read only
@@ -216,7 +218,7 @@ async def rules(api: HttpApi, req: ApiRequest) -> Response:
     request = r.ACLBindingRuleListRequest(
         auth_method=req.first("authmethod"), **query_options(req, api.config)
     )
-    out: r.ACLBindingRuleListResponse = await asked(api, "ACL.BindingRuleList", request)
+    out = await asked(api, methods.ACL_BINDING_RULE_LIST, request)
     return await api.long_json(req, Rows(out.binding_rules or (), each(views.rule)), api.meta(out))
 
 
@@ -228,21 +230,21 @@ async def rule(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("Missing binding rule ID")
     options = query_options(req, api.config)
     request = r.ACLBindingRuleGetRequest(binding_rule_id=req.rest, **options)
-    out: r.ACLBindingRuleResponse = await asked(api, "ACL.BindingRuleRead", request)
+    out = await asked(api, methods.ACL_BINDING_RULE_READ, request)
     if out.binding_rule is None:
         return Response(404)
     return api.json(req, views.rule(out.binding_rule), api.meta(out))
 
 
-async def methods(api: HttpApi, req: ApiRequest) -> Response:
+async def auth_methods(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/auth-methods"""
     request = r.ACLAuthMethodListRequest(**query_options(req, api.config))
-    out: r.ACLAuthMethodListResponse = await asked(api, "ACL.AuthMethodList", request)
+    out = await asked(api, methods.ACL_AUTH_METHOD_LIST, request)
     rows = [views.method_stub(row) for row in out.auth_methods or ()]
     return api.json(req, rows, api.meta(out))
 
 
-async def method(api: HttpApi, req: ApiRequest) -> Response:
+async def auth_method(api: HttpApi, req: ApiRequest) -> Response:
     """/v1/acl/auth-method/:name"""
     if req.request.method != "GET":
         return await no_logins(api, req)
@@ -250,7 +252,7 @@ async def method(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("Missing auth method name")
     options = query_options(req, api.config)
     request = r.ACLAuthMethodGetRequest(auth_method_name=req.rest, **options)
-    out: r.ACLAuthMethodResponse = await asked(api, "ACL.AuthMethodRead", request)
+    out = await asked(api, methods.ACL_AUTH_METHOD_READ, request)
     if out.auth_method is None:
         return Response(404)
     return api.json(req, views.method(out.auth_method), api.meta(out))
@@ -275,7 +277,7 @@ async def translate_token(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("Missing token ID")
     options = query_options(req, api.config) | {"min_query_index": 0}
     request = r.ACLTokenGetRequest(token_id=req.rest, token_id_type=t.ID_ACCESSOR, **options)
-    out: r.ACLTokenResponse = await asked(api, "ACL.TokenRead", request)
+    out = await asked(api, methods.ACL_TOKEN_READ, request)
     if out.token is None:
         raise HttpError(403, ACL_NOT_FOUND, api.meta(out))
     if not out.token.rules:

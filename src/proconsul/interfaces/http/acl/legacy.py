@@ -25,6 +25,7 @@ from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import text_answer
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.util.goquote import go_quote
 
 
@@ -54,14 +55,14 @@ async def _body(api: HttpApi, req: ApiRequest) -> ACL:
 
 async def _set(api: HttpApi, req: ApiRequest, acl: ACL) -> Response:
     request = r.ACLRequest(op="set", acl=acl, **_primary(api), token=api.token(req))
-    return api.json(req, {"ID": await api.agent.rpc("ACL.Apply", request)})
+    return api.json(req, {"ID": await api.agent.rpc(methods.ACL_APPLY, request)})
 
 
 async def destroy(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/acl/destroy/:secret"""
     acl = ACL(id=_named(req))
     request = r.ACLRequest(op="delete", acl=acl, **_primary(api), token=api.token(req))
-    await api.agent.rpc("ACL.Apply", request)
+    await api.agent.rpc(methods.ACL_APPLY, request)
     return api.json(req, True)
 
 
@@ -78,20 +79,19 @@ async def clone(api: HttpApi, req: ApiRequest) -> Response:
         raise HttpError(403, PERMISSION_DENIED, api.meta(out))
     copy = replace(out.acls[0], id="")
     request = r.ACLRequest(op="set", acl=copy, **_primary(api), token=api.token(req))
-    return api.json(req, {"ID": await asked(api, "ACL.Apply", request)}, api.meta(out))
+    return api.json(req, {"ID": await asked(api, methods.ACL_APPLY, request)}, api.meta(out))
 
 
 async def every(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/list"""
     request = DCSpecificRequest(**_options(api, req))
-    out: r.IndexedACLs = await asked(api, "ACL.List", request)
+    out = await asked(api, methods.ACL_LIST, request)
     return await api.long_json(req, Rows(out.acls or (), each(views.legacy)), api.meta(out))
 
 
 async def _get(api: HttpApi, req: ApiRequest) -> r.IndexedACLs:
     request = r.ACLSpecificRequest(acl=_named(req), **_options(api, req))
-    out: r.IndexedACLs = await asked(api, "ACL.Get", request)
-    return out
+    return await asked(api, methods.ACL_GET, request)
 
 
 def _options(api: HttpApi, req: ApiRequest) -> dict[str, Any]:

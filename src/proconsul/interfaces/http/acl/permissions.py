@@ -22,6 +22,7 @@ from proconsul.interfaces.http.errors import HttpError
 from proconsul.interfaces.http.long_json import Rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
@@ -59,7 +60,7 @@ async def rights(api: HttpApi, req: ApiRequest) -> Response:
 
 async def _own_token(api: HttpApi, options: dict[str, Any]) -> t.ACLToken:
     request = r.ACLTokenGetRequest(token_id=options["token"], token_id_type=t.ID_SECRET, **options)
-    out: r.ACLTokenResponse = await api.agent.rpc("ACL.TokenRead", request)
+    out = await api.agent.rpc(methods.ACL_TOKEN_READ, request)
     if out.token is None:
         raise AclNotFoundError
     return out.token
@@ -70,7 +71,7 @@ async def _other_token(api: HttpApi, accessor: str, options: dict[str, Any]) -> 
         raise refused("the accessor is not a UUID; `proconsul acl token list` shows all accessors")
     request = r.ACLTokenGetRequest(token_id=accessor, token_id_type=t.ID_ACCESSOR, **options)
     try:
-        out: r.ACLTokenResponse = await api.agent.rpc("ACL.TokenRead", request)
+        out = await api.agent.rpc(methods.ACL_TOKEN_READ, request)
     except ProconsulError as error:
         if is_permission_denied(error):
             raise PermissionDeniedError('the token needs acl = "read"') from None
@@ -86,11 +87,12 @@ async def _policies(
     """Returns the policies that are valid in the datacenter. A token needs no rights to resolve its own."""
     if not identities.has_links(token):
         return [embedded] if (embedded := identities.embedded_policy(token)) else []
-    rpc, verb = api.agent.rpc, "Resolve" if is_own else "BatchRead"
+    read_roles = methods.ACL_ROLE_RESOLVE if is_own else methods.ACL_ROLE_BATCH_READ
+    read_policies = methods.ACL_POLICY_RESOLVE if is_own else methods.ACL_POLICY_BATCH_READ
     ids = [link.id for link in token.roles or ()]
-    out = await rpc(f"ACL.Role{verb}", r.ACLRoleBatchGetRequest(role_ids=ids, **options))
-    roles = out.roles or ()
+    found = await api.agent.rpc(read_roles, r.ACLRoleBatchGetRequest(role_ids=ids, **options))
+    roles = found.roles or ()
     ids = await run_steps(identities.linked_policies(token, roles))
-    out = await rpc(f"ACL.Policy{verb}", r.ACLPolicyBatchGetRequest(policy_ids=ids, **options))
+    out = await api.agent.rpc(read_policies, r.ACLPolicyBatchGetRequest(policy_ids=ids, **options))
     valid = identities.valid_policies(token, roles, out.policies or (), options["datacenter"])
     return await run_steps(valid)

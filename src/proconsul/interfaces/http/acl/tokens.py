@@ -31,6 +31,7 @@ from proconsul.interfaces.http.long_json import Rows, each
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
 from proconsul.util.steps import Steps, chosen
 
@@ -45,7 +46,7 @@ async def tokens(api: HttpApi, req: ApiRequest) -> Response:
         auth_method=req.first("authmethod"),
         **query_options(req, api.config),
     )
-    out: r.ACLTokenListResponse = await asked(api, "ACL.TokenList", request)
+    out = await asked(api, methods.ACL_TOKEN_LIST, request)
     found = out.tokens or []
     if service := req.first("servicename"):  # servers of Consul 1.8 do not know this filter
         found = await run_steps(chosen(found, lambda token: _is_of_service(token, service)))
@@ -78,7 +79,7 @@ async def token(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("Missing token ID")
     if method == "DELETE":
         gone = r.ACLTokenDeleteRequest(token_id=accessor, **write_options(api, req))
-        await api.agent.rpc("ACL.TokenDelete", gone)
+        await api.agent.rpc(methods.ACL_TOKEN_DELETE, gone)
         return api.json(req, True)
     if req.has("expanded"):
         return await _read_expanded(api, req, accessor)
@@ -92,7 +93,7 @@ async def own_token(api: HttpApi, req: ApiRequest) -> Response:
 
 async def _read_token(api: HttpApi, req: ApiRequest, **selector: Any) -> Response:
     request = r.ACLTokenGetRequest(**selector, **query_options(req, api.config))
-    out: r.ACLTokenResponse = await asked(api, "ACL.TokenRead", request)
+    out = await asked(api, methods.ACL_TOKEN_READ, request)
     return found_or_403(api, req, out.token, views.token, out)
 
 
@@ -100,7 +101,7 @@ async def _read_expanded(api: HttpApi, req: ApiRequest, accessor: str) -> Respon
     """Returns a token with the policies and roles that it links, for clients since Consul 1.11."""
     options = query_options(req, api.config)
     request = r.ACLTokenGetRequest(token_id=accessor, token_id_type=t.ID_ACCESSOR, **options)
-    out: r.ACLTokenResponse = await asked(api, "ACL.TokenRead", request)
+    out = await asked(api, methods.ACL_TOKEN_READ, request)
     if out.token is None:
         return found_or_403(api, req, None, views.token, out)
     options |= {"min_query_index": 0}
@@ -120,7 +121,7 @@ async def _linked_roles(api: HttpApi, row: t.ACLToken, options: dict[str, Any]) 
     roles = []
     for link in row.roles or ():
         wanted = r.ACLRoleGetRequest(role_id=link.id, **options)
-        if role := (await asked(api, "ACL.RoleRead", wanted)).role:
+        if role := (await asked(api, methods.ACL_ROLE_READ, wanted)).role:
             roles.append(role)
         await asyncio.sleep(0)  # a server answers its own agent without a pause
     return roles
@@ -136,7 +137,7 @@ async def _linked_policies(
             if link.id not in seen:
                 seen.add(link.id)
                 wanted = r.ACLPolicyGetRequest(policy_id=link.id, **options)
-                if policy := (await asked(api, "ACL.PolicyRead", wanted)).policy:
+                if policy := (await asked(api, methods.ACL_POLICY_READ, wanted)).policy:
                     policies.append(policy)
                 await asyncio.sleep(0)
         await asyncio.sleep(0)
@@ -145,13 +146,13 @@ async def _linked_policies(
 
 async def _set_token(api: HttpApi, req: ApiRequest, row: t.ACLToken, *, create: bool) -> Response:
     request = r.ACLTokenSetRequest(acl_token=row, create=create, **write_options(api, req))
-    return api.json(req, views.token(await api.agent.rpc("ACL.TokenSet", request)))
+    return api.json(req, views.token(await api.agent.rpc(methods.ACL_TOKEN_SET, request)))
 
 
 async def _clone_token(api: HttpApi, req: ApiRequest, accessor: str) -> Response:
     row = replace(await decoded(api, views.read_token, req, "Token"), accessor_id=accessor)
     request = r.ACLTokenSetRequest(acl_token=row, create=True, **write_options(api, req))
-    return api.json(req, views.token(await api.agent.rpc("ACL.TokenClone", request)))
+    return api.json(req, views.token(await api.agent.rpc(methods.ACL_TOKEN_CLONE, request)))
 
 
 REQUESTS_MAX = 64
@@ -169,7 +170,7 @@ async def authorize(api: HttpApi, req: ApiRequest) -> Response:
         request = RemoteACLAuthorizationRequest(
             datacenter=datacenter, requests=requests, token=api.token(req), allow_stale=True
         )
-        found = await api.agent.rpc("ACL.Authorize", request)
+        found = await api.agent.rpc(methods.ACL_AUTHORIZE, request) or []
     elif requests:
         authorizer = await api.agent.access.authorizer(api.token(req))
         try:
