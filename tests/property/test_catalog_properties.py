@@ -141,7 +141,7 @@ def test_a_session_gives_back_all_its_locks(behavior: str, locks: list[tuple[str
             write = kv.lock if session else kv.set_entry
             made.write(at, partial(_swapped, write, DirEntry(key=key, session=session)))
         assert run_to_completion(
-            made.kv.entries("a")
+            run_to_completion(made.kv.entries("a"))
         ).index  # the newest index of every chunk is known
         return made
 

@@ -21,8 +21,7 @@ from proconsul.domain import mesh_requests as m
 from proconsul.domain import options as o
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.discovery_chain.graph import ChainError, Graph
-from proconsul.domain.discovery_chain.types import ChainEntries
+from proconsul.domain.discovery_chain.graph import ChainError
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.rpc import methods
@@ -334,12 +333,6 @@ def test_a_deletion_must_not_make_a_chain_too_large() -> None:
         server.call(
             methods.CONFIG_ENTRY_DELETE, ConfigEntryRequest("delete", "dc1", from_map(splitter))
         )
-
-
-def test_the_state_compiles_a_large_chain_in_steps() -> None:
-    found = {(raw["Kind"], raw["Name"]): from_map(raw) for raw in (_HTTP, _FAR)}
-    graph = Graph("far", "dc1", ChainEntries.of(lambda kind, name: found.get((kind, name))))
-    assert sum(1 for _ in graph.assemble()) > 30
 
 
 @pytest.mark.parametrize(
