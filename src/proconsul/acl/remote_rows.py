@@ -265,7 +265,7 @@ class RemoteRows:
             "token": secret,
             "allow_stale": True,
         }
-        rows: Sequence[Any]
+        rows: Sequence[ACLPolicy | ACLRole]
         try:
             if memory is self.policies:
                 policies = ACLPolicyBatchGetRequest(policy_ids=ids, **options)
@@ -286,7 +286,7 @@ class RemoteRows:
                     memory.put(row_id, value)
                 return _existing(old.values())
             raise AclRemoteError(error) from error
-        by_id = {row.id: row for row in rows}
+        by_id: dict[str, Any] = {row.id: row for row in rows}
         for row_id in ids:
             memory.put(row_id, by_id.get(row_id))
         return list(by_id.values())

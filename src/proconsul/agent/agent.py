@@ -102,7 +102,7 @@ class Agent:
 
     def _make_registrations(self) -> None:
         """What is registered here, who may change it, and how it reaches the catalog."""
-        settings, core, tokens = self.settings, self.core.call, self.tokens
+        settings, core, tokens = self.settings, self.core, self.tokens
         node = settings.identity.node_name
         self.local = LocalState(
             node, settings.check_update_interval_s, discard_output=settings.discard_check_output

@@ -15,7 +15,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, cast
 
 import msgspec
 from msgspec import Struct
@@ -250,14 +250,14 @@ class Forwarder:
             or not self._answers(method, request)
         ):
             return None
-        answer: ResponseT = run_at_once(self._here(endpoint, request, None))
+        answer = run_at_once(self._here(endpoint, request, None))
         if answer is WOULD_WAIT:
             return None
         if (grounds := current()) is not None and (
             rights := self._rights(getattr(request, "token", ""))
         ) is not None:
             grounds.called(method, request, rights)
-        return answer
+        return cast("ResponseT", answer)
 
     def still_holds(self, grounds: Grounds) -> bool:
         """Returns True if `try_call` would give the same answer again, provided that its watch is current."""

@@ -170,7 +170,8 @@ async def authorize(api: HttpApi, req: ApiRequest) -> Response:
         request = RemoteACLAuthorizationRequest(
             datacenter=datacenter, requests=requests, token=api.token(req), allow_stale=True
         )
-        found = await api.agent.rpc(methods.ACL_AUTHORIZE, request) or []
+        response = await api.agent.rpc(methods.ACL_AUTHORIZE, request)
+        found = response or []
     elif requests:
         authorizer = await api.agent.access.authorizer(api.token(req))
         try:
