@@ -8,8 +8,8 @@ from __future__ import annotations
 import json
 import time
 
-from bench.hold.http_writes import in_turn
-from bench.hold.scenario import Scenario, ask
+from bench.hold.http_writes import send_all
+from bench.hold.scenario import Scenario, concurrent
 from bench.hold.senders import Send, Target, exchange, http
 from bench.hold.state import NOBODY, OWN_KEYS, WRITER
 
@@ -29,7 +29,9 @@ _READS = (
 
 def _small(method: str, path: str, body: object) -> Send:
     """Sends a body that is small enough to be decoded before its token is checked."""
-    return ask(method, path, json.dumps(body, separators=(",", ":")).encode(), count=_CONNECTIONS)
+    return concurrent(
+        method, path, json.dumps(body, separators=(",", ":")).encode(), count=_CONNECTIONS
+    )
 
 
 def _registered(count: int, **fields: object) -> Send:
@@ -41,12 +43,12 @@ def _registered(count: int, **fields: object) -> Send:
     def send(target: Target) -> str:
         ids = [f"own-{number}" for number in range(count)]
         body = json.dumps({"Name": "web", "ID": "OWN", **fields})
-        made = in_turn(
+        made = send_all(
             target, [("PUT", _REGISTER, body.replace("OWN", each).encode()) for each in ids], 1
         )
         time.sleep(_SETTLING_S)
-        read = in_turn(target, [("GET", path, b"") for path in _READS], 1)
-        ended = in_turn(
+        read = send_all(target, [("GET", path, b"") for path in _READS], 1)
+        ended = send_all(
             target, [("PUT", f"/v1/agent/service/deregister/{each}", b"") for each in ids], 1
         )
         return f"{made}, then {read}, then {ended}"
@@ -56,20 +58,20 @@ def _registered(count: int, **fields: object) -> Send:
 
 def _invented_tokens(target: Target) -> str:
     path = "/v1/agent/connect/ca/roots?token={}&filter=" + "x" * 60_000
-    return in_turn(
+    return send_all(
         target, [("GET", path.format(number), b"") for number in range(1000)], 10, NOBODY
     )
 
 
 def _large_values(target: Target) -> str:
     tree = f"/v1/kv/{OWN_KEYS}?recurse"
-    in_turn(
+    send_all(
         target, [("PUT", f"/v1/kv/{OWN_KEYS}{number}", bytes(512_000)) for number in range(64)], 1
     )
     read = exchange(
         {target.leader: [http("GET", tree, token=target.token(WRITER), close=True)] * 2}
     )
-    in_turn(target, [("DELETE", tree, b"")], 1)
+    send_all(target, [("DELETE", tree, b"")], 1)
     return read
 
 
@@ -83,7 +85,8 @@ AGENT_REQUESTS = (
     Scenario("agent: 21,700 failover targets", NOBODY,
              _small("POST", "/v1/query", {"Service": {"Failover": {"Targets": [{}] * 21_700}}})),
     Scenario("agent: an event with slow filters", NOBODY,
-             ask("PUT", f"/v1/event/fire/x?node={_SLOW}&service={_SLOW}&tag={_SLOW}", count=_CONNECTIONS)),
+             concurrent("PUT", f"/v1/event/fire/x?node={_SLOW}&service={_SLOW}&tag={_SLOW}",
+                        count=_CONNECTIONS)),
     Scenario("agent: 1,000 invented tokens with long filters", NOBODY, _invented_tokens),
     Scenario("agent: 1,024 checks of one service", WRITER, _registered(1, Checks=[_TTL] * 1024)),
     Scenario("agent: 1,024 failing probes", WRITER,
@@ -93,5 +96,5 @@ AGENT_REQUESTS = (
     Scenario("agent: 60 checks that repeat a tag of 60 KB", WRITER,
              _registered(1, Tags=_LARGE_TAGS, Checks=[_TTL] * 60)),
     Scenario("agent: 64 instances with a tag of 60 KB", WRITER, _registered(64, Tags=_LARGE_TAGS)),
-    Scenario("agent: 64 values of 512 KB, read at once", WRITER, _large_values),
+    Scenario("agent: 64 values of 512 KB, read as a tree", WRITER, _large_values),
 )  # fmt: skip

@@ -19,24 +19,28 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from bench.beside import Running
+
 from proconsul.testing.certs import TestAuthority
 
 SERVERS = 3
 HTTP_PORT, RPC_PORT, GOSSIP_PORT, DNS_PORT = 8500, 8300, 8301, 8600
 HTTPS_PORT, GRPC_PORT = 8501, 8502
 SERVER_NAME = "server.dc1.consul"
-"""Which the certificate of all agents is for."""
-START_S = 90.0
-CALM_S, BUSY_S, SNAPSHOTS_S = 15.0, 0.3, 90.0
+"""The name in the certificate of all agents."""
+START_S, ELECTION_S = 90.0, 15.0
+RECOVERY_S, SNAPSHOTS_S = 15.0, 90.0
+IDLE_S, IDLE_CORES = 0.25, 0.7
+"""The agents are idle if together they use fewer cores than this for that long. The bystander needs less."""
 MASTER = "5f8d1c3e-6f3a-4a55-9f0e-0d2a8f1f7c01"
 """This token may do everything."""
 _ACL = {"enabled": True, "default_policy": "deny", "tokens": {"master": MASTER, "agent": MASTER}}
-_FAILED = re.compile(r"marking agent\d as failed", re.IGNORECASE)
+_FAILED = re.compile(rb"marking agent\d as failed")
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
-    """What the servers agree on. Every election raises the term."""
+class Leadership:
+    """A leader and its term. Every election raises the term."""
 
     leader: str
     term: int
@@ -54,45 +58,46 @@ class Cluster:
     command: Sequence[str]
     processes: dict[str, subprocess.Popen[bytes]] = field(default_factory=dict)
     """By address."""
+    _log_offsets: dict[str, int] = field(default_factory=dict)
 
-    def ask(
+    def request(
         self, method: str, path: str, body: object = None, *, host: str = "", token: str = MASTER
     ) -> Any:
-        """The decoded answer, None for an empty one. Raises OSError unless the status is 200."""
+        """Returns the decoded response, or None for an empty one. Raises OSError unless the status is 200."""
         text = self.fetch(method, path, body, host=host, token=token)
         return json.loads(text) if text else None
 
     def fetch(
         self, method: str, path: str, body: object = None, *, host: str = "", token: str = MASTER
     ) -> bytes:
-        """The body of the answer. Raises OSError unless the status is 200."""
+        """Returns the body of the response. Raises OSError unless the status is 200."""
         data = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body)
         connection = http.client.HTTPConnection(host or self.servers[0], HTTP_PORT, timeout=60)
         try:
             connection.request(method, path, data, {"X-Consul-Token": token})
-            answer = connection.getresponse()
-            text = answer.read()
+            response = connection.getresponse()
+            text = response.read()
         except http.client.HTTPException as error:
             raise OSError(f"{method} {path}: {error!r}") from error
         finally:
             connection.close()
-        if answer.status != 200:
-            raise OSError(f"{method} {path}: {answer.status} {text[:200]!r}")
+        if response.status != 200:
+            raise OSError(f"{method} {path}: {response.status} {text[:200]!r}")
         return text
 
-    def standing(self) -> Standing:
-        """Like `agreed`, but raises SystemExit if the servers do not agree."""
-        agreed = self.agreed()
+    def leadership(self) -> Leadership:
+        """Waits for a leader. Raises SystemExit if the servers do not agree on one."""
+        agreed = self._wait_for_agreement(START_S)
         if agreed is None:
             raise SystemExit(f"the servers of {self.program} do not agree on a leader")
         return agreed
 
-    def agreed(self) -> Standing | None:
-        """Waits until all servers name one leader of one term. Returns None after `START_S`."""
-        deadline = time.monotonic() + START_S
+    def _wait_for_agreement(self, timeout_s: float) -> Leadership | None:
+        """Waits until all servers name one leader of one term. Returns None after the timeout."""
+        deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
             try:
-                found = {self._standing(host) for host in self.servers}
+                found = {self._leadership_at(host) for host in self.servers}
             except OSError:
                 found = set()
             if len(found) == 1 and (agreed := next(iter(found))).leader:
@@ -100,44 +105,59 @@ class Cluster:
             time.sleep(0.2)
         return None
 
-    def failed_members(self) -> int:
-        """How often an agent has declared another one failed, since the start."""
-        logs = [self._log(host).read_text(errors="replace") for host in self.processes]
-        return sum(len(_FAILED.findall(log)) for log in logs)
+    def losses(self, leadership: Leadership) -> list[str]:
+        """Returns what the cluster has lost: an agent's process, its leader, or a member."""
+        if any(process.poll() is not None for process in self.processes.values()):
+            return ["agent"]
+        losses = [] if self._wait_for_agreement(ELECTION_S) == leadership else ["leader"]
+        if any(_FAILED.search(self._new_log(host).lower()) for host in self.processes):
+            losses.append("member")
+        return losses
 
-    def reset_peak_memory(self, host: str) -> None:
+    def _new_log(self, host: str) -> bytes:
+        """Returns what an agent has logged since the last call."""
+        with self._log(host).open("rb") as log:
+            log.seek(self._log_offsets.get(host, 0))
+            data, self._log_offsets[host] = log.read(), log.tell()
+        return data
+
+    def reset_peak_memory(self) -> None:
         """Starts a new measurement of `peak_memory_mb`."""
-        Path(f"/proc/{self.processes[host].pid}/clear_refs").write_text("5")
+        for process in self.processes.values():
+            with suppress(OSError):  # it has exited, which `losses` reports
+                Path(f"/proc/{process.pid}/clear_refs").write_text("5")
 
-    def peak_memory_mb(self, host: str) -> float:
-        """The most memory that the agent has had resident since the last reset; 0 if it has ended."""
-        status = Path(f"/proc/{self.processes[host].pid}/status").read_text()
-        peak = re.search(r"VmHWM:\s*(\d+)", status)
-        return int(peak[1]) / 1024 if peak else 0.0
+    def peak_memory_mb(self) -> list[float]:
+        """Returns each agent's largest resident memory since the last reset; 0 if it has exited."""
+        statuses = (
+            Path(f"/proc/{each.pid}/status").read_text() for each in self.processes.values()
+        )
+        peaks = (re.search(r"VmHWM:\s*(\d+)", status) for status in statuses)
+        return [int(peak[1]) / 1024 if peak else 0.0 for peak in peaks]
 
-    def _standing(self, host: str) -> Standing:
-        stats = self.ask("GET", "/v1/agent/self", host=host)["Stats"]
-        return Standing(
+    def _leadership_at(self, host: str) -> Leadership:
+        stats = self.request("GET", "/v1/agent/self", host=host)["Stats"]
+        return Leadership(
             stats["consul"]["leader_addr"].rpartition(":")[0], int(stats["raft"]["term"])
         )
 
     def _log(self, host: str) -> Path:
         return self.directory / host / "log"
 
-    def calms_down(self) -> bool:
-        """Waits until the agents are idle. Returns False if one has ended, or after `CALM_S`.
+    def wait_until_idle(self) -> bool:
+        """Waits until the agents are idle. Returns False after `RECOVERY_S`.
 
         The time in which a server writes a snapshot does not count, up to `SNAPSHOTS_S`. Snapshots begin at
         random moments, long after the requests that filled the log.
         """
-        deadline = time.monotonic() + CALM_S
+        deadline = time.monotonic() + RECOVERY_S
         latest = deadline + SNAPSHOTS_S
-        while self._busy():
+        while not self.is_idle():
             if any(self.directory.glob("*/data/raft/snapshots/*.tmp")):
-                deadline = min(time.monotonic() + CALM_S, latest)
+                deadline = min(time.monotonic() + RECOVERY_S, latest)
             if time.monotonic() > deadline:
                 return False
-        return all(process.poll() is None for process in self.processes.values())
+        return True
 
     def last_log_lines(self) -> list[str]:
         """Returns the end of each agent's log, which may explain why the agents are busy."""
@@ -149,7 +169,7 @@ class Cluster:
 
     @property
     def ca_file(self) -> Path:
-        """Of the authority that signed the certificate of all agents."""
+        """The certificate of the authority that signed the certificate of all agents."""
         return self.directory / "ca.pem"
 
     def start(self) -> None:
@@ -171,8 +191,10 @@ class Cluster:
                 self.processes[host] = subprocess.Popen(
                     [*self.command, "agent", "-config-file", str(path)], stdout=log, stderr=log
                 )
-        # In production, the other agents have machines of their own and take no time from the leader.
-        prefer(self.processes[self.standing().leader].pid)
+        # In production, each server has a machine of its own. The followers matter for writes.
+        leader = self.leadership().leader
+        for host in self.servers:
+            prioritize(self.processes[host].pid, -10 if host == leader else -5)
 
     def stop(self) -> None:
         """Kills all agents."""
@@ -181,26 +203,19 @@ class Cluster:
         for process in self.processes.values():
             process.wait()
 
-    def _busy(self) -> bool:
-        """Whether the agents use more than a fifth of a processor."""
-        before = self._cpu_s()
-        time.sleep(BUSY_S)
-        return self._cpu_s() - before > BUSY_S / 5
-
-    def _cpu_s(self) -> float:
-        spent = 0
-        for process in self.processes.values():
-            for task in Path(f"/proc/{process.pid}/task").glob("*/schedstat"):
-                with suppress(OSError):  # the thread has just ended
-                    spent += int(task.read_text().split()[0])
-        return spent / 1e9
+    def is_idle(self) -> bool:
+        """Observes the agents for `IDLE_S`, and returns True if they had little to do."""
+        agents = [Running(host, process.pid) for host, process in self.processes.items()]
+        before_s = sum(agent.cpu_s() for agent in agents)
+        time.sleep(IDLE_S)
+        return sum(agent.cpu_s() for agent in agents) - before_s < IDLE_S * IDLE_CORES
 
 
-def prefer(pid: int) -> None:
+def prioritize(pid: int, niceness: int = -10) -> None:
     """Lets other programs of the machine disturb this process less, where that is allowed."""
     for thread in Path(f"/proc/{pid}/task").iterdir():
         with suppress(PermissionError, ProcessLookupError):
-            os.setpriority(os.PRIO_PROCESS, int(thread.name), -10)
+            os.setpriority(os.PRIO_PROCESS, int(thread.name), niceness)
 
 
 def _free_network() -> str:

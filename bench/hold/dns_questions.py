@@ -11,14 +11,14 @@ from collections.abc import Mapping, Sequence
 from bench.hold.cluster import DNS_PORT
 from bench.hold.nodes import COSTLY, instance, registered
 from bench.hold.scenario import Scenario
-from bench.hold.senders import DNS_ANSWER, Send, Target, datagrams, exchange
+from bench.hold.senders import DNS_RESPONSE, Send, Target, datagrams, exchange
 from bench.hold.state import NOBODY
 
 OPEN = "DNS is open"
 """Anybody, where the anonymous token may read nodes and services."""
 _ANONYMOUS = "/v1/acl/token/00000000-0000-0000-0000-000000000002"
 _A, _PTR, _SRV, _ANY = 1, 12, 33, 255
-_SECONDS = 4.0
+_RATE, _SECONDS = 300, 2
 _EDNS = b"\x00" + struct.pack(">HHIH", 41, 4096, 0, 0)
 
 
@@ -34,11 +34,11 @@ def question(name: str, kind: int) -> bytes:
     )
 
 
-def _asked(questions: Sequence[bytes]) -> Send:
-    """Datagrams, spread over some seconds."""
+def _sender(questions: Sequence[bytes]) -> Send:
+    """Sends `_RATE` datagrams a second."""
 
     def send(target: Target) -> str:
-        return datagrams(target.leader, DNS_PORT, questions, _SECONDS)
+        return datagrams(target.leader, DNS_PORT, questions[: _RATE * _SECONDS], _SECONDS)
 
     return send
 
@@ -48,26 +48,26 @@ def _over_tcp(questions: Sequence[bytes]) -> Send:
 
     def send(target: Target) -> str:
         packet = b"".join(struct.pack(">H", len(one)) + one for one in questions)
-        return exchange({target.leader: [packet]}, DNS_PORT, DNS_ANSWER, len(questions))
+        return exchange({target.leader: [packet]}, DNS_PORT, DNS_RESPONSE, len(questions))
 
     return send
 
 
 def _on_connections(query: bytes, count: int) -> Send:
-    """Sends the same question on `count` TCP connections at once."""
+    """Sends the same question on `count` TCP connections in parallel."""
 
     def send(target: Target) -> str:
         packet = struct.pack(">H", len(query)) + query
-        return exchange({target.leader: [packet] * count}, DNS_PORT, DNS_ANSWER, 1)
+        return exchange({target.leader: [packet] * count}, DNS_PORT, DNS_RESPONSE, 1)
 
     return send
 
 
 def _every_service(target: Target) -> str:
-    """Asks for 250 services at once, each on a TCP connection of its own."""
+    """Asks for 250 services in parallel, each on a TCP connection of its own."""
     questions = (question(f"service-{number}.service.consul", _A) for number in range(250))
     packets = [struct.pack(">H", len(one)) + one for one in questions]
-    return exchange({target.leader: packets}, DNS_PORT, DNS_ANSWER, 1)
+    return exchange({target.leader: packets}, DNS_PORT, DNS_RESPONSE, 1)
 
 
 def _where_open(send: Send) -> Send:
@@ -76,7 +76,7 @@ def _where_open(send: Send) -> Send:
     def open_and_send(target: Target) -> str:
         def give(policies: list[dict[str, str]]) -> None:
             body = {"Description": "Anonymous Token", "Policies": policies}
-            target.cluster.ask("PUT", _ANONYMOUS, body, host=target.leader)
+            target.cluster.request("PUT", _ANONYMOUS, body, host=target.leader)
 
         give([{"Name": "reader"}])
         try:
@@ -117,17 +117,17 @@ _CHECKS = {"Checks": [{"CheckID": f"c{n}", "Name": "c", "Status": "passing"} for
 _ESCAPED = {"TaggedAddresses": {"lan_ipv4": {"Address": "\\a" + "b" * 60_000}}}
 
 DNS_QUESTIONS = (
-    Scenario("DNS: 300 a second, each for another tag", NOBODY, _asked(_TAGS)),
-    Scenario("DNS: 300 a second, each for another tag", OPEN, _where_open(_asked(_TAGS)), short=True),
-    Scenario("DNS: 300 a second, SRV of a large service", OPEN, _where_open(_asked(_SPELT))),
+    Scenario("DNS: 300 a second, each for another tag", NOBODY, _sender(_TAGS)),
+    Scenario("DNS: 300 a second, each for another tag", OPEN, _where_open(_sender(_TAGS)), short=True),
+    Scenario("DNS: 300 a second, SRV of a large service", OPEN, _where_open(_sender(_SPELT))),
     Scenario("DNS: SRV of a large service, 50 TCP connections", OPEN,
              _where_open(_on_connections(_SPELT[0], 50))),
     Scenario("DNS: addresses of a large service, 50 TCP connections", OPEN,
              _where_open(_on_connections(question("web.service.consul", _A), 50))),
     Scenario("DNS: 250 services, each on a TCP connection", OPEN, _where_open(_every_service)),
-    Scenario("DNS: 300 a second, reverse", OPEN, _where_open(_asked(_REVERSE))),
-    Scenario("DNS: 300 a second, nodes", OPEN, _where_open(_asked(_NODES))),
-    Scenario("DNS: 300 a second, 60 labels", NOBODY, _asked(_LONG)),
+    Scenario("DNS: 300 a second, reverse", OPEN, _where_open(_sender(_REVERSE))),
+    Scenario("DNS: 300 a second, nodes", OPEN, _where_open(_sender(_NODES))),
+    Scenario("DNS: 300 a second, 60 labels", NOBODY, _sender(_LONG)),
     Scenario("DNS: 1,200 tags in one packet over TCP", OPEN, _where_open(_over_tcp(_TAGS))),
     Scenario("DNS: 64 instances on a node with 1,024 pairs of metadata", OPEN, _of_large_node(_META, {})),
     Scenario("DNS: 64 instances on a node with 1,024 checks", OPEN, _of_large_node(_CHECKS, {})),

@@ -106,7 +106,7 @@ def _forged_suspicions(target: Target) -> str:
 
 
 def _members(target: Target) -> str:
-    members = target.cluster.ask("GET", "/v1/agent/members", host=target.leader)
+    members = target.cluster.request("GET", "/v1/agent/members", host=target.leader)
     return (
         f"{len(members)} members, {sum(member['Status'] == _FAILED for member in members)} failed"
     )
@@ -114,7 +114,7 @@ def _members(target: Target) -> str:
 
 def _forged_leaves(target: Target) -> str:
     """Says again and again that the leader left, each time later than its refutation."""
-    name = target.cluster.ask("GET", "/v1/agent/self", host=target.leader)["Member"]["Name"]
+    name = target.cluster.request("GET", "/v1/agent/self", host=target.leader)["Member"]["Name"]
     times = itertools.count(time.time_ns(), 10)
     leaves = (_USER + serf.encode_leave(serf.Leave(ltime, name)) for ltime in times)
     packets = [make_compound(list(itertools.islice(leaves, 30))) for _ in range(4000)]

@@ -1,14 +1,14 @@
-"""Many requests at once, each of which needs far more memory than it has bytes. See the column `+MB`."""
+"""Many requests in parallel, each of which needs far more memory than it has bytes. See the column `+MB`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
 from bench.hold.cluster import RPC_PORT
-from bench.hold.crowds import CROWD
+from bench.hold.herds import HERD
 from bench.hold.rpc_calls import call, frame
-from bench.hold.scenario import Scenario, ask, repeated
-from bench.hold.senders import Send, Target, hold
+from bench.hold.scenario import Scenario, concurrent, repeated
+from bench.hold.senders import Send, Target, flood
 from bench.hold.state import NOBODY, READER, WRITER
 
 _MULTIPLEX = b"\x04"
@@ -30,7 +30,7 @@ def _on_streams(make: Callable[[Target, int], bytes]) -> Send:
             )
 
         payloads = [connection(number * _STREAMS) for number in range(_CONNECTIONS)]
-        return hold(target.leader, payloads, RPC_PORT, seconds=10)
+        return flood(target, payloads, RPC_PORT, seconds=10)
 
     return send
 
@@ -46,8 +46,8 @@ def _empty_structs(_target: Target, _number: int) -> bytes:
     return call("Catalog.Register", Checks=[{}] * 8000, Service={"Proxy": proxy})
 
 
-def _own_answer(method: str) -> Callable[[Target, int], bytes]:
-    """No two callers can share the answer, because their filters differ."""
+def _own_response(method: str) -> Callable[[Target, int], bytes]:
+    """No two callers can share the response, because their filters differ."""
 
     def make(target: Target, number: int) -> bytes:
         token = target.token(READER)
@@ -60,11 +60,12 @@ HELD_MEMORY = (
     Scenario("memory: 1,000 blocking reads with 16,000 items", NOBODY, _on_streams(_large_wait)),
     Scenario("memory: 1,000 calls with 88,000 empty maps", NOBODY, _on_streams(_empty_structs)),
     Scenario("memory: 1,000 different lists of instances", READER,
-             _on_streams(_own_answer("Catalog.ServiceNodes"))),
+             _on_streams(_own_response("Catalog.ServiceNodes"))),
     Scenario("memory: 1,000 different dumps of all nodes", READER,
-             _on_streams(_own_answer("Internal.NodeDump"))),
+             _on_streams(_own_response("Internal.NodeDump"))),
     Scenario("memory: 150 bodies with 23,000 empty maps", WRITER,
-             ask("PUT", "/v1/catalog/register", repeated("Checks", {}, 70_000), count=CROWD, who=WRITER)),
+             concurrent("PUT", "/v1/catalog/register", repeated("Checks", {}, 70_000),
+                        count=HERD, who=WRITER)),
     Scenario("memory: all keys, 150 times through a client agent", READER,
-             ask("GET", "/v1/kv/?recurse", count=CROWD, who=READER, via_client=True)),
+             concurrent("GET", "/v1/kv/?recurse", count=HERD, who=READER, via_client=True)),
 )  # fmt: skip

@@ -11,21 +11,20 @@ from collections.abc import Callable
 from bench.hold.cluster import GOSSIP_PORT, RPC_PORT
 from bench.hold.rpc_calls import frame
 from bench.hold.scenario import Scenario
-from bench.hold.senders import Send, Target, datagrams, hold
+from bench.hold.senders import Send, Target, datagrams, flood
 from bench.hold.state import NOBODY
 
-from proconsul.agent.events import UserEvent, encode_event
 from proconsul.wire import serf
 from proconsul.wire.memberlist_packet import make_compound
 from proconsul.wire.memberlist_stream import encode_push_pull
 from proconsul.wire.msgpack import pack
 from proconsul.wire.netrpc import encode_request
-from proconsul.wire.raft import ENTRIES_MAX, ENTRY_BYTES_MAX
 
 _MULTIPLEX, _USER = b"\x04", b"\x08"
 _ENTRIES = b"\x01\x00\x81\xa7Entries"
 """The first bytes of a Raft connection, up to the entries of its first request."""
-_LONGEST_LIST = b"\xdc" + struct.pack(">H", ENTRIES_MAX)
+_ENTRY_COUNT, _ENTRY_BYTES = 1024, 16 << 20
+_LONGEST_LIST = b"\xdc" + struct.pack(">H", _ENTRY_COUNT)
 _DATA, _WINDOW, _SYN = 0, 1, 1
 _SLOW = "(.?){120}$"
 """An expression that takes long to match."""
@@ -37,7 +36,7 @@ def _held(port: int, count: int, payload: Callable[[], bytes]) -> Send:
     """Sends the same bytes on `count` connections, and never reads."""
 
     def send(target: Target) -> str:
-        return hold(target.leader, [payload()] * count, port)
+        return flood(target, [payload()] * count, port)
 
     return send
 
@@ -86,10 +85,9 @@ def _queries(number: int) -> bytes:
 
 
 def _events(number: int) -> bytes:
-    events = (UserEvent(f"{n:08}-0000-0000-0000-{0:012}", "x", _SLOW) for n in range(250))
+    events = ({"ID": f"{n:08}-0000-0000-0000-{0:012}", "n": "x", "nf": _SLOW} for n in range(250))
     messages = (
-        serf.UserEventMessage(_LTIME + number, "consul:event:x", encode_event(event))
-        for event in events
+        serf.UserEventMessage(_LTIME + number, "consul:event:x", pack(event)) for event in events
     )
     return make_compound([_USER + serf.encode_user_event(message) for message in messages])
 
@@ -100,12 +98,12 @@ def _endless_entries() -> bytes:
 
 def _largest_entries() -> bytes:
     """Returns a whole request of term 0, which the server decodes and refuses."""
-    return _ENTRIES + pack([{"Data": bytes(ENTRY_BYTES_MAX)}] * 4)
+    return _ENTRIES + pack([{"Data": bytes(_ENTRY_BYTES)}] * 4)
 
 
 def _many_entries() -> bytes:
     """Returns eight requests of term 0, full of entries in the form that is slowest to decode."""
-    entries = pack([{**dict.fromkeys(range(7), 0), "Data": "x"}] * ENTRIES_MAX)
+    entries = pack([{**dict.fromkeys(range(7), 0), "Data": "x"}] * _ENTRY_COUNT)
     return _ENTRIES[:1] + (_ENTRIES[1:] + entries) * 8
 
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 
-from bench.hold.scenario import Scenario, ask, repeated
+from bench.hold.scenario import Scenario, concurrent, repeated
+from bench.hold.senders import Send, Target
 from bench.hold.state import MANAGER, NOBODY
 
 _REFUSED_BYTES, _TAKEN_BYTES = 8_000_000, 1_000_000
 _CONNECTIONS = 5
-"""On which those who may write send their bodies at once."""
+"""On which those who may write send their bodies in parallel."""
 _NODE = {"Node": "large", "Address": "10.0.0.1"}
 _REGISTER = "/v1/catalog/register"
 
@@ -49,7 +50,7 @@ _BODIES: tuple[tuple[str, str, str, Callable[[int], bytes]], ...] = (
     ("a policy's rules", "PUT", "/v1/acl/policy",
      lambda size: json.dumps({"Name": "large", "Rules": _rules(size).decode()}).encode()),
     ("rules to translate", "POST", "/v1/acl/rules/translate", _rules),
-    ("rights to check", "POST", "/v1/internal/acl/authorize",
+    ("permissions to check", "POST", "/v1/internal/acl/authorize",
      lambda size: b"[" + b"{}," * (size // 3) + b"{}]"),
     ("a prepared query's tags", "POST", "/v1/query",
      _within("Service", _list("Tags", "a", Service="web"), Name="large")),
@@ -66,16 +67,26 @@ _BODIES: tuple[tuple[str, str, str, Callable[[int], bytes]], ...] = (
     ("equal names", "PUT", _REGISTER, lambda size: b"{" + b'"Node":"a",' * (size // 11) + b'"Node":""}'),
 )  # fmt: skip
 
+_ADMINISTRATIVE = ("a policy's rules", "rules to translate", "settings of the CA")
+
+
+def _upload(method: str, path: str, body: Callable[[int], bytes], who: str) -> Send:
+    size, count = (_REFUSED_BYTES, 1) if who == NOBODY else (_TAKEN_BYTES, _CONNECTIONS)
+
+    def send(target: Target) -> str:
+        return concurrent(method, path, body(size), count=count, who=who)(target)
+
+    return send
+
+
 HTTP_BODIES = (
     *(
-        Scenario(f"8 MB of {name}", NOBODY, ask(method, path, body(_REFUSED_BYTES)),
-                 short=name == "checks")
-        for name, method, path, body in _BODIES
+        Scenario(f"8 MB of {name}", NOBODY, _upload(*request, NOBODY), short=name == "checks")
+        for name, *request in _BODIES
     ),
     *(
-        Scenario(f"{_CONNECTIONS} x 1 MB of {name}", MANAGER,
-                 ask(method, path, body(_TAKEN_BYTES), count=_CONNECTIONS, who=MANAGER),
-                 short=name == "checks")
-        for name, method, path, body in _BODIES
+        Scenario(f"{_CONNECTIONS} x 1 MB of {name}", MANAGER, _upload(*request, MANAGER),
+                 short=name == "checks", administrative=name in _ADMINISTRATIVE)
+        for name, *request in _BODIES
     ),
 )  # fmt: skip

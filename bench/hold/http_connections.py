@@ -1,4 +1,4 @@
-"""Clients that use HTTP connections as nobody should: in pieces, without reading, without end."""
+"""Clients that use HTTP connections as nobody should: in tiny chunks, without reading, without end."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import time
 from bench.hold.cluster import DNS_PORT, GOSSIP_PORT, HTTP_PORT, RPC_PORT
 from bench.hold.http_reads import EVERY_KEY
 from bench.hold.scenario import Scenario, pipelined
-from bench.hold.senders import Send, Target, connect, exchange, hold, http
+from bench.hold.senders import Send, Target, connect, exchange, flood, http
 from bench.hold.state import NOBODY, READER
 
 _LARGE = 8_000_000
@@ -15,10 +15,10 @@ _CONNECTIONS_MAX, _OPENING_S = 20_000, 3.0
 
 
 def _never_reads(count: int, path: str, who: str) -> Send:
-    """`count` clients that ask and never take the answer."""
+    """`count` clients that ask and never take the response."""
 
     def send(target: Target) -> str:
-        return hold(target.leader, [http("GET", path, token=target.token(who)) * 20] * count)
+        return flood(target, [http("GET", path, token=target.token(who)) * 20] * count)
 
     return send
 
@@ -28,7 +28,7 @@ def _unfinished(count: int) -> Send:
     body = http("PUT", "/v1/catalog/register", b"x" * _LARGE)[:-1]
 
     def send(target: Target) -> str:
-        return hold(target.leader, [body] * count)
+        return flood(target, [body] * count)
 
     return send
 
@@ -38,9 +38,8 @@ def _behind_one_that_waits(count: int) -> Send:
     body = http("PUT", "/v1/kv/a", b"x" * _LARGE)
 
     def send(target: Target) -> str:
-        index = target.index(EVERY_KEY)
-        waits = http("GET", f"{EVERY_KEY}&index={index}&wait=60s")
-        return hold(target.leader, [waits + body * 16] * count)
+        waits = http("GET", f"/v1/kv/config/?recurse&index={1 << 60}&wait=60s")
+        return flood(target, [waits + body * 16] * count)
 
     return send
 

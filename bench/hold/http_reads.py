@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 import urllib.parse
 
-from bench.hold.scenario import STORED, Scenario, ask, pipelined
+from bench.hold.scenario import STORED, Scenario, concurrent, pipelined
 from bench.hold.senders import Send, Target, exchange, http
 from bench.hold.state import MANAGER, NOBODY, READER
 
 EVERY_KEY = "/v1/kv/?recurse"
+_QUIET_KEYS = "/v1/kv/config/?recurse"
+"""All keys except the bystander's, whose writes would keep a read from blocking."""
 _TREES = json.dumps([{"KV": {"Verb": "get-tree", "Key": "config/"}}] * 64).encode()
 _CACHED_READS, _CONNECTIONS = 300, 20
 _CHANGES = 10
@@ -48,11 +50,11 @@ def _blocked(count: int, path: str, who: str) -> Send:
 
 
 def _filtered(path: str, expression: str) -> Send:
-    return ask("GET", f"{path}?filter={urllib.parse.quote(expression)}", who=READER)
+    return concurrent("GET", f"{path}?filter={urllib.parse.quote(expression)}", who=READER)
 
 
 def _mixed(paths: tuple[str, ...], count: int, who: str) -> Send:
-    """All these reads at once, each on `count` connections."""
+    """All these reads in parallel, each on `count` connections."""
 
     def send(target: Target) -> str:
         requests = [http("GET", path, token=target.token(who), close=True) for path in paths]
@@ -64,7 +66,7 @@ def _mixed(paths: tuple[str, ...], count: int, who: str) -> Send:
 def _with_parameters(path: str, parameter: str, count: int, who: str) -> Send:
     """A read with `count` different values of one parameter."""
     query = "&".join(parameter.format(number) for number in range(count))
-    return ask("GET", f"{path}?{query}", count=4, who=who)
+    return concurrent("GET", f"{path}?{query}", count=4, who=who)
 
 
 def _different(path: str, count: int) -> Send:
@@ -86,10 +88,10 @@ def _cached_then_changed(target: Target) -> str:
         chosen = paths[first::_CONNECTIONS]
         requests = [http("GET", path) for path in chosen[:-1]]
         packets.append(b"".join([*requests, http("GET", chosen[-1], close=True)]))
-    answers = exchange({target.leader: packets})
+    responses = exchange({target.leader: packets})
     for _ in range(_CHANGES):
         target.change()
-    return answers
+    return responses
 
 
 def _template(target: Target) -> str:
@@ -99,11 +101,11 @@ def _template(target: Target) -> str:
         "Template": {"Type": "name_prefix_match", "Regexp": "^t-(.*)(.*)(.*)(.*)(.*)x$"},
         "Service": {"Service": "${match(1)}", "Tags": ["${match(2)}"] * 50},
     }
-    made = target.cluster.ask("POST", "/v1/query", query, host=target.leader)
+    made = target.cluster.request("POST", "/v1/query", query, host=target.leader)
     path = f"/v1/query/t-{'a' * 1000}/execute"
-    answers = exchange({target.leader: [http("GET", path, close=True)] * 50})
-    target.cluster.ask("DELETE", f"/v1/query/{made['ID']}", host=target.leader)
-    return answers
+    responses = exchange({target.leader: [http("GET", path, close=True)] * 50})
+    target.cluster.request("DELETE", f"/v1/query/{made['ID']}", host=target.leader)
+    return responses
 
 
 _REGEXPS = " or ".join(f'Node matches "(a|n)o+d.*-{n}x$"' for n in range(40))
@@ -113,46 +115,47 @@ _NESTED = "(" * 2000 + 'Node == "a"' + ")" * 2000
 HTTP_READS = (
     Scenario("200 x all keys in one packet", NOBODY,
              pipelined(200, http("GET", EVERY_KEY), http("GET", EVERY_KEY, close=True)), short=True),
-    Scenario("all keys, 180 connections", NOBODY, ask("GET", EVERY_KEY, count=180), short=True),
+    Scenario("all keys, 180 connections", NOBODY, concurrent("GET", EVERY_KEY, count=180), short=True),
     Scenario("all keys, 180 connections to a client agent", NOBODY,
-             ask("GET", EVERY_KEY, count=180, via_client=True), short=True),
-    Scenario("all keys, 4 connections", READER, ask("GET", EVERY_KEY, count=4, who=READER)),
+             concurrent("GET", EVERY_KEY, count=180, via_client=True), short=True),
+    Scenario("all keys, 4 connections", READER, concurrent("GET", EVERY_KEY, count=4, who=READER)),
     Scenario("all keys indented, 4 connections", READER,
-             ask("GET", f"{EVERY_KEY}&pretty", count=4, who=READER)),
-    Scenario("12 different answers with all instances", READER,
+             concurrent("GET", f"{EVERY_KEY}&pretty", count=4, who=READER)),
+    Scenario("12 different responses with all instances", READER,
              _different("/v1/health/service/web?pretty", 12)),
     Scenario("every list, 10 connections each", NOBODY, _mixed(_LISTS, 10, NOBODY)),
     Scenario("every list", READER, _mixed(_LISTS, 1, READER), short=True),
     Scenario("every other read, 8 connections each", NOBODY, _mixed(_AGENT, 8, NOBODY)),
     Scenario("every other read, 8 connections each", READER, _mixed(_AGENT, 8, READER)),
     Scenario("100 blocking reads of all keys, one write", NOBODY,
-             _blocked(100, EVERY_KEY, NOBODY), short=True),
-    Scenario("20 blocking reads of all keys, one write", READER, _blocked(20, EVERY_KEY, READER)),
+             _blocked(100, _QUIET_KEYS, NOBODY), short=True),
+    Scenario("20 blocking reads of all keys, one write", READER, _blocked(20, _QUIET_KEYS, READER)),
     Scenario("100 blocking reads of all checks, one write", NOBODY,
              _blocked(100, "/v1/health/state/any?x", NOBODY)),
     Scenario("100 blocking reads of a service, one write", READER,
              _blocked(100, "/v1/health/service/web?x", READER)),
-    Scenario("transaction of 64 get-tree", NOBODY, ask("PUT", "/v1/txn", _TREES), short=True),
+    Scenario("transaction of 64 get-tree", NOBODY, concurrent("PUT", "/v1/txn", _TREES), short=True),
     Scenario("transaction of 64 get-tree, 20 connections", NOBODY,
-             ask("PUT", "/v1/txn", _TREES, count=20)),
-    Scenario("transaction of 64 get-tree", READER, ask("PUT", "/v1/txn", _TREES, who=READER)),
+             concurrent("PUT", "/v1/txn", _TREES, count=20)),
+    Scenario("transaction of 64 get-tree", READER, concurrent("PUT", "/v1/txn", _TREES, who=READER)),
     Scenario("filter of 40 regular expressions", READER,
              _filtered("/v1/catalog/nodes", _REGEXPS), short=True),
     Scenario("filter of 250 comparisons", READER,
              _filtered("/v1/health/service/web", _COMPARISONS), short=True),
     Scenario("filter of 2,000 brackets", NOBODY,
-             ask("GET", f"/v1/catalog/nodes?filter={urllib.parse.quote(_NESTED)}", count=50)),
+             concurrent("GET", f"/v1/catalog/nodes?filter={urllib.parse.quote(_NESTED)}", count=50)),
     Scenario("filter of 40 regular expressions, 50 connections", NOBODY,
-             ask("GET", f"/v1/catalog/nodes?filter={urllib.parse.quote(_REGEXPS)}", count=50)),
+             concurrent("GET", f"/v1/catalog/nodes?filter={urllib.parse.quote(_REGEXPS)}", count=50)),
     Scenario("2,000 tags asked for", NOBODY,
              _with_parameters("/v1/health/service/web", "tag=t{}", 2000, NOBODY)),
     Scenario("20,000 tokens in a URL, 20 connections", NOBODY,
-             ask("GET", f"/v1/kv/a?{'token=&' * 20_000}", count=20)),
+             concurrent("GET", f"/v1/kv/a?{'token=&' * 20_000}", count=20)),
     Scenario("2,000 node meta asked for", READER,
              _with_parameters("/v1/catalog/nodes", "node-meta=k{}:v", 2000, READER)),
     Scenario("nodes by distance, 20 connections", READER,
-             ask("GET", "/v1/catalog/nodes?near=node-1", count=20, who=READER)),
+             concurrent("GET", "/v1/catalog/nodes?near=node-1", count=20, who=READER)),
     Scenario("prepared query with a hostile template", STORED, _template, short=True),
-    Scenario("5 snapshots at once", MANAGER, ask("GET", "/v1/snapshot", count=5, who=MANAGER)),
+    Scenario("5 snapshots in parallel", MANAGER, concurrent("GET", "/v1/snapshot", count=5, who=MANAGER),
+             administrative=True),
     Scenario("300 cached reads, then changes", NOBODY, _cached_then_changed, short=True),
 )  # fmt: skip

@@ -17,7 +17,7 @@ _LARGE_VALUE = b"x" * 500_000
 _TREE = f"/v1/kv/{OWN_KEYS}?recurse"
 
 
-def in_turn(
+def send_all(
     target: Target, requests: list[tuple[str, str, bytes]], connections: int, who: str = WRITER
 ) -> str:
     """Sends the requests over so many connections, one after the other on each."""
@@ -43,16 +43,16 @@ def _tree(keys: int) -> Send:
                 for number in range(first, min(first + OPERATIONS_MAX, keys))
             ]
             requests.append(("PUT", "/v1/txn", json.dumps(operations).encode()))
-        written = in_turn(target, requests, 4)
-        return f"{written}, then {in_turn(target, [('DELETE', _TREE, b'')], 1)}"
+        written = send_all(target, requests, 4)
+        return f"{written}, then {send_all(target, [('DELETE', _TREE, b'')], 1)}"
 
     return send
 
 
 def _large_values(target: Target) -> str:
     requests = [("PUT", f"/v1/kv/{OWN_KEYS}{number}", _LARGE_VALUE) for number in range(200)]
-    written = in_turn(target, requests, 20)
-    return f"{written}, then {in_turn(target, [('DELETE', _TREE, b'')], 1)}"
+    written = send_all(target, requests, 20)
+    return f"{written}, then {send_all(target, [('DELETE', _TREE, b'')], 1)}"
 
 
 def _local_instances(count: int) -> Send:
@@ -69,7 +69,7 @@ def _local_instances(count: int) -> Send:
         ended = [
             ("PUT", f"/v1/agent/service/deregister/own-{number}", b"") for number in range(count)
         ]
-        return f"{in_turn(target, made, 10)}, then {in_turn(target, ended, 10)}"
+        return f"{send_all(target, made, 10)}, then {send_all(target, ended, 10)}"
 
     return send
 
@@ -79,7 +79,7 @@ def _referring_entries(count: int) -> Send:
 
     def send(target: Target) -> str:
         def managed(requests: list[tuple[str, str, bytes]], connections: int = 4) -> str:
-            return in_turn(target, requests, connections, MANAGER)
+            return send_all(target, requests, connections, MANAGER)
 
         spokes = [f"spoke-{number}" for number in range(count)]
         made = managed(
@@ -100,8 +100,8 @@ def entry(kind: str, name: str, **fields: object) -> tuple[str, str, bytes]:
 
 
 HTTP_WRITES = (
-    Scenario("20,000 keys written, then deleted at once", WRITER, _tree(20_000)),
+    Scenario("20,000 keys written, then deleted as a tree", WRITER, _tree(20_000), administrative=True),
     Scenario("200 values of 500 KB", WRITER, _large_values),
     Scenario("1,000 local instances of a service", WRITER, _local_instances(1000)),
     Scenario("a protocol changed that 1,000 resolvers lead to", MANAGER, _referring_entries(1000)),
-)
+)  # fmt: skip

@@ -7,11 +7,9 @@ from __future__ import annotations
 
 import itertools
 import json
-import time
 from collections.abc import Iterable
-from concurrent.futures import ThreadPoolExecutor
 
-from bench.hold.http_writes import entry, in_turn
+from bench.hold.http_writes import entry, send_all
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Target, exchange, http
 from bench.hold.state import MANAGER, OPERATIONS_MAX, OWN_KEYS, READER, WRITER
@@ -22,12 +20,12 @@ _INSTANCES, _SESSIONS, _LOCKS, _INTENTIONS = 10_000, 2_000, 10_000, 2_000
 
 def _write(target: Target, operations: Iterable[dict[str, object]]) -> None:
     left = iter(operations)
-    while portion := list(itertools.islice(left, OPERATIONS_MAX)):
-        target.cluster.ask("PUT", "/v1/txn", portion, host=target.leader)
+    while batch := list(itertools.islice(left, OPERATIONS_MAX)):
+        target.cluster.request("PUT", "/v1/txn", batch, host=target.leader)
 
 
 def _put(target: Target, path: str, body: object, count: int = 1) -> str:
-    return in_turn(target, [("PUT", path, json.dumps(body).encode())] * count, 1, MANAGER)
+    return send_all(target, [("PUT", path, json.dumps(body).encode())] * count, 1, MANAGER)
 
 
 def _deregister(target: Target, node: str) -> str:
@@ -50,8 +48,8 @@ def _renamed_node(target: Target) -> str:
     missing = {"KV": {"Verb": "check-index", "Key": "missing", "Index": 1}}
     failed = _put(target, "/v1/txn", [{"Node": {"Verb": "delete", "Node": _NODE}}, missing], 3)
     renamed = {**_NODE, "Node": "renamed"}
-    answer = _put(target, "/v1/catalog/register", renamed)
-    return f"{failed}, then {answer}, then {_deregister(target, 'renamed')}"
+    response = _put(target, "/v1/catalog/register", renamed)
+    return f"{failed}, then {response}, then {_deregister(target, 'renamed')}"
 
 
 def _fill_node(target: Target) -> None:
@@ -70,12 +68,12 @@ def _repeated_in_snapshot(target: Target) -> str:
     service = {"Service": "tagged", "Tags": ["x" * 60_000]}
     checks = [{"CheckID": f"check-{number}", "ServiceID": "tagged"} for number in range(1024)]
     made = _put(target, "/v1/catalog/register", {**node, "Service": service, "Checks": checks})
-    saved = in_turn(target, [("GET", "/v1/snapshot", b"")], 1, MANAGER)
+    saved = send_all(target, [("GET", "/v1/snapshot", b"")], 1, MANAGER)
     return f"{made}, then {saved}, then {_deregister(target, 'large')}"
 
 
 def _repeated_in_cache(target: Target) -> str:
-    """The agent's cache measures each answer, and an answer repeats the tags in each check."""
+    """The agent's cache measures each response, and a response repeats the tags in each check."""
     for instance in map(str, range(8)):
         service = {"ID": instance, "Service": "tagged", "Tags": ["x" * 60_000]}
         checks = [{"CheckID": f"{instance}-{n}", "ServiceID": instance} for n in range(1024)]
@@ -95,7 +93,7 @@ def _sessions(target: Target) -> str:
 def _lock_keys(target: Target) -> str:
     """Locks many of the writer's keys. Returns their session, whose end deletes them."""
     owner = {"Node": "node-0", "NodeChecks": [], "Behavior": "delete"}
-    session = target.cluster.ask("PUT", "/v1/session/create", owner, host=target.leader)["ID"]
+    session = target.cluster.request("PUT", "/v1/session/create", owner, host=target.leader)["ID"]
     keys = (f"{OWN_KEYS}{session}/{number}" for number in range(_LOCKS))
     _write(target, ({"KV": {"Verb": "lock", "Key": key, "Session": session}} for key in keys))
     return str(session)
@@ -106,27 +104,22 @@ def _locks(target: Target) -> str:
 
 
 def _rolled_back(target: Target) -> str:
-    """Each transaction releases all locks and then fails. Another client must still be able to write."""
+    """Each transaction releases all locks and then fails."""
     session = _lock_keys(target)
     failing = [{"KV": {"Verb": verb, "Key": OWN_KEYS}} for verb in ("delete-tree", "check-index")]
     requests = [("PUT", "/v1/txn", json.dumps(failing).encode())] * 60
-    with ThreadPoolExecutor(1) as pool:
-        flood = pool.submit(in_turn, target, requests, len(requests))
-        time.sleep(0.5)
-        began = time.monotonic()
-        target.cluster.ask("PUT", "/v1/kv/honest/other", b"a value", host=target.leader)
-        written = f"another write took {time.monotonic() - began:.1f} s"
+    responses = send_all(target, requests, len(requests))
     _put(target, f"/v1/session/destroy/{session}", {})
-    return f"{flood.result()}, {written}"
+    return responses
 
 
 def _gateway_for_all(target: Target) -> str:
     wildcard = entry("terminating-gateway", "all", Services=[{"Name": "*"}])
-    made = in_turn(target, [wildcard], 1, MANAGER)
+    made = send_all(target, [wildcard], 1, MANAGER)
     read = _read(
         target, "/v1/catalog/gateway-services/all", "/v1/internal/ui/gateway-services-nodes/all"
     )
-    in_turn(target, [("DELETE", "/v1/config/terminating-gateway/all", b"")], 1, MANAGER)
+    send_all(target, [("DELETE", "/v1/config/terminating-gateway/all", b"")], 1, MANAGER)
     return f"{made}, then {read}"
 
 
@@ -134,7 +127,7 @@ def _intentions(target: Target) -> str:
     sources = [{"Name": f"service-{number}", "Action": "allow"} for number in range(100)]
     names = [f"service-{number}" for number in range(_INTENTIONS // len(sources))]
     entries = [entry("service-intentions", name, Sources=sources) for name in names]
-    made = in_turn(target, entries, 1, MANAGER)
+    made = send_all(target, entries, 1, MANAGER)
     read = _read(
         target,
         "/v1/connect/intentions",
@@ -144,18 +137,22 @@ def _intentions(target: Target) -> str:
         "/v1/internal/mesh/why?source=service-1&destination=service-2",
     )
     ended = [("DELETE", f"/v1/config/service-intentions/{name}", b"") for name in names]
-    in_turn(target, ended, 1, MANAGER)
+    send_all(target, ended, 1, MANAGER)
     return f"{made}, then {read}"
 
 
 LARGE_COMMANDS = (
-    Scenario("a node with 10,000 instances, then deregistered", MANAGER, _large_node),
-    Scenario("a node with 10,000 instances, then renamed", MANAGER, _renamed_node),
-    Scenario("1,024 checks with 60 KB of tags, then a snapshot", MANAGER, _repeated_in_snapshot),
-    Scenario("8,192 checks with 60 KB of tags, then cached", MANAGER, _repeated_in_cache),
-    Scenario("a node with 2,000 sessions, then deregistered", MANAGER, _sessions),
-    Scenario("a session with 10,000 locks, then destroyed", MANAGER, _locks, short=True),
-    Scenario("60 transactions that release 10,000 locks and fail", WRITER, _rolled_back),
+    Scenario("a node with 10,000 instances, then deregistered", MANAGER, _large_node, administrative=True),
+    Scenario("a node with 10,000 instances, then renamed", MANAGER, _renamed_node, administrative=True),
+    Scenario("1,024 checks with 60 KB of tags, then a snapshot", MANAGER, _repeated_in_snapshot,
+             administrative=True),
+    Scenario("8,192 checks with 60 KB of tags, then cached", MANAGER, _repeated_in_cache,
+             administrative=True),
+    Scenario("a node with 2,000 sessions, then deregistered", MANAGER, _sessions, administrative=True),
+    Scenario("a session with 10,000 locks, then destroyed", MANAGER, _locks, short=True,
+             administrative=True),
+    Scenario("60 transactions that release 10,000 locks and fail", WRITER, _rolled_back,
+             administrative=True),
     Scenario("a gateway for every service, then read", MANAGER, _gateway_for_all),
     Scenario("2,000 intentions, then read", MANAGER, _intentions),
-)
+)  # fmt: skip

@@ -13,8 +13,8 @@ from typing import Any
 
 import grpc
 from bench.hold.cluster import GRPC_PORT, SERVER_NAME
-from bench.hold.http_writes import in_turn
-from bench.hold.scenario import Scenario, ask
+from bench.hold.http_writes import send_all
+from bench.hold.scenario import Scenario, concurrent
 from bench.hold.senders import Send, Target
 from bench.hold.state import MANAGER
 from bench.hold.xds_requests import METHOD
@@ -38,16 +38,16 @@ def _hosts(hosts: list[str]) -> Send:
         "Services": [{"Name": _SERVICE, "Hosts": [*hosts, ""]}],
     }
     entry = {"Kind": "ingress-gateway", "Name": _SERVICE, "Listeners": [listener]}
-    return ask("PUT", _CONFIG, _body(entry), who=MANAGER)
+    return concurrent("PUT", _CONFIG, _body(entry), who=MANAGER)
 
 
 def _long_keys(target: Target) -> str:
     meta = {f"{number}{'Ж' * 490}": "" for number in range(500)}
-    return ask("PUT", _CONFIG, _body({**_HTTP, "Meta": meta}), who=MANAGER)(target)
+    return concurrent("PUT", _CONFIG, _body({**_HTTP, "Meta": meta}), who=MANAGER)(target)
 
 
 def _listeners(target: Target) -> str:
-    """Asks for the listeners of the proxy, as its Envoy would, and returns the size of the answer."""
+    """Asks for the listeners of the proxy, as its Envoy would, and returns the size of the response."""
     request = discovery_pb2.DeltaDiscoveryRequest(type_url=_LISTENERS, node={"id": _PROXY})
     answered = threading.Event()
 
@@ -61,16 +61,16 @@ def _listeners(target: Target) -> str:
         ("grpc.max_receive_message_length", -1),
         ("grpc.initial_reconnect_backoff_ms", 100),
     )
-    token, answer = (("x-consul-token", target.token(MANAGER)),), "no listeners"
+    token, response = (("x-consul-token", target.token(MANAGER)),), "no listeners"
     with (
         grpc.secure_channel(f"{target.leader}:{GRPC_PORT}", credentials, options) as channel,
         suppress(grpc.RpcError, StopIteration),
     ):
         call = channel.stream_stream(METHOD)
         stream = call(requests(), timeout=_WAIT_S, metadata=token, wait_for_ready=True)
-        answer = f"{len(next(stream))} bytes of listeners"
+        response = f"{len(next(stream))} bytes of listeners"
     answered.set()
-    return answer
+    return response
 
 
 def _served(target: Target, entries: Sequence[Mapping[str, Any]], **settings: object) -> str:
@@ -84,9 +84,9 @@ def _served(target: Target, entries: Sequence[Mapping[str, Any]], **settings: ob
         ("DELETE", f"{_CONFIG}/{row['Kind']}/{row['Name']}", b"") for row in entries[::-1]
     ]
     try:
-        return f"{in_turn(target, writes, 1, MANAGER)}, then {_listeners(target)}"
+        return f"{send_all(target, writes, 1, MANAGER)}, then {_listeners(target)}"
     finally:
-        in_turn(target, deletions, 1, MANAGER)
+        send_all(target, deletions, 1, MANAGER)
 
 
 def _intentions(sources: Sequence[object]) -> dict[str, Any]:

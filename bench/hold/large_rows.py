@@ -11,7 +11,7 @@ import msgpack
 from bench.hold.cluster import RPC_PORT
 from bench.hold.nodes import COSTLY, instance, read, registered
 from bench.hold.scenario import Scenario
-from bench.hold.senders import RPC_ANSWER, Target, exchange, http
+from bench.hold.senders import RPC_RESPONSE, Target, exchange, http
 from bench.hold.state import READER, WRITER
 
 from proconsul.wire.netrpc import encode_request
@@ -32,7 +32,7 @@ def _long_names(target: Target) -> str:
     with registered(target, [*checks, *map(instance, range(16))]):
         fields = {"Datacenter": "dc1", "Token": target.token(READER), "ServiceName": COSTLY}
         packet = b"\x00" + encode_request("Health.ServiceNodes", 1, msgpack.packb(fields))
-        return exchange({target.leader: [packet]}, RPC_PORT, RPC_ANSWER, 1)
+        return exchange({target.leader: [packet]}, RPC_PORT, RPC_RESPONSE, 1)
 
 
 def _foreign_check_ids(target: Target) -> str:
@@ -65,10 +65,11 @@ def _long_ids(target: Target) -> str:
 
 
 LARGE_ROWS = (
-    Scenario("rows: a filter for 128 instances that share 6,000 checks", READER, _shared_checks),
+    Scenario("rows: a filter for 128 instances that share 6,000 checks", READER, _shared_checks,
+             administrative=True),
     Scenario("rows: 16 instances that share 16 checks with long names", READER, _long_names),
     Scenario("rows: 150 tags of 60 KB that differ at the end", READER, _long_tags),
     Scenario("rows: 1,024 checks with long IDs that are not ASCII", WRITER, _foreign_check_ids),
-    Scenario("rows: 300,000 different tags", READER, _many_tags),
+    Scenario("rows: 300,000 different tags", READER, _many_tags, administrative=True),
     Scenario("rows: 1,000 long IDs that are not ASCII", READER, _long_ids),
-)
+)  # fmt: skip

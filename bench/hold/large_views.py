@@ -1,4 +1,4 @@
-"""Reads of a few rows that are within all limits, but are costly to judge or to show.
+"""Reads of a few rows that are within all limits, but are costly to evaluate or to show.
 
 Each scenario deletes its node again, so that later requests find the same state.
 """
@@ -32,7 +32,7 @@ def _check(check_id: str, **fields: object) -> dict[str, object]:
 
 def _large_proxy(target: Target) -> str:
     """Registers a proxy with the leader's own agent, and reads it in all forms."""
-    ask = partial(target.cluster.ask, "PUT", host=target.leader)
+    request = partial(target.cluster.request, "PUT", host=target.leader)
     upstreams = [
         {"DestinationName": f"{'<' * 800}{n}", "LocalBindPort": n + 1} for n in range(1000)
     ]
@@ -40,10 +40,10 @@ def _large_proxy(target: Target) -> str:
     paths = "/v1/agent/services", "/v1/agent/service/costly", "/v1/agent/health/service/id/costly"
     try:
         service = {"Kind": "connect-proxy", "Name": "costly", "Port": 2000, "Proxy": proxy}
-        ask("/v1/agent/service/register", service)
+        request("/v1/agent/service/register", service)
         return read(target, *paths)
     finally:
-        ask("/v1/agent/service/deregister/costly")
+        request("/v1/agent/service/deregister/costly")
 
 
 _HEADER = {"Header": {f"h{number * 7 % 1000}": ["a", "b"] for number in range(1000)}}

@@ -1,4 +1,4 @@
-"""Floods on many connections at once, in pieces that are each cheap: TLS records, frames and requests."""
+"""Floods on many connections in parallel, in chunks that are each cheap: TLS records, frames and requests."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _HUGE_BODY = b"a\r\nContent-Length: 99999999\r\n\r\n"
 
 
 def _plain(port: int, count: int, first: bytes, payload: Callable[[], bytes]) -> Send:
-    """Opens `count` connections that each send `first`. Then all send the payload at once."""
+    """Opens `count` connections that each send `first`. Then all send the payload in parallel."""
 
     def send(target: Target) -> str:
         with ExitStack() as stack:
@@ -130,13 +130,13 @@ MANY_CONNECTIONS = (
              _plain(HTTPS_PORT, 180, b"\x16", lambda: client_hello()[1:])),
     Scenario("many: refused snapshots for Raft, 500 connections", NOBODY,
              _plain(RPC_PORT, 500, _RAFT + _ENDLESS_SNAPSHOT, lambda: bytes(2 << 20))),
-    Scenario("many: votes whose answers are not read, 500 connections", NOBODY,
+    Scenario("many: votes whose responses are not read, 500 connections", NOBODY,
              _plain(RPC_PORT, 500, _RAFT, lambda: _VOTE * 1000)),
     Scenario("many: pings of yamux, 90 connections", NOBODY,
              _plain(RPC_PORT, 90, _MULTIPLEX, lambda: frame(_PING, _SYN, 0, 1) * 10_000)),
-    Scenario("many: streams that are reset at once, 500 connections", NOBODY,
+    Scenario("many: streams that are reset immediately, 500 connections", NOBODY,
              _plain(RPC_PORT, 500, _MULTIPLEX, _streams_that_reset)),
-    Scenario("many: the first byte of 900 connections at once", NOBODY,
+    Scenario("many: the first byte of 900 connections in parallel", NOBODY,
              _plain(RPC_PORT, 900, b"", lambda: _RPC)),
     Scenario("many: endless headers of snapshot requests, 90 connections", NOBODY,
              _plain(RPC_PORT, 90, _SNAPSHOT, lambda: b"\xdd\x00\xff\xff\xff" + b"\x80" * (1 << 20))),

@@ -23,10 +23,10 @@ def registered(target: Target, parts: Iterable[Mapping[str, object]]) -> Iterato
     try:
         for part in parts:
             body = json.dumps({**node, **part}, ensure_ascii=False, separators=(",", ":")).encode()
-            target.cluster.ask("PUT", "/v1/catalog/register", body, host=target.leader)
+            target.cluster.request("PUT", "/v1/catalog/register", body, host=target.leader)
         yield
     finally:
-        target.cluster.ask("PUT", "/v1/catalog/deregister", node, host=target.leader)
+        target.cluster.request("PUT", "/v1/catalog/deregister", node, host=target.leader)
 
 
 def instance(number: int, **fields: object) -> dict[str, object]:
@@ -35,6 +35,6 @@ def instance(number: int, **fields: object) -> dict[str, object]:
 
 
 def read(target: Target, *paths: str) -> str:
-    """Reads all paths at once from the leader. Returns how many answers of which kind there were."""
+    """Reads all paths in parallel from the leader. Returns how many responses of which kind there were."""
     requests = [http("GET", path, token=target.token(READER), close=True) for path in paths]
     return exchange({target.leader: requests})

@@ -8,7 +8,7 @@ import struct
 import msgpack
 from bench.hold.cluster import RPC_PORT
 from bench.hold.scenario import Scenario
-from bench.hold.senders import RPC_ANSWER, Send, Target, exchange, hold
+from bench.hold.senders import RPC_RESPONSE, Send, Target, exchange, flood
 from bench.hold.state import NOBODY, READER
 
 from proconsul.wire.netrpc import encode_request
@@ -33,13 +33,13 @@ def _calls(
     count: int, method: str, *, connections: int = 1, everywhere: bool = False, who: str = NOBODY,
     **fields: object,
 ) -> Send:  # fmt: skip
-    """`count` equal calls in one packet, to the leader or to all servers at once."""
+    """`count` equal calls in one packet, to the leader or to all servers in parallel."""
 
     def send(target: Target) -> str:
         packet = _CONSUL + call(method, token=target.token(who), **fields) * count
         hosts = target.cluster.servers if everywhere else (target.leader,)
         return exchange(
-            {host: [packet] * connections for host in hosts}, RPC_PORT, RPC_ANSWER, count
+            {host: [packet] * connections for host in hosts}, RPC_PORT, RPC_RESPONSE, count
         )
 
     return send
@@ -47,7 +47,7 @@ def _calls(
 
 def _every_list(target: Target) -> str:
     packets = [_CONSUL + call(method) * 50 for method in _LISTS]
-    return exchange({target.leader: packets}, RPC_PORT, RPC_ANSWER, 50)
+    return exchange({target.leader: packets}, RPC_PORT, RPC_RESPONSE, 50)
 
 
 def _raw(method: str, body: bytes) -> Send:
@@ -55,7 +55,7 @@ def _raw(method: str, body: bytes) -> Send:
 
     def send(target: Target) -> str:
         packet = _CONSUL + encode_request(method, 1, body)
-        return exchange({target.leader: [packet]}, RPC_PORT, RPC_ANSWER, 1)
+        return exchange({target.leader: [packet]}, RPC_PORT, RPC_RESPONSE, 1)
 
     return send
 
@@ -77,9 +77,7 @@ def _unfinished(count: int, size: int) -> Send:
     text = b"\x81\xa1a\xdb" + struct.pack(">I", size) + b"x" * (size - 1)
 
     def send(target: Target) -> str:
-        return hold(
-            target.leader, [_CONSUL + encode_request("Status.Ping", 1, text)] * count, RPC_PORT
-        )
+        return flood(target, [_CONSUL + encode_request("Status.Ping", 1, text)] * count, RPC_PORT)
 
     return send
 
@@ -87,7 +85,7 @@ def _unfinished(count: int, size: int) -> Send:
 def _noise(target: Target) -> str:
     """Random bytes after every first byte that a connection may begin with."""
     noise = os.urandom(4_000_000)
-    return hold(target.leader, [bytes((kind,)) + noise for kind in range(9)], RPC_PORT)
+    return flood(target, [bytes((kind,)) + noise for kind in range(9)], RPC_PORT)
 
 
 def frame(kind: int, flags: int, stream: int, length: int, data: bytes = b"") -> bytes:
@@ -97,7 +95,7 @@ def frame(kind: int, flags: int, stream: int, length: int, data: bytes = b"") ->
 
 def _multiplexed(frames: bytes) -> Send:
     def send(target: Target) -> str:
-        return hold(target.leader, [_MULTIPLEX + frames], RPC_PORT)
+        return flood(target, [_MULTIPLEX + frames], RPC_PORT)
 
     return send
 
@@ -112,7 +110,7 @@ _NIL, _EMPTY_MAP = b"\xc0", b"\x80"
 RPC_CALLS = (
     Scenario("RPC: 200 x all keys in one packet", NOBODY, _calls(200, "KVS.List")),
     Scenario("RPC: every list 50 times", NOBODY, _every_list),
-    Scenario("RPC: 64 get-tree, all servers at once", NOBODY,
+    Scenario("RPC: 64 get-tree, all servers in parallel", NOBODY,
              _calls(20, "Txn.Read", everywhere=True, Ops=_TREES), short=True),
     Scenario("RPC: 1 MB of filter", NOBODY,
              _calls(1, "Catalog.ListNodes", Filter=" or ".join(['Node == "a"'] * 65_000))),

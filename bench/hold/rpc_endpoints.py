@@ -11,9 +11,9 @@ from collections.abc import Callable
 
 import msgpack
 from bench.hold.cluster import RPC_PORT
-from bench.hold.http_writes import entry, in_turn
+from bench.hold.http_writes import entry, send_all
 from bench.hold.scenario import Scenario
-from bench.hold.senders import RPC_ANSWER, Send, Target, exchange
+from bench.hold.senders import RPC_RESPONSE, Send, Target, exchange
 from bench.hold.state import MANAGER, NOBODY, OWN_KEYS, READER, WRITER
 
 from proconsul.testing.certs import diffie_hellman_pem
@@ -30,7 +30,7 @@ def _packed(value: object) -> bytes:
 
 def _send(target: Target, method: str, body: bytes, count: int = 1) -> str:
     packets = [b"\x00" + encode_request(method, 1, body)] * count
-    return exchange({target.leader: packets}, RPC_PORT, RPC_ANSWER, 1)
+    return exchange({target.leader: packets}, RPC_PORT, RPC_RESPONSE, 1)
 
 
 def _call(method: str, fields: Callable[[], dict[str, object]], who: str = NOBODY) -> Send:
@@ -60,17 +60,17 @@ def _multiplying_chain(target: Target) -> str:
         "service-resolver": entry("service-resolver", "web", Failover=far),
         "service-router": entry("service-router", "web", Routes=routes),
     }
-    made = in_turn(target, list(entries.values()), 1, WRITER)
+    made = send_all(target, list(entries.values()), 1, WRITER)
     ended = [("DELETE", f"/v1/config/{kind}/web", b"") for kind in reversed(entries)]
-    in_turn(target, ended, 1, WRITER)
+    send_all(target, ended, 1, WRITER)
     return made
 
 
 def _large_values(target: Target) -> str:
     prefix, value = f"{OWN_KEYS}large/", bytes(500_000)
-    in_turn(target, [("PUT", f"/v1/kv/{prefix}{n}", value) for n in range(100)], 1, WRITER)
+    send_all(target, [("PUT", f"/v1/kv/{prefix}{n}", value) for n in range(100)], 1, WRITER)
     read = _send(target, "KVS.List", _packed({"Token": target.token(READER), "Key": prefix}))
-    in_turn(target, [("DELETE", f"/v1/kv/{prefix}?recurse", b"")], 1, WRITER)
+    send_all(target, [("DELETE", f"/v1/kv/{prefix}?recurse", b"")], 1, WRITER)
     return read
 
 
@@ -80,10 +80,10 @@ def _large_node(target: Target) -> str:
         json.dumps({**node, "Checks": [{"CheckID": f"{part}-{n}"} for n in range(100)]}).encode()
         for part in range(100)
     ]
-    in_turn(target, [("PUT", "/v1/catalog/register", body) for body in bodies], 1, MANAGER)
+    send_all(target, [("PUT", "/v1/catalog/register", body) for body in bodies], 1, MANAGER)
     body = _packed({"Token": target.token(READER), **node})
     read = [_send(target, method, body) for method in ("Health.NodeChecks", "Internal.NodeInfo")]
-    in_turn(target, [("PUT", "/v1/catalog/deregister", json.dumps(node).encode())], 1, MANAGER)
+    send_all(target, [("PUT", "/v1/catalog/deregister", json.dumps(node).encode())], 1, MANAGER)
     return ", ".join(read)
 
 
@@ -93,9 +93,9 @@ def _stored(
     """Sends a large write on four connections, and then the HTTP requests that `undo` it."""
 
     def send(target: Target) -> str:
-        answers = _call(method, fields, MANAGER)(target)
-        in_turn(target, undo, 1, MANAGER)
-        return answers
+        responses = _call(method, fields, MANAGER)(target)
+        send_all(target, undo, 1, MANAGER)
+        return responses
 
     return send
 
@@ -119,14 +119,14 @@ def _heavy_checks(target: Target) -> str:
     node = {"Node": "outputs", "Address": "10.255.0.3"}
     checks = [{"CheckID": f"check-{number}", "Output": "x" * 900_000} for number in range(16)]
     bodies = [json.dumps({**node, "Check": check}).encode() for check in checks]
-    in_turn(target, [("PUT", "/v1/catalog/register", body) for body in bodies], 1, MANAGER)
+    send_all(target, [("PUT", "/v1/catalog/register", body) for body in bodies], 1, MANAGER)
     reader = {"Token": target.token(READER)}
     gets = [{"Check": {"Verb": "get", "Check": {**node, "CheckID": "check-0"}}}] * 64
     read = [
         _send(target, "Health.NodeChecks", _packed({**reader, **node})),
         _send(target, "Txn.Read", _packed({**reader, "Ops": gets})),
     ]
-    in_turn(target, [_NO_OUTPUTS], 1, MANAGER)
+    send_all(target, [_NO_OUTPUTS], 1, MANAGER)
     return ", ".join(read)
 
 
@@ -169,8 +169,8 @@ RPC_ENDPOINTS = (
     Scenario("RPC: a query that excludes 8,000 tags", READER,
              _call("PreparedQuery.ExecuteRemote", _excluded_tags, READER), short=True),
     Scenario("RPC: settings with a key of 1 MB", NOBODY, _call("Catalog.Register", _long_key), short=True),
-    Scenario("RPC: 200,000 accessors, without rights", NOBODY, _call("ACL.TokenBatchRead", _accessors)),
-    Scenario("RPC: 200,000 accessors, with rights", MANAGER,
+    Scenario("RPC: 200,000 accessors, without permissions", NOBODY, _call("ACL.TokenBatchRead", _accessors)),
+    Scenario("RPC: 200,000 accessors, with permissions", MANAGER,
              _call("ACL.TokenBatchRead", _accessors, MANAGER)),
     Scenario("RPC: a long text that an error quotes", NOBODY,
              _call("Session.Apply", lambda: {"Op": "\u0101" * 30_000})),
@@ -180,7 +180,7 @@ RPC_ENDPOINTS = (
              _call("Health.ServiceNodes", lambda: {"ServiceName": "web", "ServiceTags": [""] * 1_000_000})),
     Scenario("RPC: one field 500,000 times", NOBODY, _one_field_repeated),
     Scenario("RPC: a million lists as the kind of an entry", NOBODY, _kind_of_lists),
-    Scenario("RPC: 100 values of 500 KB in one answer", READER, _large_values),
+    Scenario("RPC: 100 values of 500 KB in one response", READER, _large_values),
     Scenario("RPC: 2 MB of outputs of checks", MANAGER,
              _stored("Catalog.Register", _long_outputs, _NO_OUTPUTS)),
     Scenario("RPC: a value of 1 MB", MANAGER, _stored("KVS.Apply", lambda: _value(1_000_000), _NO_VALUES)),
@@ -189,7 +189,7 @@ RPC_ENDPOINTS = (
     Scenario("RPC: 16 checks of 900 KB, read", READER, _heavy_checks),
     Scenario("RPC: settings that no server could read", WRITER,
              _call("Catalog.Register", _unreadable_settings, WRITER), short=True),
-    Scenario("RPC: a node with 10,000 checks, read", READER, _large_node),
+    Scenario("RPC: a node with 10,000 checks, read", READER, _large_node, administrative=True),
     Scenario("RPC: a federation state of 8,000 empty gateways", NOBODY,
              _call("FederationState.Apply", _empty_gateways)),
     Scenario("RPC: 1,024 checks in one registration", WRITER, _many_checks),

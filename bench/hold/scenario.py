@@ -1,15 +1,17 @@
-"""What a hostile request is: a name, who may send it, and a function that sends it."""
+"""A scenario has a name, a caller, the promise that applies, and a function that sends its requests."""
 
 from __future__ import annotations
 
 import json
+import math
 from dataclasses import dataclass
 
 from bench.hold.senders import Send, Target, exchange, http
 from bench.hold.state import NOBODY
 
+WITHOUT_PERMISSION_S, ORDINARY_S = 0.1, 0.25
 STORED = "stored once"
-"""Needs something that a caller with rights has stored; then anybody can do it."""
+"""Needs something that a caller with permissions has stored; then anybody can do it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,9 +23,18 @@ class Scenario:
     send: Send
     short: bool = False
     """Whether it is part of the short form, which tests run."""
+    administrative: bool = False
+    """True for administrative work and for states beyond the promised size, where delays have no limit."""
+
+    @property
+    def limit_s(self) -> float:
+        """The longest delay that the promise allows."""
+        if self.who in (NOBODY, STORED):
+            return WITHOUT_PERMISSION_S
+        return math.inf if self.administrative else ORDINARY_S
 
 
-def ask(
+def concurrent(
     method: str,
     path: str,
     body: bytes = b"",
@@ -32,7 +43,7 @@ def ask(
     who: str = NOBODY,
     via_client: bool = False,
 ) -> Send:
-    """The same request on `count` connections at once, to the leader or to the client agent."""
+    """Sends the same request on `count` connections, to the leader or to the client agent."""
 
     def send(target: Target) -> str:
         request = http(method, path, body, token=target.token(who), close=True)
@@ -43,7 +54,7 @@ def ask(
 
 
 def pipelined(count: int, request: bytes, last: bytes) -> Send:
-    """`count` times the same request in one packet. `last` is the one that ends the connection."""
+    """Sends the same request `count` times in one packet. `last` closes the connection."""
 
     def send(target: Target) -> str:
         return exchange({target.leader: [request * (count - 1) + last]})

@@ -15,29 +15,29 @@ from bench.hold.cluster import HTTP_PORT, Cluster
 from bench.hold.state import READER, Tokens
 
 SECONDS_MAX = 20.0
-"""A scenario waits this long for its answers, unless it names another time."""
+"""A scenario waits this long for its responses, unless it names another time."""
 SENDER = "127.0.0.66"
-"""Hostile requests come from here, honest ones from another address."""
+"""Hostile requests come from here, and the bystander's from another address."""
 
 
 @dataclass(frozen=True, slots=True)
 class Marker:
-    """How the answers of a protocol are recognised in a stream."""
+    """How the responses of a protocol are recognised in a stream."""
 
     pattern: re.Pattern[bytes]
-    """Its group says what the answer was."""
+    """Its group says what the response was."""
     size: int
     """The length of what the pattern matches."""
     meaning: Callable[[bytes], str]
 
 
-HTTP_ANSWER = Marker(re.compile(rb"HTTP/1\.[01] (\d{3})"), 12, bytes.decode)
-RPC_ANSWER = Marker(
+HTTP_RESPONSE = Marker(re.compile(rb"HTTP/1\.[01] (\d{3})"), 12, bytes.decode)
+RPC_RESPONSE = Marker(
     re.compile(rb"\xa5Error(.)", re.DOTALL),
     7,
-    lambda text: "answer" if text == b"\xa0" else "error",
+    lambda text: "response" if text == b"\xa0" else "error",
 )
-DNS_ANSWER = Marker(re.compile(rb"\0\x07([\x80-\x87])"), 3, lambda _: "answer")
+DNS_RESPONSE = Marker(re.compile(rb"\0\x07([\x80-\x87])"), 3, lambda _: "response")
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,20 +58,22 @@ class Target:
         service = {"ID": "web-0", "Service": "web", "Port": 8000, "Meta": {"version": version}}
         check = {"CheckID": "check-0", "ServiceID": "web-0", "Status": "passing", "Output": version}
         body = {"Node": "node-0", "Address": "10.0.0.0", "Service": service, "Check": check}
-        self.cluster.ask("PUT", "/v1/catalog/register", body, host=self.leader)
-        self.cluster.ask("PUT", "/v1/kv/config/0/application/0", version.encode(), host=self.leader)
+        self.cluster.request("PUT", "/v1/catalog/register", body, host=self.leader)
+        self.cluster.request(
+            "PUT", "/v1/kv/config/0/application/0", version.encode(), host=self.leader
+        )
 
     def index(self, path: str) -> int:
         """The index with which a blocking read of `path` waits for the next change."""
         with connect(self.leader, HTTP_PORT) as sock:
             sock.settimeout(SECONDS_MAX)
             sock.sendall(http("GET", path, close=True, token=self.token(READER)))
-            answer = b"".join(iter(lambda: sock.recv(1 << 20), b""))
-        return int(answer.lower().partition(b"x-consul-index:")[2].split()[0])
+            response = b"".join(iter(lambda: sock.recv(1 << 20), b""))
+        return int(response.lower().partition(b"x-consul-index:")[2].split()[0])
 
 
 Send = Callable[[Target], str]
-"""Sends a scenario's requests to the target and describes the answers."""
+"""Sends a scenario's requests to the target and describes the responses."""
 
 
 def http(
@@ -87,25 +89,25 @@ def http(
 def exchange(
     payloads: Mapping[str, Sequence[bytes]],
     port: int = HTTP_PORT,
-    marker: Marker = HTTP_ANSWER,
+    marker: Marker = HTTP_RESPONSE,
     expected: int = 0,
     *,
     meanwhile: Callable[[], None] | None = None,
     seconds: float = SECONDS_MAX,
 ) -> str:
-    """Sends every payload on a connection of its own, all at once, and reads the answers.
+    """Sends every payload on a connection of its own, concurrently, and reads the responses.
 
-    `payloads` is by host. A connection ends when the server closes it, or after `expected` answers.
-    `meanwhile` is called as soon as everything has been sent. Returns how many answers of which
+    `payloads` is by host. A connection ends when the server closes it, or after `expected` responses.
+    `meanwhile` is called as soon as everything has been sent. Returns how many responses of which
     kind there were within `seconds`.
     """
-    answers: collections.Counter[str] = collections.Counter()
+    responses: collections.Counter[str] = collections.Counter()
     with ExitStack() as stack, selectors.DefaultSelector() as selector:
         for host, payload in _each(payloads):
             try:
                 sock = stack.enter_context(connect(host, port))
             except OSError as error:
-                answers[type(error).__name__] += 1
+                responses[type(error).__name__] += 1
                 continue
             events = selectors.EVENT_READ | selectors.EVENT_WRITE
             selector.register(sock, events, _Exchange(sock, payload, marker, expected))
@@ -115,25 +117,41 @@ def exchange(
                 one: _Exchange = key.data
                 if events & selectors.EVENT_WRITE and one.write():
                     selector.modify(one.sock, selectors.EVENT_READ, one)
-                if events & selectors.EVENT_READ and one.read(answers):
+                if events & selectors.EVENT_READ and one.read(responses):
                     selector.unregister(one.sock)
             if meanwhile and all(not key.data.unsent for key in selector.get_map().values()):
                 meanwhile()
                 meanwhile = None
-        answers["unfinished"] = len(selector.get_map())
-    return described(answers)
+        responses["unfinished"] = len(selector.get_map())
+    return summarize(responses)
 
 
-def hold(host: str, payloads: Sequence[bytes], port: int = HTTP_PORT, seconds: float = 3.0) -> str:
-    """Sends every payload on a connection of its own and never reads. Returns how much was taken."""
+def flood(
+    target: Target, payloads: Sequence[bytes], port: int = HTTP_PORT, seconds: float = 3.0
+) -> str:
+    """Sends the payloads to the leader and never reads. Disconnects early if the agents become idle."""
+    return hold(target.leader, payloads, port, seconds, target.cluster.is_idle)
+
+
+def hold(
+    host: str, payloads: Sequence[bytes], port: int = HTTP_PORT, seconds: float = 3.0,
+    is_done: Callable[[], bool] = lambda: False,
+) -> str:  # fmt: skip
+    """Sends every payload on a connection of its own and never reads. Returns how much was sent.
+
+    It disconnects after `seconds`, or if nothing could be sent for half a second and `is_done()`.
+    """
     taken = 0
     with ExitStack() as stack, selectors.DefaultSelector() as selector:
         for payload in payloads:
             sock = stack.enter_context(connect(host, port))
             selector.register(sock, selectors.EVENT_WRITE, memoryview(payload))
         deadline = time.monotonic() + seconds
-        while selector.get_map() and (left := deadline - time.monotonic()) > 0:
-            for key, _ in selector.select(left):
+        while (left := deadline - time.monotonic()) > 0:
+            ready = selector.select(min(left, 0.5))
+            if not ready and is_done():
+                break
+            for key, _ in ready:
                 try:
                     sent = key.fileobj.send(key.data[: 1 << 20])
                 except OSError:
@@ -143,7 +161,6 @@ def hold(host: str, payloads: Sequence[bytes], port: int = HTTP_PORT, seconds: f
                     selector.unregister(key.fileobj)
                 else:
                     selector.modify(key.fileobj, selectors.EVENT_WRITE, key.data[sent:])
-        time.sleep(max(0.0, deadline - time.monotonic()))
     return f"{taken / 1e6:.0f} MB sent"
 
 
@@ -159,14 +176,14 @@ def datagrams(host: str, port: int, payloads: Sequence[bytes], seconds: float) -
             time.sleep(max(0.0, began + seconds * number / len(payloads) - time.monotonic()))
             answered += _received(sock)
             sock.send(payload)
-        time.sleep(0.5)
+        time.sleep(0.1)
         answered += _received(sock)
     return f"{answered} of {len(payloads)} answered"
 
 
-def described(answers: collections.Counter[str]) -> str:
+def summarize(responses: collections.Counter[str]) -> str:
     """`3 x 200, 1 x unfinished`."""
-    return ", ".join(f"{count} x {what}" for what, count in answers.most_common(4) if count)
+    return ", ".join(f"{count} x {what}" for what, count in responses.most_common(4) if count)
 
 
 def _each(payloads: Mapping[str, Sequence[bytes]]) -> Iterator[tuple[str, bytes]]:
@@ -199,18 +216,18 @@ class _Exchange:
             self.unsent = self.unsent[:0]
         return not self.unsent
 
-    def read(self, answers: collections.Counter[str]) -> bool:
-        """Counts the answers. True once there will be no more."""
+    def read(self, responses: collections.Counter[str]) -> bool:
+        """Counts the responses. True once there will be no more."""
         try:
             data = self.sock.recv(1 << 20)
         except BlockingIOError:
             return False
         except OSError as error:
-            answers[type(error).__name__] += 1
+            responses[type(error).__name__] += 1
             return True
         seen = self._tail + data
         found = self._marker.pattern.findall(seen)
-        answers.update(map(self._marker.meaning, found))
+        responses.update(map(self._marker.meaning, found))
         self._tail = seen[1 - self._marker.size :]  # too short for a whole one to be counted twice
         self._missing -= len(found)
         return not data or self._missing == 0

@@ -20,7 +20,7 @@ from proconsul.raft.snapshot_archive import ArchiveError, read_archive, write_ar
 
 _ITEMS = 60_000
 _RESTORE_S_MAX = 180.0
-"""The honest client must keep asking until the restore has ended, also with ten times the state."""
+"""The bystander must continue until the restore has ended, also with ten times the state."""
 _UNKNOWN_TYPE = b"\x7f\x80"
 _NODE = {"Node": "forged", "Address": "10.255.0.7"}
 
@@ -96,11 +96,14 @@ def _oversized() -> list[bytes]:
 
 
 SNAPSHOTS = (
-    Scenario("restore: the state's own snapshot", MANAGER, _restore(list)),
-    Scenario("restore: a token with 60,000 identities", MANAGER, _refused(_many_links), short=True),
-    Scenario("restore: a service with 8,000 tags", MANAGER, _refused(_many_tags)),
-    Scenario("restore: texts of 4 MB, and a value of 31 MB", MANAGER, _refused(_long_texts)),
-    Scenario("restore: large config entries", MANAGER, _refused(_large_entries)),
-    Scenario("restore: 100 tokens with 4,000 links", MANAGER, _refused(_small_costly_records)),
-    Scenario("restore: a token with 9 million links", MANAGER, _refused(_oversized)),
-)
+    Scenario("restore: the state's own snapshot", MANAGER, _restore(list), administrative=True),
+    Scenario("restore: a token with 60,000 identities", MANAGER, _refused(_many_links), short=True,
+             administrative=True),
+    Scenario("restore: a service with 8,000 tags", MANAGER, _refused(_many_tags), administrative=True),
+    Scenario("restore: texts of 4 MB, and a value of 31 MB", MANAGER, _refused(_long_texts),
+             administrative=True),
+    Scenario("restore: large config entries", MANAGER, _refused(_large_entries), administrative=True),
+    Scenario("restore: 100 tokens with 4,000 links", MANAGER, _refused(_small_costly_records),
+             administrative=True),
+    Scenario("restore: a token with 9 million links", MANAGER, _refused(_oversized), administrative=True),
+)  # fmt: skip

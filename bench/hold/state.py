@@ -7,13 +7,14 @@ import itertools
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeAlias
+from contextlib import suppress
+from typing import Any, TypeAlias
 
-from bench.hold.cluster import MASTER, Cluster
+from bench.hold.cluster import IDLE_S, MASTER, Cluster
 
 NODES, INSTANCES_PER_NODE, KEYS = 2_000, 5, 50_000
 OPERATIONS_MAX = 64
-"""Of one transaction, as Consul allows."""
+"""Consul's limit for one transaction."""
 NOBODY = "no token"
 READER = "may read"
 """May read everything."""
@@ -21,6 +22,8 @@ WRITER = "writes web"
 """May write the service `web` and the keys below `OWN_KEYS`, and nothing else."""
 MANAGER = "management"
 """May do everything."""
+BYSTANDER = "bystander"
+"""May read everything, and write sessions and its own keys."""
 OWN_KEYS = "own/"
 Tokens: TypeAlias = dict[str, str]
 """Secrets by caller."""
@@ -34,6 +37,10 @@ service_prefix "" { policy = "read" }
 session_prefix "" { policy = "read" }
 query_prefix "" { policy = "read" }
 agent_prefix "" { policy = "read" }
+"""
+_BYSTANDER_RULES = """
+key_prefix "bystander/" { policy = "write" }
+session "node-2" { policy = "write" }
 """
 _WRITER_RULES = """
 service "web" { policy = "write" }
@@ -50,20 +57,47 @@ def fill(cluster: Cluster, leader: str, scale: float) -> Tokens:
     nodes, keys = int(NODES * scale), int(KEYS * scale)
 
     def write(operations: list[dict[str, object]]) -> None:
-        cluster.ask("PUT", "/v1/txn", operations, host=leader)
+        cluster.request("PUT", "/v1/txn", operations, host=leader)
 
     with ThreadPoolExecutor(_WRITERS) as pool:
         for rows in (_nodes(nodes), _instances(nodes), _keys(keys)):
-            portions = iter(lambda rows=rows: list(itertools.islice(rows, OPERATIONS_MAX)), [])
-            for _ in pool.map(write, portions):
+            batches = iter(lambda rows=rows: list(itertools.islice(rows, OPERATIONS_MAX)), [])
+            for _ in pool.map(write, batches):
                 pass
-    cluster.ask("PUT", "/v1/kv/honest/key", b"a value", host=leader)
+    cluster.request("PUT", "/v1/kv/bystander/key", b"a value", host=leader)
     return {
         NOBODY: "",
         READER: _token(cluster, leader, "reader", _READER_RULES),
         WRITER: _token(cluster, leader, "web", _WRITER_RULES),
+        BYSTANDER: _token(cluster, leader, "bystander", _READER_RULES + _BYSTANDER_RULES),
         MANAGER: MASTER,
     }
+
+
+def create_session(cluster: Cluster, leader: str) -> str:
+    """Returns the ID of a new session for the bystander. Raises OSError."""
+    session = {"Node": "node-2", "NodeChecks": [], "TTL": "1h"}
+    return str(cluster.request("PUT", "/v1/session/create", session, host=leader)["ID"])
+
+
+def remove_leftovers(cluster: Cluster, leader: str) -> None:
+    """Deletes everything that is named "large". A program may accept or refuse such registrations."""
+
+    def attempt(method: str, path: str, body: object = None) -> Any:
+        with suppress(OSError):  # usually there is nothing to delete
+            return cluster.request(method, path, body, host=leader)
+
+    began = time.monotonic()
+    attempt("PUT", "/v1/catalog/deregister", {"Node": "large"})
+    attempt("PUT", "/v1/agent/service/deregister/large")
+    attempt("PUT", "/v1/agent/check/deregister/large")
+    attempt("DELETE", "/v1/config/service-defaults/large")
+    for listing, path in (("/v1/query", "/v1/query"), ("/v1/acl/policies", "/v1/acl/policy")):
+        for row in attempt("GET", listing) or ():
+            if row["Name"] == "large":
+                attempt("DELETE", f"{path}/{row['ID']}")
+    if time.monotonic() - began > IDLE_S:  # the followers may still be deleting
+        cluster.wait_until_idle()
 
 
 def _nodes(count: int) -> Iterator[dict[str, object]]:
@@ -82,7 +116,7 @@ def _instances(nodes: int) -> Iterator[dict[str, object]]:
             "Tags": [f"tag-{node}", "production"], "Meta": {"version": f"1.{node % 10}"},
         }}}  # fmt: skip
         yield {"Check": {"Verb": "set", "Check": {
-            "Node": f"node-{node}", "CheckID": f"check-{number}", "Name": "answers",
+            "Node": f"node-{node}", "CheckID": f"check-{number}", "Name": "alive",
             "Status": "passing", "ServiceID": f"{name}-{number}", "Output": "HTTP GET: 200 OK",
         }}}  # fmt: skip
 
@@ -98,11 +132,11 @@ def _token(cluster: Cluster, leader: str, name: str, rules: str) -> str:
     deadline = time.monotonic() + _START_S
     while True:
         try:
-            cluster.ask("PUT", "/v1/acl/policy", {"Name": name, "Rules": rules}, host=leader)
+            cluster.request("PUT", "/v1/acl/policy", {"Name": name, "Rules": rules}, host=leader)
             break
         except OSError:
             if time.monotonic() > deadline:
                 raise
             time.sleep(0.5)
-    made = cluster.ask("PUT", "/v1/acl/token", {"Policies": [{"Name": name}]}, host=leader)
+    made = cluster.request("PUT", "/v1/acl/token", {"Policies": [{"Name": name}]}, host=leader)
     return str(made["SecretID"])

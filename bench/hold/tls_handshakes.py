@@ -46,7 +46,7 @@ def _in_records(kind: bytes, body: bytes) -> bytes:
 def _largest_group(_: Target) -> bytes:
     """Returns a ClientHello of TLS 1.3 for ffdhe8192, which OpenSSL 3 accepts by default.
 
-    If the machine's configuration of OpenSSL excludes that group, all answers are refusals and cost nothing.
+    If OpenSSL's configuration excludes that group, all responses are refusals and cost nothing.
     """
     ffdhe8192, ecdsa_sha256, aes_128_gcm = b"\x01\x04", b"\x04\x03", b"\x13\x01"
     extensions = {
@@ -81,7 +81,7 @@ def _begun(
     *,
     until_closed: bool = False,
 ) -> Send:
-    """Returns a sender whose `at_once` clients each send `opening`, and reconnect after the first answer.
+    """Returns a sender whose `at_once` clients each send `opening`, and reconnect after the first response.
 
     With `until_closed`, they reconnect only after the server has closed the connection.
     """
@@ -106,9 +106,9 @@ def _begun(
                     sock = key.fileobj
                     assert isinstance(sock, socket.socket)
                     with suppress(OSError):
-                        if answer := sock.recv(1 << 16):
+                        if response := sock.recv(1 << 16):
                             answered += 1
-                            refused += answer.startswith(_ALERT)
+                            refused += response.startswith(_ALERT)
                             if until_closed:
                                 continue
                     selector.unregister(sock)
@@ -117,19 +117,19 @@ def _begun(
             for key in list(selector.get_map().values()):
                 assert isinstance(key.fileobj, socket.socket)
                 key.fileobj.close()
-        return f"{answered} answers, {refused} of them refusals"
+        return f"{answered} responses, {refused} of them refusals"
 
     return send
 
 
 TLS_HANDSHAKES = (
-    Scenario("TLS: handshakes with HTTPS, 100 at once", NOBODY, _begun(HTTPS_PORT, 100)),
-    Scenario("TLS: handshakes with the RPC port, 100 at once", NOBODY, _begun(RPC_PORT, 100, _TLS)),
-    Scenario("TLS: handshakes with gRPC, 100 at once", NOBODY, _begun(GRPC_PORT, 100)),
-    Scenario("TLS: the largest group for HTTPS, 10 at once", NOBODY,
+    Scenario("TLS: handshakes with HTTPS, 100 in parallel", NOBODY, _begun(HTTPS_PORT, 100)),
+    Scenario("TLS: handshakes with the RPC port, 100 in parallel", NOBODY, _begun(RPC_PORT, 100, _TLS)),
+    Scenario("TLS: handshakes with gRPC, 100 in parallel", NOBODY, _begun(GRPC_PORT, 100)),
+    Scenario("TLS: the largest group for HTTPS, 10 in parallel", NOBODY,
              _begun(HTTPS_PORT, 10, opening=_largest_group), short=True),
-    Scenario("TLS: the largest group for the RPC port, 10 at once", NOBODY,
+    Scenario("TLS: the largest group for the RPC port, 10 in parallel", NOBODY,
              _begun(RPC_PORT, 10, opening=_largest_group)),
-    Scenario("TLS: 100 KB of certificates for the RPC port, 10 at once", NOBODY,
+    Scenario("TLS: 100 KB of certificates for the RPC port, 10 in parallel", NOBODY,
              _begun(RPC_PORT, 10, opening=_many_certificates, until_closed=True)),
 )  # fmt: skip

@@ -10,7 +10,7 @@ from contextlib import suppress
 import grpc
 from bench.hold.cluster import GRPC_PORT, SERVER_NAME
 from bench.hold.scenario import Scenario
-from bench.hold.senders import SECONDS_MAX, Send, Target, connect, described
+from bench.hold.senders import SECONDS_MAX, Send, Target, connect, summarize
 from bench.hold.state import NOBODY
 from envoy.service.discovery.v3 import discovery_pb2
 
@@ -23,7 +23,7 @@ _GATEWAY = {"ID": "gateway", "Name": "gateway", "Kind": "mesh-gateway", "Port": 
 
 def open_grpc_port(target: Target) -> None:
     """Registers a gateway with the leader, which then opens its gRPC port. Raises OSError."""
-    target.cluster.ask("PUT", _REGISTER, _GATEWAY, host=target.leader)
+    target.cluster.request("PUT", _REGISTER, _GATEWAY, host=target.leader)
     deadline = time.monotonic() + SECONDS_MAX
     while True:
         try:
@@ -43,7 +43,7 @@ def _subscription(names: int) -> bytes:
     return encoded
 
 
-def _asked(streams: int, names: int, repeated: int) -> Send:
+def _sender(streams: int, names: int, repeated: int) -> Send:
     """The same request `repeated` times on each of so many streams, ten of them a connection."""
 
     def send(target: Target) -> str:
@@ -56,7 +56,7 @@ def _asked(streams: int, names: int, repeated: int) -> Send:
         )
 
         def connection(_: int) -> collections.Counter[str]:
-            answers: collections.Counter[str] = collections.Counter()
+            responses: collections.Counter[str] = collections.Counter()
             with grpc.secure_channel(
                 f"{target.leader}:{GRPC_PORT}", credentials, options
             ) as channel:
@@ -64,13 +64,13 @@ def _asked(streams: int, names: int, repeated: int) -> Send:
                 for stream in [
                     call(iter([request] * repeated), timeout=SECONDS_MAX) for _ in range(10)
                 ]:
-                    answers[_end(stream)] += 1
-            return answers
+                    responses[_end(stream)] += 1
+            return responses
 
         with ThreadPoolExecutor(streams // 10) as pool:
-            answers = sum(pool.map(connection, range(streams // 10)), collections.Counter())
-        target.cluster.ask("PUT", f"{_DEREGISTER}/{_GATEWAY['ID']}", host=target.leader)
-        return described(answers)
+            responses = sum(pool.map(connection, range(streams // 10)), collections.Counter())
+        target.cluster.request("PUT", f"{_DEREGISTER}/{_GATEWAY['ID']}", host=target.leader)
+        return summarize(responses)
 
     return send
 
@@ -83,6 +83,6 @@ def _end(stream: grpc.Call) -> str:
 
 
 XDS_REQUESTS = (
-    Scenario("xDS: 50 streams that ask for 150,000 clusters", NOBODY, _asked(50, 150_000, 1)),
-    Scenario("xDS: 50 streams of 1,000 small requests", NOBODY, _asked(50, 10, 1000)),
+    Scenario("xDS: 50 streams that ask for 150,000 clusters", NOBODY, _sender(50, 150_000, 1)),
+    Scenario("xDS: 50 streams of 1,000 small requests", NOBODY, _sender(50, 10, 1000)),
 )

@@ -1,4 +1,4 @@
-"""Answers and log lines that cost far more than the size of their data suggests."""
+"""Responses and log lines that cost far more than the size of their data suggests."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from bench.hold.cluster import RPC_PORT
 from bench.hold.hostile_peers import streams
-from bench.hold.http_writes import in_turn
+from bench.hold.http_writes import send_all
 from bench.hold.nodes import COSTLY, instance, registered
 from bench.hold.rpc_calls import call
 from bench.hold.scenario import Scenario
@@ -23,7 +23,7 @@ def _put(path: str, body: object) -> tuple[str, str, bytes]:
 
 
 def _read(target: Target, *paths: str) -> str:
-    return in_turn(target, [("GET", path, b"") for path in paths], 1, MANAGER)
+    return send_all(target, [("GET", path, b"") for path in paths], 1, MANAGER)
 
 
 def _nested_settings(target: Target) -> str:
@@ -35,7 +35,7 @@ def _nested_settings(target: Target) -> str:
     service = {"Kind": "connect-proxy", "Service": "nested-proxy", "Port": 1, "Proxy": proxy}
     get = {"Service": {"Verb": "get", "Node": COSTLY, "Service": {"ID": "p0"}}}
     with registered(target, ({"Service": {**service, "ID": f"p{n}"}} for n in range(_PROXIES))):
-        in_turn(target, [_put("/v1/txn", [get] * _PROXIES)], 1, MANAGER)
+        send_all(target, [_put("/v1/txn", [get] * _PROXIES)], 1, MANAGER)
         return _read(target, "/v1/health/service/nested-proxy?pretty", f"/v1/catalog/node/{COSTLY}")
 
 
@@ -63,8 +63,8 @@ def _many_tasks(target: Target) -> str:
         return _read(target, *(f"/debug/pprof/{name}" for name in profiles))
 
 
-LARGE_ANSWERS = (
+LARGE_RESPONSES = (
     Scenario("60 proxies with 4,000 nested settings", MANAGER, _nested_settings),
     Scenario("an error that quotes a token 500,000 times", MANAGER, _quoted_secrets),
-    Scenario("profiles of 2,000 waiting queries", MANAGER, _many_tasks),
-)
+    Scenario("profiles of 2,000 waiting queries", MANAGER, _many_tasks, administrative=True),
+)  # fmt: skip

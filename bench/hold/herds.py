@@ -1,4 +1,4 @@
-"""Many requests or queries that are short by themselves, but become ready in the same turn of the loop."""
+"""Thundering herds: many short requests that become ready in the same loop iteration."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from concurrent.futures import ThreadPoolExecutor, wait
 import grpc
 from bench.hold.cluster import GRPC_PORT, RPC_PORT, SERVER_NAME
 from bench.hold.hostile_peers import streams
-from bench.hold.http_writes import entry, in_turn
+from bench.hold.http_writes import entry, send_all
 from bench.hold.rpc_calls import call
 from bench.hold.scenario import Scenario
-from bench.hold.senders import Send, Target, described, exchange, hold, http
+from bench.hold.senders import Send, Target, exchange, hold, http, summarize
 from bench.hold.state import MANAGER, NOBODY, READER, WRITER
 from bench.hold.xds_requests import CLUSTERS, METHOD
 from envoy.service.discovery.v3 import discovery_pb2
 
-CROWD = 150
+HERD = 150
 """An agent accepts 200 connections from one address."""
-_KEY = "/v1/kv/own/crowd"
+_KEY = "/v1/kv/own/herd"
 
 
 def _put(path: str, body: object) -> tuple[str, str, bytes]:
@@ -34,33 +34,33 @@ def _gets(target: Target, paths: list[str], who: str) -> list[bytes]:
 
 def _events(target: Target) -> str:
     """Events cannot be removed. An agent keeps the last 256."""
-    fired = [("PUT", f"/v1/event/fire/crowd-{number}", b"x" * 100) for number in range(256)]
-    in_turn(target, fired, 4, MANAGER)
-    return exchange({target.leader: _gets(target, ["/v1/event/list?pretty"] * CROWD, MANAGER)})
+    fired = [("PUT", f"/v1/event/fire/herd-{number}", b"x" * 100) for number in range(256)]
+    send_all(target, fired, 4, MANAGER)
+    return exchange({target.leader: _gets(target, ["/v1/event/list?pretty"] * HERD, MANAGER)})
 
 
 def _large_entry(target: Target) -> str:
     sources = [{"Name": f"service-{number}", "Action": "allow"} for number in range(1000)]
-    path = "/v1/config/service-intentions/crowd"
-    in_turn(target, [entry("service-intentions", "crowd", Sources=sources)], 1, MANAGER)
-    paths = [f"{path}?n={number}" for number in range(CROWD)]
-    answers = exchange({target.leader: _gets(target, paths, MANAGER)})
-    in_turn(target, [("DELETE", path, b"")], 1, MANAGER)
-    return answers
+    path = "/v1/config/service-intentions/herd"
+    send_all(target, [entry("service-intentions", "herd", Sources=sources)], 1, MANAGER)
+    paths = [f"{path}?n={number}" for number in range(HERD)]
+    responses = exchange({target.leader: _gets(target, paths, MANAGER)})
+    send_all(target, [("DELETE", path, b"")], 1, MANAGER)
+    return responses
 
 
 def _large_value(target: Target) -> str:
     def change() -> None:
         time.sleep(1)
-        in_turn(target, [("PUT", _KEY, b"y" * 512_000)], 1)
+        send_all(target, [("PUT", _KEY, b"y" * 512_000)], 1)
 
-    in_turn(target, [("PUT", _KEY, b"x" * 512_000)], 1)
+    send_all(target, [("PUT", _KEY, b"x" * 512_000)], 1)
     index = target.index(_KEY)
-    paths = [f"{_KEY}?index={index}&wait=5s&pretty&n={number}" for number in range(CROWD // 2)]
+    paths = [f"{_KEY}?index={index}&wait=5s&pretty&n={number}" for number in range(HERD // 2)]
     reads = _gets(target, paths, READER)
-    answers = exchange({target.leader: reads, target.cluster.client: reads}, meanwhile=change)
-    in_turn(target, [("DELETE", _KEY, b"")], 1)
-    return answers
+    responses = exchange({target.leader: reads, target.cluster.client: reads}, meanwhile=change)
+    send_all(target, [("DELETE", _KEY, b"")], 1)
+    return responses
 
 
 def _monitors(target: Target) -> str:
@@ -71,9 +71,9 @@ def _monitors(target: Target) -> str:
         for escapes in (1300, 20_000)
     ]
     with ThreadPoolExecutor(1) as pool:
-        pool.submit(hold, target.leader, [monitor] * CROWD, seconds=3)
+        pool.submit(hold, target.leader, [monitor] * HERD, seconds=3)
         time.sleep(1)
-        return in_turn(target, refused, 10, NOBODY)
+        return send_all(target, refused, 10, NOBODY)
 
 
 def _forwarded_queries(target: Target) -> str:
@@ -83,8 +83,8 @@ def _forwarded_queries(target: Target) -> str:
     with ThreadPoolExecutor(1) as pool:
         sent = pool.submit(hold, follower, [streams(4000, query)] * 3, RPC_PORT, seconds=8)
         while not wait([sent], timeout=0.1).done:
-            target.cluster.ask("PUT", _KEY, b"x", host=follower)
-    target.cluster.ask("DELETE", _KEY, host=follower)
+            target.cluster.request("PUT", _KEY, b"x", host=follower)
+    target.cluster.request("DELETE", _KEY, host=follower)
     return sent.result()
 
 
@@ -98,11 +98,11 @@ def _upstreams(count: int) -> dict[str, object]:
 
 
 def _first_clusters(target: Target) -> str:
-    """Asks for the proxy's clusters as an Envoy would, and leaves after the first answer."""
+    """Asks for the proxy's clusters as an Envoy would, and leaves after the first response."""
     credentials = grpc.ssl_channel_credentials(target.cluster.ca_file.read_bytes())
     options = (("grpc.ssl_target_name_override", SERVER_NAME),)
     request = discovery_pb2.DeltaDiscoveryRequest(type_url=CLUSTERS)
-    request.node.id = "crowd"
+    request.node.id = "herd"
     outbox: queue.Queue[bytes | None] = queue.Queue()
     outbox.put(request.SerializeToString())
     with grpc.secure_channel(f"{target.leader}:{GRPC_PORT}", credentials, options) as channel:
@@ -113,24 +113,24 @@ def _first_clusters(target: Target) -> str:
             wait_for_ready=True,
         )
         try:
-            answer = discovery_pb2.DeltaDiscoveryResponse.FromString(next(stream))
+            response = discovery_pb2.DeltaDiscoveryResponse.FromString(next(stream))
         except grpc.RpcError:
             return str(stream.code().name)
         finally:
             outbox.put(None)
-    return f"{len(answer.resources)} clusters"
+    return f"{len(response.resources)} clusters"
 
 
 def _envoys(proxy: dict[str, object]) -> Send:
     """Registers the proxy with the leader's agent, and connects five Envoys for it."""
 
     def send(target: Target) -> str:
-        registration = _put("/v1/agent/service/register", {"Name": "crowd", **proxy})
-        in_turn(target, [registration], 1, MANAGER)
+        registration = _put("/v1/agent/service/register", {"Name": "herd", **proxy})
+        send_all(target, [registration], 1, MANAGER)
         with ThreadPoolExecutor(5) as pool:
-            answers = collections.Counter(pool.map(_first_clusters, [target] * 5))
-        in_turn(target, [("PUT", "/v1/agent/service/deregister/crowd", b"")], 1, MANAGER)
-        return described(answers)
+            responses = collections.Counter(pool.map(_first_clusters, [target] * 5))
+        send_all(target, [("PUT", "/v1/agent/service/deregister/herd", b"")], 1, MANAGER)
+        return summarize(responses)
 
     return send
 
@@ -141,29 +141,29 @@ def _mesh_gateway(target: Target) -> str:
     services = (
         {"Service": f"service-{n}", "Port": 1, "Connect": {"Native": True}} for n in range(400)
     )
-    in_turn(
+    send_all(
         target, [_put("/v1/catalog/register", {**node, "Service": s}) for s in services], 4, MANAGER
     )
-    answers = _envoys({"Kind": "mesh-gateway", "Port": 8443})(target)
-    in_turn(target, [_put("/v1/catalog/deregister", node)], 1, MANAGER)
-    return answers
+    responses = _envoys({"Kind": "mesh-gateway", "Port": 8443})(target)
+    send_all(target, [_put("/v1/catalog/deregister", node)], 1, MANAGER)
+    return responses
 
 
 def _heavy_proxies(target: Target) -> str:
     node = {"Node": "node-0", "SkipNodeUpdate": True}
-    ids = [f"crowd-{number}" for number in range(16)]
+    ids = [f"herd-{number}" for number in range(16)]
     proxies = [{"ID": id_, "Service": "web", **_upstreams(1000)} for id_ in ids]
-    in_turn(target, [_put("/v1/catalog/register", {**node, "Service": p}) for p in proxies], 1)
+    send_all(target, [_put("/v1/catalog/register", {**node, "Service": p}) for p in proxies], 1)
     paths = ["/v1/health/connect/web", "/v1/catalog/connect/web", "/v1/catalog/node/node-0"]
     reads = _gets(target, paths, READER)
-    answers = exchange({target.leader: reads, target.cluster.client: reads})
+    responses = exchange({target.leader: reads, target.cluster.client: reads})
     removals = [_put("/v1/catalog/deregister", {"Node": "node-0", "ServiceID": id_}) for id_ in ids]
-    in_turn(target, removals, 1)
-    return answers
+    send_all(target, removals, 1)
+    return responses
 
 
 def _cached_services(target: Target) -> str:
-    """Asks for more answers than the cache keeps for one client, so that each is fetched anew."""
+    """Asks for more responses than the cache keeps for one client, so that each is fetched anew."""
     token, packets = target.token(READER), []
     for first in range(0, 400, 4):
         paths = [f"/v1/health/service/service-{first + n}?cached" for n in range(4)]
@@ -172,7 +172,7 @@ def _cached_services(target: Target) -> str:
 
 
 def _new_leaves(target: Target) -> str:
-    names = (f"crowd-{time.monotonic_ns()}-{number}" for number in range(CROWD))
+    names = (f"herd-{time.monotonic_ns()}-{number}" for number in range(HERD))
     paths = [f"/v1/agent/connect/ca/leaf/{name}" for name in names]
     return exchange({target.leader: _gets(target, paths, MANAGER)})
 
@@ -180,27 +180,27 @@ def _new_leaves(target: Target) -> str:
 def _small_transactions(target: Target) -> str:
     body = json.dumps([{"KV": {"Verb": "get", "Key": "a"}}] * 25).encode()
     packet = http("PUT", "/v1/txn", body) * 2 + http("PUT", "/v1/txn", body, close=True)
-    return exchange({target.leader: [packet] * CROWD})
+    return exchange({target.leader: [packet] * HERD})
 
 
 def _self_among_tasks(target: Target) -> str:
     """The agent reports the number of its tasks, and the cache has just ended many of them."""
     for _ in range(10):
         _cached_services(target)
-    return exchange({target.leader: _gets(target, ["/v1/agent/self"] * CROWD, READER)})
+    return exchange({target.leader: _gets(target, ["/v1/agent/self"] * HERD, READER)})
 
 
-CROWDS = (
-    Scenario("crowd: 150 lists of 256 events", MANAGER, _events),
-    Scenario("crowd: 150 reads of an entry with 1,000 sources", MANAGER, _large_entry),
-    Scenario("crowd: 150 blocking reads of a value of 512 KB", READER, _large_value),
-    Scenario("crowd: 12,000 blocking queries through a follower", NOBODY, _forwarded_queries),
-    Scenario("crowd: refused long URLs while 150 monitors are open", READER, _monitors),
-    Scenario("crowd: 5 Envoys of a sidecar with 400 upstreams", MANAGER, _envoys(_upstreams(400))),
-    Scenario("crowd: 5 Envoys of a mesh gateway for 400 services", MANAGER, _mesh_gateway),
-    Scenario("crowd: 16 proxies with 1,000 upstreams each", WRITER, _heavy_proxies),
-    Scenario("crowd: cached reads of 400 services", READER, _cached_services),
-    Scenario("crowd: the agent itself, after 4,000 cached reads", READER, _self_among_tasks),
-    Scenario("crowd: 150 new leaf certificates", MANAGER, _new_leaves),
-    Scenario("crowd: 450 small transactions", NOBODY, _small_transactions),
+HERDS = (
+    Scenario("herd: 150 lists of 256 events", MANAGER, _events),
+    Scenario("herd: 150 reads of an entry with 1,000 sources", MANAGER, _large_entry),
+    Scenario("herd: 150 blocking reads of a value of 512 KB", READER, _large_value),
+    Scenario("herd: 12,000 blocking queries through a follower", NOBODY, _forwarded_queries),
+    Scenario("herd: refused long URLs while 150 monitors are open", READER, _monitors),
+    Scenario("herd: 5 Envoys of a sidecar with 400 upstreams", MANAGER, _envoys(_upstreams(400))),
+    Scenario("herd: 5 Envoys of a mesh gateway for 400 services", MANAGER, _mesh_gateway),
+    Scenario("herd: 16 proxies with 1,000 upstreams each", WRITER, _heavy_proxies),
+    Scenario("herd: cached reads of 400 services", READER, _cached_services),
+    Scenario("herd: the agent itself, after 4,000 cached reads", READER, _self_among_tasks),
+    Scenario("herd: 150 new leaf certificates", MANAGER, _new_leaves),
+    Scenario("herd: 450 small transactions", NOBODY, _small_transactions),
 )

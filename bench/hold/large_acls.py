@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from bench.hold.http_writes import in_turn
+from bench.hold.http_writes import send_all
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Target, exchange, http
 from bench.hold.state import MANAGER, NOBODY
@@ -24,13 +24,13 @@ _OWN_READS = ("/v1/kv/many/?recurse", "/v1/agent/services", "/v1/internal/acl/ri
 def _stored(target: Target, path: str, bodies: Iterable[object]) -> Iterator[list[Any]]:
     """Creates a row for each body, and deletes them all afterwards."""
     method = "POST" if path == _QUERY else "PUT"
-    rows = [target.cluster.ask(method, path, body, host=target.leader) for body in bodies]
+    rows = [target.cluster.request(method, path, body, host=target.leader) for body in bodies]
     try:
         yield rows
     finally:
         ids = [row.get("AccessorID") or row["ID"] for row in rows]
         deletions = [("DELETE", f"{path}/{row_id}", b"") for row_id in ids]
-        in_turn(target, deletions, min(len(deletions), 8), MANAGER)
+        send_all(target, deletions, min(len(deletions), 8), MANAGER)
 
 
 def _read(target: Target, token: str, *paths: str) -> str:
@@ -90,21 +90,21 @@ def _large_templates(target: Target) -> str:
 
 
 def _unnamed_queries(target: Target) -> str:
-    """A query without a name needs no rights, only the ID of a session. It ends with that session."""
-    ask, session = target.cluster.ask, {"Node": "node-1", "NodeChecks": []}
-    session_id = ask("PUT", "/v1/session/create", session, host=target.leader)["ID"]
+    """A query without a name needs no permissions, only the ID of a session. It ends with that session."""
+    request, session = target.cluster.request, {"Node": "node-1", "NodeChecks": []}
+    session_id = request("PUT", "/v1/session/create", session, host=target.leader)["ID"]
     query = {"Session": session_id, "Service": {"Service": "web", "Tags": ["x" * 60_000]}}
-    answer = in_turn(target, [("POST", _QUERY, json.dumps(query).encode())] * 500, 4, NOBODY)
-    ask("PUT", f"/v1/session/destroy/{session_id}", host=target.leader)
-    return answer
+    response = send_all(target, [("POST", _QUERY, json.dumps(query).encode())] * 500, 4, NOBODY)
+    request("PUT", f"/v1/session/destroy/{session_id}", host=target.leader)
+    return response
 
 
-LARGE_RIGHTS = (
-    Scenario("a token with 1,000 policies of 20 rules", MANAGER, _many_policies),
-    Scenario("a token with 60 roles of 1,000 policies", MANAGER, _many_roles),
-    Scenario("a token with a policy of 10,000 rules", MANAGER, _large_policy),
+LARGE_ACLS = (
+    Scenario("a token with 1,000 policies of 20 rules", MANAGER, _many_policies, administrative=True),
+    Scenario("a token with 60 roles of 1,000 policies", MANAGER, _many_roles, administrative=True),
+    Scenario("a token with a policy of 10,000 rules", MANAGER, _large_policy, administrative=True),
     Scenario("a token with prefixes of 1,000 lengths", MANAGER, _many_lengths),
     Scenario("a token with 1,000 service identities", MANAGER, _many_identities),
     Scenario("40 query templates with 1,000 tags", MANAGER, _large_templates),
     Scenario("500 queries of 60 KB without a name", NOBODY, _unnamed_queries),
-)
+)  # fmt: skip
