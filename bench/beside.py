@@ -1,7 +1,7 @@
 """Programs side by side: what benchmarks share that compare servers under the same load.
 
 A program is this work tree, another one of ours (`--base DIRECTORY`, say a clone at an older commit)
-or a real Consul. All run at once, the load goes to one at a time, in short turns: what else the
+or a real Consul. All run concurrently, the load goes to one at a time, in short turns: what else the
 machine does meets all of them alike. Ratios are the medians over the rounds of ratios within a round.
 The agent's CPU time for one request is shown too: other load hardly touches it, and it shows a
 program that uses one core beside one that uses all.
@@ -111,13 +111,13 @@ def agent(program: Program, host: str, config: Mapping[str, object]) -> Iterator
 def request(
     host: str, method: str, path: str, body: object = None, *, token: str = ""
 ) -> tuple[int, bytes]:
-    """Status and body of an answer; (0, b"") if there is none."""
+    """Status and body of a response; (0, b"") if there is none."""
     connection = http.client.HTTPConnection(host, PORT, timeout=10)
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
     try:
         connection.request(method, path, data, {"X-Consul-Token": token} if token else {})
-        answer = connection.getresponse()
-        return answer.status, answer.read()
+        response = connection.getresponse()
+        return response.status, response.read()
     except OSError:
         return 0, b""
     finally:

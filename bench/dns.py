@@ -3,7 +3,7 @@
     .venv/bin/python -m bench.dns [--consul PATH] [--seconds 3] [--rounds 2]
 
 Each program alone on the machine with the load, in turns; the best round of each counts, since other
-load only ever slows one down. The load is one process that keeps WINDOW questions under way.
+load only ever slows one down. The load is one process that keeps WINDOW questions in flight.
 """
 
 from __future__ import annotations

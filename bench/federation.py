@@ -37,7 +37,7 @@ ROWS: dict[str, tuple[str, str, bool]] = {
     "kv_median_ms": ("KV read across datacenters, median, ms", "not longer", False),
     "kv_p99_ms": ("KV read across datacenters, p99, ms", "not longer", False),
     "kv_rps": ("the same with 16 connections, req/s", "not fewer", True),
-    "blocking_ms": ("blocking query, write to answer, median, ms", "not longer", False),
+    "blocking_ms": ("blocking query, write to response, median, ms", "not longer", False),
     "wan_bytes_s": ("idle WAN traffic, B/s", "not more", False),
     "wan_connections_min": ("idle, new connections a minute at a gateway", "not more", False),
     "restart_rpc_s": ("gateway killed and restarted -> RPC both ways, worst, s", "2", False),
@@ -188,7 +188,7 @@ def idling(world: World, idle_s: float) -> Figures:
 
 
 def restarting(world: World, rounds: int = 2, watched_s: float = 25.0) -> Figures:
-    """The Envoy of each gateway is killed and started again at once."""
+    """The Envoy of each gateway is killed and started again immediately."""
     rpc, alive = [], []
     for gateway in world.gateways() * rounds:
         _kv_both_ways(world)

@@ -32,15 +32,15 @@ node_prefix "" { policy = "read" }
 
 def token(host: str) -> str:
     """A new token with RULES."""
-    answer = b""
+    response = b""
     for path, body in (
         ("policy", {"Name": "bench", "Rules": RULES}),
         ("token", {"Policies": [{"Name": "bench"}]}),
     ):
-        status, answer = beside.request(host, "PUT", f"/v1/acl/{path}", body, token=beside.MASTER)
+        status, response = beside.request(host, "PUT", f"/v1/acl/{path}", body, token=beside.MASTER)
         if status != 200:
-            raise SystemExit(f"{path}: {status} {answer!r}")
-    return str(json.loads(answer)["SecretID"])
+            raise SystemExit(f"{path}: {status} {response!r}")
+    return str(json.loads(response)["SecretID"])
 
 
 def main() -> None:

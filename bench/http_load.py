@@ -20,17 +20,17 @@ class Connection:
         self.sock.sendall(head.encode() + body)
 
     def receive(self) -> tuple[int, bytes, bytes]:
-        """Status, head, body of the next answer. Raises OSError."""
-        while (answer := self.feed(b"")) is None:
+        """Status, head, body of the next response. Raises OSError."""
+        while (response := self.feed(b"")) is None:
             data = self.sock.recv(65536)
             if not data:
                 raise ConnectionError("the agent closed the connection")
-            if (answer := self.feed(data)) is not None:
+            if (response := self.feed(data)) is not None:
                 break
-        return answer
+        return response
 
     def feed(self, data: bytes) -> tuple[int, bytes, bytes] | None:
-        """The answer, once it is complete."""
+        """The response, once it is complete."""
         self._buffer += data
         end = self._buffer.find(b"\r\n\r\n")
         if end < 0:
@@ -38,7 +38,7 @@ class Connection:
         head = self._buffer[:end]
         at = head.lower().find(b"content-length:")
         if at < 0:
-            raise ConnectionError("an answer without Content-Length")
+            raise ConnectionError("a response without Content-Length")
         length = int(head[at + 15 :].split(b"\r\n", 1)[0])
         if len(self._buffer) < end + 4 + length:
             return None
@@ -72,11 +72,11 @@ def throughput(sockets: Sequence[socket.socket], path: str, duration_s: float) -
     while (now := time.perf_counter()) < deadline:
         for key, _ in selector.select(deadline - now):
             connection: Connection = key.data
-            answer = connection.feed(connection.sock.recv(65536))
-            if answer is None:
+            response = connection.feed(connection.sock.recv(65536))
+            if response is None:
                 continue
-            if answer[0] != 200:
-                raise OSError(f"{answer[0]}: {answer[2][:200]!r}")
+            if response[0] != 200:
+                raise OSError(f"{response[0]}: {response[2][:200]!r}")
             done += 1
             connection.sock.sendall(request)
     selector.close()

@@ -35,7 +35,7 @@ def register(host: str, number: int, service: str) -> None:
         raise SystemExit(f"{host}: {status} {body!r}")
 
 
-def answers(host: str, secret: str) -> bool:
+def responds(host: str, secret: str) -> bool:
     """Whether a client has found its server."""
     return beside.request(host, "GET", ONE, token=secret)[0] == 200
 
@@ -61,7 +61,7 @@ def main() -> None:
                 beside.agent(program, f"127.57.2.{number}", {**role, **config})
             )
         for name, client in clients.items():
-            beside.until(f"the client of {name}", partial(answers, client.host, tokens[name]))
+            beside.until(f"the client of {name}", partial(responds, client.host, tokens[name]))
 
         def load(path: str) -> beside.Load:
             def run(name: str, agent: beside.Running) -> float:

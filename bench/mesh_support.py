@@ -67,11 +67,11 @@ class Agent:
     def call(self, method: str, path: str, body: object = None) -> Any:
         """Repeats a request until it succeeds, and returns its JSON. Exits after a minute."""
         deadline = time.monotonic() + START_S
-        while (answer := request(self.host, method, path, body))[0] != 200:
+        while (response := request(self.host, method, path, body))[0] != 200:
             if time.monotonic() > deadline:
-                raise SystemExit(f"{method} {path} at {self.host} fails: {answer}")
+                raise SystemExit(f"{method} {path} at {self.host} fails: {response}")
             time.sleep(0.05)
-        return json.loads(answer[1] or "null")
+        return json.loads(response[1] or "null")
 
     def register(self, service: dict[str, object]) -> None:
         """Registers a service with this agent."""
@@ -84,8 +84,8 @@ class Agent:
             with closing(http.client.HTTPConnection(self.host, PORT, START_S)) as connection:
                 for body in instances[writer::WRITERS]:
                     connection.request("PUT", "/v1/catalog/register", json.dumps(body).encode())
-                    if (answer := connection.getresponse().read()).strip() != b"true":
-                        raise SystemExit(f"a registration at {self.host} fails: {answer!r}")
+                    if (response := connection.getresponse().read()).strip() != b"true":
+                        raise SystemExit(f"a registration at {self.host} fails: {response!r}")
 
         with ThreadPoolExecutor(WRITERS) as pool:
             list(pool.map(write, range(WRITERS)))
@@ -154,7 +154,7 @@ class Stream:
         self.received = 0
         """How many resources and removals have arrived."""
         self._latest: dict[str, list[bytes]] = defaultdict(list)
-        self._asked: dict[str, set[str]] = defaultdict(set)
+        self._subscribed: dict[str, set[str]] = defaultdict(set)
         self._changed = asyncio.Event()
 
     async def run(self, host: str, proxy_id: str) -> None:
@@ -187,8 +187,8 @@ class Stream:
             wanted[SECRET].update(map(bytes.decode, re.findall(rb"roots|leaf:[\w-]+", body)))
         replies = []
         for type_url, names in wanted.items():
-            if new := names - self._asked[type_url]:
-                self._asked[type_url] |= new
+            if new := names - self._subscribed[type_url]:
+                self._subscribed[type_url] |= new
                 replies.append(
                     DeltaDiscoveryRequest(type_url=type_url, resource_names_subscribe=new)
                 )
@@ -196,7 +196,9 @@ class Stream:
 
     def is_complete(self) -> bool:
         """Returns True if the listeners and all resources that it has asked for have arrived."""
-        has_all = all(names <= self.resources[kind].keys() for kind, names in self._asked.items())
+        has_all = all(
+            names <= self.resources[kind].keys() for kind, names in self._subscribed.items()
+        )
         return has_all and bool(self.resources[LISTENER])
 
     def has(self, type_url: str, text: str) -> bool:

@@ -118,7 +118,7 @@ def _start_mesh(stack: ExitStack, caller: Agent, callee: Agent) -> None:
         ])  # fmt: skip
 
 
-def _answers(port: int) -> bool:
+def _responds(port: int) -> bool:
     with closing(http.client.HTTPConnection(HOST, port, timeout=2)) as connection:
         try:
             connection.request("GET", "/")
@@ -151,7 +151,7 @@ def traffic(stack: ExitStack, options: argparse.Namespace) -> None:
     _start_mesh(stack, caller, callee)
     _start_static(stack, caller, callee)
     for port in (MESH_PORT, STATIC_PORT):
-        until(f"a call through port {port} succeeds", partial(_answers, port))
+        until(f"a call through port {port} succeeds", partial(_responds, port))
     rounds = [(_turn(MESH_PORT), _turn(STATIC_PORT)) for _ in range(options.rounds)]
     print(f"{'two sidecars and two gateways':40}{'ours':>11}{'static':>11}{'ratio':>11}")
     for label in rounds[0][0]:

@@ -53,7 +53,7 @@ class Cluster:
         while time.monotonic() < deadline:
             try:
                 asked = [self._traffic.request(s, "GET", "/v1/status/leader") for s in servers]
-                said = {json.loads(answer.body) for answer in await asyncio.gather(*asked)}
+                said = {json.loads(response.body) for response in await asyncio.gather(*asked)}
                 written = [await self._write(server, 2.0) for server in servers]
             except (OSError, ValueError):
                 written, said = [], set()
@@ -92,8 +92,8 @@ class Cluster:
         self._faults.heal()
 
     async def _write(self, host: Host, timeout_s: float) -> bool:
-        answer = await self._traffic.request(host, "PUT", "/v1/kv/bench", b"x", timeout_s)
-        return answer.status == 200 and answer.body.strip() == b"true"
+        response = await self._traffic.request(host, "PUT", "/v1/kv/bench", b"x", timeout_s)
+        return response.status == 200 and response.body.strip() == b"true"
 
 
 def shown(seconds: Sequence[float]) -> str:

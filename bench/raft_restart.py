@@ -38,7 +38,7 @@ from proconsul.wire import msgpack
 from proconsul.wire.raft import Configuration, Server, Suffrage
 
 FIRST_INDEX = 100
-PIECE_BYTES = 1 << 20
+CHUNK_BYTES = 1 << 20
 START_S = 120.0
 
 
@@ -50,16 +50,16 @@ def key(number: int) -> str:
 def state(keys: int) -> Iterator[bytes]:
     """A snapshot of that many keys with values of 100 bytes, in Consul's format."""
     last = FIRST_INDEX + keys
-    piece = bytearray(msgpack.pack({"LastIndex": last}))
+    chunk = bytearray(msgpack.pack({"LastIndex": last}))
     for number in range(keys):
         row = DirEntry.of(key(number), b"%0100d" % number, modify_index=FIRST_INDEX + number)
-        piece.append(MessageType.KVS)
-        piece += encode(row)
-        if len(piece) >= PIECE_BYTES:
-            yield bytes(piece)
-            piece.clear()
-    piece.append(MessageType.INDEX)
-    yield bytes(piece) + encode(IndexEntry("kvs", last))
+        chunk.append(MessageType.KVS)
+        chunk += encode(row)
+        if len(chunk) >= CHUNK_BYTES:
+            yield bytes(chunk)
+            chunk.clear()
+    chunk.append(MessageType.INDEX)
+    yield bytes(chunk) + encode(IndexEntry("kvs", last))
 
 
 def archive(keys: int) -> bytes:
@@ -140,8 +140,8 @@ def load_ours(server: OneServer, keys: int) -> None:
     sink = FileSnapshotStore(directory).create(
         SnapshotMeta(FIRST_INDEX + keys + last, term, members, 1)
     )
-    for piece in state(keys):
-        sink.write(piece)
+    for chunk in state(keys):
+        sink.write(chunk)
     sink.commit()
 
 
@@ -150,8 +150,8 @@ def load_theirs(server: OneServer, keys: int) -> None:
     request = urllib.request.Request(
         f"http://{server.host}:{HTTP_PORT}/v1/snapshot", archive(keys), method="PUT"
     )
-    with urllib.request.urlopen(request, timeout=START_S) as answer:
-        answer.read()
+    with urllib.request.urlopen(request, timeout=START_S) as response:
+        response.read()
 
 
 def main() -> None:

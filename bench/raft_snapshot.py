@@ -95,8 +95,8 @@ async def measure(options: argparse.Namespace, path: Path) -> None:
     snapshots = FileSnapshotStore(path)
     members = Configuration((Server(Suffrage.VOTER, "a", ADDRESS),))
     sink = snapshots.create(SnapshotMeta(FIRST_INDEX + options.keys, 1, members, 1))
-    for piece in state(options.keys):
-        sink.write(piece)
+    for chunk in state(options.keys):
+        sink.write(chunk)
     sink.commit()
     node = RaftNode(
         NodeConfig("a", ADDRESS, Config(0.1, 0.1, 0.1)),

@@ -3,7 +3,7 @@
     .venv/bin/python -m bench.raft_writes [-seconds 5] [-rounds 3] [-clients 1 32 128] [-via followers]
 
 Each cluster is three whole servers with logs on disk, on loopback addresses of their own. Clients
-are keep-alive connections, each with one PUT under way, to the leader, the followers or all.
+are keep-alive connections, each with one PUT in flight, to the leader, the followers or all.
 The clusters take turns; every figure is the median over the rounds.
 """
 
@@ -112,11 +112,11 @@ def write_for(hosts: Sequence[str], clients: int, seconds: float) -> tuple[float
         while (now := time.perf_counter()) < began + seconds:
             for key, _ in selector.select(began + seconds - now):
                 connection = key.data
-                answer = connection.feed(connection.sock.recv(65536))
-                if answer is None:
+                response = connection.feed(connection.sock.recv(65536))
+                if response is None:
                     continue
-                if answer[0] != 200:
-                    raise SystemExit(f"PUT: {answer[0]} {answer[2][:200]!r}")
+                if response[0] != 200:
+                    raise SystemExit(f"PUT: {response[0]} {response[2][:200]!r}")
                 took.append(time.perf_counter() - sent[connection])
                 next_write(connection)
         spent = time.perf_counter() - began

@@ -2,7 +2,7 @@
 
     .venv/bin/python -m bench.start [--rounds 10] [--base DIRECTORY]
 
-The agent is timed from exec to its first answer to `GET /v1/kv/x`, for which it has to lead. Commands
+The agent is timed from exec to its first response to `GET /v1/kv/x`, for which it has to lead. Commands
 are timed from exec to their end. The programs take turns, and ratios are medians over the rounds.
 CPU time is shown too, because other load on the machine hardly changes it.
 """

@@ -18,13 +18,15 @@ def connect(host: str) -> http.client.HTTPConnection:
     return http.client.HTTPConnection(host, beside.PORT, timeout=WAIT_MAX_S)
 
 
-def ask(connection: http.client.HTTPConnection, method: str, path: str, body: bytes = b"") -> bytes:
-    """Returns the body of the answer. Raises SystemExit unless its status is 200."""
+def fetch(
+    connection: http.client.HTTPConnection, method: str, path: str, body: bytes = b""
+) -> bytes:
+    """Returns the body of the response. Raises SystemExit unless its status is 200."""
     connection.request(method, path, body)
-    answer = connection.getresponse()
-    data = answer.read()
-    if answer.status != 200:
-        raise SystemExit(f"{method} {connection.host}{path}: {answer.status} {data[:200]!r}")
+    response = connection.getresponse()
+    data = response.read()
+    if response.status != 200:
+        raise SystemExit(f"{method} {connection.host}{path}: {response.status} {data[:200]!r}")
     return data
 
 
@@ -41,7 +43,7 @@ def wait_for(
         if status == 200 and wanted(body):
             return
         time.sleep(0.05)
-    raise SystemExit(f"GET {host}{path}: no expected answer within {WAIT_MAX_S:g} s")
+    raise SystemExit(f"GET {host}{path}: no expected response within {WAIT_MAX_S:g} s")
 
 
 def memory_mb(agent: beside.Running) -> float:

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing
 
 from bench import beside
-from bench.scale.agents import WAIT_MAX_S, ask, connect, memory_mb, wait_for
+from bench.scale.agents import WAIT_MAX_S, connect, fetch, memory_mb, wait_for
 
 _SERVERS = ("127.18.0.1", "127.18.0.2", "127.18.0.3")
 _STARTS_AT_ONCE = 4
@@ -113,9 +113,9 @@ def _change_s(hosts: Sequence[str], write_path: str, query: str, value: bytes) -
         connections = [stack.enter_context(closing(connect(host))) for host in hosts]
         for connection in connections:
             connection.request("GET", query)
-            answer = connection.getresponse()
-            answer.read()
-            connection.request("GET", f"{query}index={answer.headers['X-Consul-Index']}")
+            response = connection.getresponse()
+            response.read()
+            connection.request("GET", f"{query}index={response.headers['X-Consul-Index']}")
             blocked.register(connection.sock, selectors.EVENT_READ)
         time.sleep(_PARK_S)
         began = time.perf_counter()
@@ -129,13 +129,13 @@ def _change_s(hosts: Sequence[str], write_path: str, query: str, value: bytes) -
         spent_s = time.perf_counter() - began
         for connection in connections:
             if base64.b64encode(value) not in connection.getresponse().read():
-                raise SystemExit(f"{connection.host}{query}: the answer lacks the change")
+                raise SystemExit(f"{connection.host}{query}: the response lacks the change")
     return spent_s
 
 
 def _put(host: str, path: str, body: bytes) -> None:
     with closing(connect(host)) as connection:
-        ask(connection, "PUT", path, body)
+        fetch(connection, "PUT", path, body)
 
 
 def _cpu_s(agents: Sequence[beside.Running]) -> float:

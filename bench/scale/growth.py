@@ -15,17 +15,17 @@ from bench.scale.series import Series, rounded
 
 def measure(small: bool = False) -> list[Series]:
     """Returns every figure at three sizes. `small` takes sizes that only try the benchmark out."""
-    subjects = (
+    dimensions = (
         ("members", gossip.pools, (10, 30, 100) if small else (100, 1_000, 10_000)),
         ("datacenters", gossip.wans, (2, 4, 8) if small else (2, 10, 50)),
         ("keys", state.keys, (100, 1_000, 10_000) if small else (10_000, 100_000, 1_000_000)),
         ("instances", state.instances, (100, 300, 1_000) if small else (1_000, 10_000, 100_000)),
     )
     series: list[Series] = []
-    for subject, figures_at, sizes in subjects:
+    for dimension, figures_at, sizes in dimensions:
         results = figures_at(sizes)
         series += [
-            Series(subject, label, sizes, tuple(figures[label] for figures in results))
+            Series(dimension, label, sizes, tuple(figures[label] for figures in results))
             for label in results[0]
         ]
     return series
@@ -34,11 +34,13 @@ def measure(small: bool = False) -> list[Series]:
 def markdown(series: Sequence[Series]) -> str:
     """Returns a table with a row for each figure, and a sentence that explains its last column."""
     rows = [["Figure", "Small", "Medium", "Large", "Growth"], ["---", *["---:"] * 4]]
-    subject = ""
+    dimension = ""
     for figure in series:
-        if figure.subject != subject:
-            subject = figure.subject
-            rows.append([f"**{subject.capitalize()}**", *(f"**{n:,}**" for n in figure.sizes), ""])
+        if figure.dimension != dimension:
+            dimension = figure.dimension
+            rows.append(
+                [f"**{dimension.capitalize()}**", *(f"**{n:,}**" for n in figure.sizes), ""]
+            )
         growth = f"{figure.exponent:z.2f}" + (" (bend)" if figure.bends else "")
         rows.append([figure.label, *map(rounded, figure.values), growth])
     table = "".join(f"| {' | '.join(row)} |\n" for row in rows)

@@ -1,4 +1,4 @@
-"""Draws series as small log-log panels in plain SVG, with a column for each subject.
+"""Draws series as small log-log panels in plain SVG, with a column for each dimension.
 
 Each panel has its own vertical scale, and a guide for linear growth that starts at its first point.
 """
@@ -27,7 +27,7 @@ def svg(series: Sequence[Series]) -> str:
     """Returns an SVG document with one panel for each series."""
     columns: dict[str, list[Series]] = {}
     for figure in series:
-        columns.setdefault(figure.subject, []).append(figure)
+        columns.setdefault(figure.dimension, []).append(figure)
     width = 2 * _MARGIN + len(columns) * (_WIDTH + _GAP) - _GAP
     height = _HEADER + max(map(len, columns.values())) * (_HEIGHT + _GAP) - _GAP + _MARGIN
     parts = [
@@ -37,9 +37,9 @@ def svg(series: Sequence[Series]) -> str:
         _text(_MARGIN, 30, "How costs grow with size", 20, _INK),
         _text(_MARGIN, 52, _LEGEND, 13, _GREY),
     ]
-    for column, (subject, figures) in enumerate(columns.items()):
+    for column, (dimension, figures) in enumerate(columns.items()):
         x = _MARGIN + column * (_WIDTH + _GAP)
-        parts.append(_text(x, _HEADER - 10, subject.capitalize(), 16, _INK))
+        parts.append(_text(x, _HEADER - 10, dimension.capitalize(), 16, _INK))
         for row, figure in enumerate(figures):
             y = _HEADER + row * (_HEIGHT + _GAP)
             parts += [f'<g transform="translate({x},{y})">', *_panel(figure), "</g>"]

@@ -13,7 +13,7 @@ BEND_EXPONENT = 1.25
 class Series:
     """One figure at growing sizes. Lower values are better."""
 
-    subject: str
+    dimension: str
     """What the sizes count, such as "keys"."""
     label: str
     """The figure and its unit, such as "restart, s"."""

@@ -34,7 +34,7 @@ class StandIn:
     """A `GossipMachine` that answers pings and push/pulls, and ignores rumours.
 
     In a real pool, a member receives as many pings and push/pulls as it sends. A stand-in therefore
-    follows each answer with the same request of its own, if `asks_back` is set.
+    follows each response with the same request of its own, if `asks_back` is set.
     """
 
     def __init__(self, table: bytes) -> None:

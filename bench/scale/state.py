@@ -20,7 +20,7 @@ from http.client import HTTPConnection
 from itertools import islice
 
 from bench import beside
-from bench.scale.agents import ask, connect, memory_mb, wait_for
+from bench.scale.agents import connect, fetch, memory_mb, wait_for
 
 _HOST = "127.17.0.1"
 _OPERATIONS_MAX = 64
@@ -108,8 +108,8 @@ def _fill(operations: Operations, start: int, stop: int) -> None:
         numbers = (number for first in groups for number in range(first, first + _GROUP))
         pending = (operation for number in numbers for operation in operations(number, 0))
         with closing(connect(_HOST)) as connection:
-            while portion := list(islice(pending, _OPERATIONS_MAX)):
-                ask(connection, "PUT", "/v1/txn", json.dumps(portion).encode())
+            while batch := list(islice(pending, _OPERATIONS_MAX)):
+                fetch(connection, "PUT", "/v1/txn", json.dumps(batch).encode())
 
     groups = range(start, stop, _GROUP)
     with ThreadPoolExecutor(_WRITERS) as pool:
@@ -134,5 +134,5 @@ def _requests(size: int, operations: Operations, point: Read, scan: Read) -> dic
 
 def _time_ms(connection: HTTPConnection, method: str, path: str, body: bytes = b"") -> float:
     began = time.perf_counter()
-    ask(connection, method, path, body)
+    fetch(connection, method, path, body)
     return (time.perf_counter() - began) * 1e3

@@ -98,7 +98,7 @@ def idle_rows(options: argparse.Namespace) -> Iterator[Row]:
 
 
 def start_rows(options: argparse.Namespace) -> Iterator[Row]:
-    """Measures the time from exec to the first answer of a dev agent."""
+    """Measures the time from exec to the first response of a dev agent."""
     row = Row("start of a dev agent, ms", 2, less_is_better=True)
     for program in beside.programs(options):
         start.agent(program)  # fills the caches of files and compiled modules

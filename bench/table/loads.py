@@ -48,7 +48,7 @@ SETTLE_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """Requests on kept-alive connections, each of which has one request under way."""
+    """Requests on kept-alive connections, each of which has one request in flight."""
 
     work: str
     goal: float | None
@@ -105,7 +105,7 @@ WATCHED = {"a key": "/v1/kv/x", "10 instances": f"{HEALTH}10"}
 
 
 def wake_ms(servers: Quorum, path: str) -> float:
-    """Returns the time from a write until the last of 1,000 queries that wait for it has its answer."""
+    """Returns the time from a write until the last of 1,000 queries that wait for it has its response."""
     host = servers.leader()
     with ExitStack() as stack, selectors.DefaultSelector() as selector:
         writer, *watchers = (
@@ -120,7 +120,7 @@ def wake_ms(servers: Quorum, path: str) -> float:
         time.sleep(SETTLE_S)
         began = time.perf_counter()
         writer.request("PUT", "/v1/txn", _change(str(began)))
-        # The answers are small. They are parsed later, to keep that out of the figure.
+        # The responses are small. They are parsed later, to keep that out of the figure.
         while selector.get_map():
             for key, _ in selector.select():
                 selector.unregister(key.fd)
@@ -144,6 +144,6 @@ def _change(text: str) -> str:
 
 
 def _index(connection: http.client.HTTPConnection) -> int:
-    answer = connection.getresponse()
-    answer.read()
-    return int(answer.headers["X-Consul-Index"])
+    response = connection.getresponse()
+    response.read()
+    return int(response.headers["X-Consul-Index"])

@@ -25,8 +25,8 @@ class Quorum:
 
     def leader(self) -> str:
         """Returns the host of the server that leads now."""
-        answer = beside.request(self.members[0].host, "GET", "/v1/status/leader")[1]
-        return str(json.loads(answer).rpartition(":")[0])
+        response = beside.request(self.members[0].host, "GET", "/v1/status/leader")[1]
+        return str(json.loads(response).rpartition(":")[0])
 
     def follower(self) -> str:
         """Returns the host of a server that does not lead."""
@@ -76,6 +76,6 @@ def _fill(host: str) -> None:
 
 
 def _put(host: str, path: str, body: object) -> None:
-    status, answer = beside.request(host, "PUT", path, body)
+    status, response = beside.request(host, "PUT", path, body)
     if status != 200:
-        raise SystemExit(f"PUT {path} at {host}: {status} {answer!r}")
+        raise SystemExit(f"PUT {path} at {host}: {status} {response!r}")

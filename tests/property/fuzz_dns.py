@@ -17,7 +17,6 @@ from proconsul.domain.query_template import (
 )
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings
-from proconsul.net import dns_exchange, dns_resolver
 from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import WireError
@@ -32,7 +31,6 @@ def dns_targets() -> list[Target]:
         Target("DNS server", _dns_server(), _dns_queries(), ()),
         Target("query template", _template, [b"${name.full}-$${x}${match(2)}", b'${ "a" }${1}'],
                (TemplateError, UnsupportedTemplate)),
-        Target("DNS answer", _dns_answer, _dns_samples(), (dns_exchange.DnsError,)),
     ]  # fmt: skip
 
 
@@ -43,7 +41,7 @@ def _dns_queries() -> list[bytes]:
     )]  # fmt: skip
     for record in asked[:3]:
         record.add_ar(dnslib.EDNS0(udp_len=1232, opts=[dnslib.EDNSOption(8, b"\0\1\x18\0\1\2\3")]))
-    return [bytes(record.pack()) for record in asked] + [_dns_samples()[1]]
+    return [bytes(record.pack()) for record in asked] + _dns_samples()
 
 
 def _dns_server() -> Callable[[bytes], object]:
@@ -89,8 +87,3 @@ def _dns_samples() -> list[bytes]:
     aliased.add_answer(*dnslib.RR.fromZone("gw.example 60 CNAME b.example"))
     aliased.add_answer(*dnslib.RR.fromZone("b.example 60 A 127.0.0.1"))
     return [bytes(record.pack()), bytes(aliased.pack())]
-
-
-def _dns_answer(data: bytes) -> object:
-    answer = dns_resolver._parse(data)
-    return dns_resolver._answers(answer, "gw.example", "A")

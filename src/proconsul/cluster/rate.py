@@ -6,7 +6,7 @@ import asyncio
 
 RETRY_S_MIN = 0.25
 RETRY_S_MAX = 5.0
-"""Consul waits up to 120 s. We retry earlier, so that a repaired federation is noticed at once."""
+"""Consul waits up to 120 s. We retry earlier, so that a repaired federation is noticed sooner."""
 
 
 class RateLimiter:

@@ -23,7 +23,7 @@ Join = Callable[[Sequence[str]], Awaitable[int]]
 
 
 class RetryJoinError(ProconsulError):
-    """The join failed more than `retry_max` times, so the agent ends."""
+    """The join failed more than `retry_max` times, so the agent exits."""
 
 
 class Resolver(Protocol):

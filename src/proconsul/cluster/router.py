@@ -38,7 +38,7 @@ class ServerList:
         self._names: dict[tuple[str, tuple[str, int]], str] = {}
         """The names by ID and address. The ID alone does not suffice, since a copied machine has the same."""
         self.offline = True
-        """True if no server is known, or if none answered during the last shuffle."""
+        """True if no server is known, or if none responded during the last shuffle."""
 
     def __len__(self) -> int:
         return len(self._servers)
@@ -78,7 +78,7 @@ class ServerList:
         return list(islice(self._servers.values(), SERVERS_MAX))
 
     async def rebalance(self, ping: Ping) -> None:
-        """Shuffles the order, and puts a server first that answers."""
+        """Shuffles the order, and puts a server first that responds."""
         order = self.all()
         self._rng.shuffle(order)
         leader: ServerMeta | None = None
@@ -162,7 +162,7 @@ class Router:
     def find_route(self, datacenter: str) -> ServerMeta | None:
         """Returns the server for calls to `datacenter`, an unhealthy one if there is no other."""
         # While a list is offline, Consul returns no server until the next shuffle, minutes later. An
-        # attempt costs little, and shows at once that the server is reachable again.
+        # attempt costs little, and shows immediately that the server is reachable again.
         for servers in sorted(self._lists(datacenter), key=lambda candidate: candidate.offline):
             if (server := servers.first()) is not None:
                 return server

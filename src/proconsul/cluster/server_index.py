@@ -18,7 +18,7 @@ NAMESAKES_MAX = 4
 
 
 class ServerIndex:
-    """Follows the events of one pool. One thread changes it, and any thread may ask `has_host`."""
+    """Follows the events of one pool. One thread changes it, and any thread may call `has_host`."""
 
     def __init__(self) -> None:
         self._keys: dict[str, list[Hashable]] = {}

@@ -1,14 +1,12 @@
 """Sends encoded questions to name servers (RFC 1035, 4.2), and asks the system for host names.
 
-It does not parse messages. `dns_resolver` does, with a library that most agents never need to load.
+Messages pass through unparsed, as the forwarding to recursors requires. `dns_resolver` looks up records.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
-from collections.abc import Callable
 
 from typing_extensions import override
 
@@ -17,17 +15,13 @@ from proconsul.util.errors import ProconsulError
 
 
 class DnsError(ProconsulError):
-    """There was no usable answer. `is_missing`: the name or its records do not exist."""
-
-    def __init__(self, message: str, *, is_missing: bool = False) -> None:
-        super().__init__(message)
-        self.is_missing = is_missing
+    """There was no usable answer."""
 
 
 async def lookup_host(host: str, timeout_s: float = 5.0) -> list[str]:
     """Returns every address of `host` from the system's resolver and /etc/hosts. Raises `DnsError`."""
     if not is_resolvable(host):
-        raise DnsError(f"lookup {host}: no such host", is_missing=True)
+        raise DnsError(f"lookup {host}: no such host")
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(timeout_s):
@@ -35,9 +29,8 @@ async def lookup_host(host: str, timeout_s: float = 5.0) -> list[str]:
     except TimeoutError:
         raise DnsError(f"lookup {host}: i/o timeout") from None
     except socket.gaierror as error:
-        missing = error.errno == socket.EAI_NONAME
-        text = "no such host" if missing else str(error.args[-1])
-        raise DnsError(f"lookup {host}: {text}", is_missing=missing) from None
+        reason = "no such host" if error.errno == socket.EAI_NONAME else error.args[-1]
+        raise DnsError(f"lookup {host}: {reason}") from None
     return list(dict.fromkeys(str(item[4][0]) for item in found))
 
 
@@ -46,26 +39,25 @@ async def exchange(data: bytes, server: Address, tcp: bool, timeout_s: float) ->
 
     Raises OSError, TimeoutError.
     """
-
-    def is_answer(answer: bytes) -> bool:
-        return answer[:2] == data[:2] and len(answer) >= 12
-
     async with asyncio.timeout(timeout_s):
-        return await (over_tcp if tcp else over_udp)(data, server, is_answer)
+        return await (_over_tcp if tcp else _over_udp)(data, server)
+
+
+def _is_answer(answer: bytes, question: bytes) -> bool:
+    return answer[:2] == question[:2] and len(answer) >= 12
 
 
 class _Datagrams(asyncio.DatagramProtocol):
     """Waits for the datagram with the answer. Others are ignored, since they may be forged."""
 
-    def __init__(self, is_answer: Callable[[bytes], bool]) -> None:
-        self._is_answer = is_answer
+    def __init__(self, question: bytes) -> None:
+        self._question = question
         self.answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
     @override
     def datagram_received(self, data: bytes, _addr: object) -> None:
-        with contextlib.suppress(DnsError):
-            if self._is_answer(data) and not self.answer.done():
-                self.answer.set_result(data)
+        if _is_answer(data, self._question) and not self.answer.done():
+            self.answer.set_result(data)
 
     @override
     def error_received(self, exc: Exception) -> None:
@@ -73,10 +65,9 @@ class _Datagrams(asyncio.DatagramProtocol):
             self.answer.set_exception(exc)
 
 
-async def over_udp(data: bytes, server: Address, is_answer: Callable[[bytes], bool]) -> bytes:
-    """Returns the first datagram that `is_answer` accepts. Has no time limit. Raises OSError."""
+async def _over_udp(data: bytes, server: Address) -> bytes:
     transport, protocol = await asyncio.get_running_loop().create_datagram_endpoint(
-        lambda: _Datagrams(is_answer), remote_addr=server
+        lambda: _Datagrams(data), remote_addr=server
     )
     try:
         transport.sendto(data)
@@ -85,8 +76,7 @@ async def over_udp(data: bytes, server: Address, is_answer: Callable[[bytes], bo
         transport.close()
 
 
-async def over_tcp(data: bytes, server: Address, is_answer: Callable[[bytes], bool]) -> bytes:
-    """Returns the answer. Has no time limit. Raises OSError, also if `is_answer` refuses it."""
+async def _over_tcp(data: bytes, server: Address) -> bytes:
     reader, writer = await asyncio.open_connection(*server)
     try:
         writer.write(len(data).to_bytes(2, "big") + data)
@@ -95,6 +85,6 @@ async def over_tcp(data: bytes, server: Address, is_answer: Callable[[bytes], bo
         raise ConnectionResetError("connection ended within the answer") from None
     finally:
         writer.close()
-    if not is_answer(answer):
+    if not _is_answer(answer, data):
         raise ConnectionResetError("answer to another question")
     return answer

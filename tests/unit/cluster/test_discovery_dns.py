@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import struct
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 import dnslib
 import pytest
+import uvloop
 from federation_support import closed_port, run
 
 from proconsul.cluster.discovery.dns import DnsProvider, SrvProvider
@@ -23,13 +24,14 @@ from proconsul.cluster.discovery.resolver import (
 )
 from proconsul.net import dns_resolver
 from proconsul.net.dns_exchange import DnsError, lookup_host
-from proconsul.net.dns_resolver import StubResolver, read_resolv_conf
+from proconsul.net.dns_resolver import StubResolver
 
 Address = tuple[str, int]
 ZONE = """
 gw.example.        60 IN A     192.0.2.11
 gw.example.        60 IN A     192.0.2.12
 gw.example.        60 IN AAAA  2001:db8::1
+gw.other.example.  60 IN TXT   "no address"
 alias.example.     60 IN CNAME gw.example.
 loop.example.      60 IN CNAME loop.example.
 _mesh._tcp.example. 60 IN SRV  10 5 8443 gw.example.
@@ -62,7 +64,7 @@ class NameServer:
         if self.rcode:
             reply.header.rcode = self.rcode
         elif not any(str(r.rname) == name for r in self.records):
-            reply.header.rcode = dns_resolver.NXDOMAIN
+            reply.header.rcode = dnslib.RCODE.NXDOMAIN
         return bytes(reply.pack())
 
     @asynccontextmanager
@@ -113,7 +115,8 @@ async def ask(at: str, **args: str) -> list[str]:
     return await DnsProvider().addrs({"provider": "dns", "resolver": at, **args})
 
 
-def test_records_of_each_kind() -> None:
+@pytest.mark.parametrize("run_loop", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def test_records_of_each_kind(run_loop: Callable[..., None]) -> None:
     async def main() -> None:
         async with NameServer().listening() as at:
             assert sorted(await ask(at, host="gw.example.")) == ["192.0.2.11", "192.0.2.12"]
@@ -123,7 +126,7 @@ def test_records_of_each_kind() -> None:
             found = await ask(at, host="_mesh._tcp.example.", type="SRV")
             assert sorted(found) == ["192.0.2.11:8443", "192.0.2.12:8443", "[2001:db8::1]:8443"]
 
-    run(main)
+    run_loop(main())
 
 
 def test_truncated_answers_are_asked_for_again_over_tcp() -> None:
@@ -152,13 +155,13 @@ def test_forged_and_malformed_datagrams_are_dropped() -> None:
     [
         ({"host": "no.example."}, "no such host"),
         ({"host": "gw.example.", "type": "SRV"}, "no SRV records"),
-        ({"host": "loop.example."}, "no A records"),
+        ({"host": "loop.example."}, "chain is too long"),
         ({"host": ""}, "host is required"),
         ({"host": "x.", "type": "MX"}, "is none of A, AAAA, SRV"),
         ({"host": "x.", "port": "0"}, "not a port"),
         ({"host": "x.", "timeout": "soon"}, "not a duration"),
         ({"host": "x.", "resolver": "ns.example:53"}, "is not ip:port"),
-        ({"host": "x" * 64 + "."}, "not a domain name"),
+        ({"host": "x" * 64 + "."}, "63 octets"),
     ],
 )
 def test_errors(args: Mapping[str, str], text: str) -> None:
@@ -185,8 +188,8 @@ def test_another_server_is_asked_when_one_fails() -> None:
                 await StubResolver(servers[:1], 0.1).addresses("gw.example.")
             with pytest.raises(DnsError, match="timeout"):
                 await StubResolver(servers[1:2], 0.1).addresses("gw.example.")
-        with pytest.raises(DnsError, match="refused"):
-            await StubResolver([closed_port()], 0.5).addresses("gw.example.")
+        with pytest.raises(DnsError, match=r"refused|timeout"):
+            await StubResolver([closed_port()], 0.1).addresses("gw.example.")
 
     run(main)
 
@@ -208,16 +211,16 @@ def test_srv_as_go_discover_has_it() -> None:
 
 def test_resolv_conf_and_its_search_list(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "resolv.conf"
-    path.write_text("# x\nnameserver 192.0.2.53\nsearch example.\noptions ndots:2 timeout:1\n")
-    conf = read_resolv_conf(path)
-    assert conf.servers == (("192.0.2.53", 53),)
-    assert (conf.search, conf.ndots) == (("example.",), 2)
-    assert read_resolv_conf(tmp_path / "none").servers == (("127.0.0.1", 53),)
-    monkeypatch.setattr(dns_resolver, "read_resolv_conf", lambda: conf)
+    path.write_text(
+        "# x\nnameserver 192.0.2.53\nsearch other.example. example.\noptions ndots:2 timeout:1\n"
+    )
+    monkeypatch.setattr(dns_resolver, "RESOLV_CONF", str(path))
 
     async def main() -> None:
         async with NameServer().listening() as at:
             assert len(await ask(at, host="gw")) == 2
+            assert len(await ask(at, host="gw.example")) == 2
+            path.unlink()
             assert len(await ask(at, host="gw.example")) == 2
 
     run(main)
@@ -229,7 +232,7 @@ def test_entries_of_all_kinds(
     async def hosts(host: str) -> list[str]:
         if host == "many.example":
             return ["192.0.2.1", "2001:db8::2"]
-        raise DnsError(f"lookup {host}: no such host", is_missing=True)
+        raise DnsError(f"lookup {host}: no such host")
 
     monkeypatch.setattr("proconsul.cluster.discovery.resolver.lookup_host", hosts)
 

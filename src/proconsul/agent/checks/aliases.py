@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from contextlib import suppress
 
 import msgspec
 
@@ -19,11 +20,10 @@ from proconsul.domain.catalog import CONNECT_PROXY, CRITICAL, PASSING, WARNING, 
 from proconsul.domain.options import NodeSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
-from proconsul.runtime.scheduler import checkpoint, run_steps
+from proconsul.runtime.scheduler import checkpoint
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import UNITS_PER_STEP, Steps
 
 REFRESH_S = 60.0
 """The local state is read again after this time even if it reports no change."""
@@ -39,10 +39,6 @@ DENIED_S = 5.0
 HOPS_MAX = 8
 """A failure is passed on through at most this many aliases. Aliases that follow each other would otherwise
 keep each other critical, and quote each other's output without end."""
-_CHECK_UNITS = 4
-"""The `Effort` of judging one check."""
-_CHARS_PER_UNIT = 32
-"""Searching this many characters of an alias's output costs one more unit."""
 _QUOTING = "Aliased check "
 """Each alias puts this before the output that it quotes, so its occurrences count the hops."""
 _HIDDEN_NAME = "(node check)"
@@ -59,12 +55,10 @@ class AliasChecks:
         caller: RpcCaller,
         tokens: AgentTokens,
         update: Update,
-        rights: Rights,
+        authorizer_for: Rights,
     ) -> None:
         self._datacenter, self._state, self._caller = datacenter, state, caller
-        self._tokens, self._update, self._rights = tokens, update, rights
-        self._judging = asyncio.Lock()
-        """Aliases are judged one after the other, since thousands may follow a node with many checks."""
+        self._tokens, self._update, self._authorizer_for = tokens, update, authorizer_for
 
     async def follow(self, spec: CheckSpec) -> None:
         """Report to the check until cancelled."""
@@ -74,12 +68,12 @@ class AliasChecks:
             await self._follow_local(spec)
 
     async def _follow_local(self, spec: CheckSpec) -> None:
-        changed, readable_name = _Signal(), ""
+        changed, readable_name = asyncio.Event(), ""
         service_ids = ("", spec.how.alias_service)  # the empty ID stands for the node's own checks
         unsubscribes = [self._state.subscribe(changed.set, each) for each in service_ids]
         try:
             while True:
-                await checkpoint()
+                await checkpoint()  # thousands of aliases may wake together
                 changed.clear()
                 reads_node = await self._may_quote_node(spec)
                 followed = self._state.service(spec.how.alias_service)
@@ -87,10 +81,12 @@ class AliasChecks:
                 if name != readable_name and await self._may_read(spec, name):
                     readable_name = name
                     continue  # the ID may belong to another service by now
-                result = await self._local_result(spec, readable_name, reads_node)
+                result = self._local_result(spec, readable_name, reads_node)
                 self._update(spec.check_id, *result)
                 await asyncio.sleep(PAUSE_S)
-                await changed.wait(REFRESH_S if name == readable_name else DENIED_S)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(REFRESH_S if name == readable_name else DENIED_S):
+                        await changed.wait()
         finally:
             for unsubscribe in unsubscribes:
                 unsubscribe()
@@ -98,7 +94,7 @@ class AliasChecks:
     async def _may_read(self, spec: CheckSpec, name: str) -> bool:
         """Returns True if the check may show the health of this service, which may be newer than the check.
 
-        A proxy may read its destination, because its registration required the right to write that service.
+        A proxy may read its destination, because its registration required permission to write that service.
         """
         check = self._state.check(spec.check_id)
         own = self._state.service(check.service_id) if check else None
@@ -110,7 +106,7 @@ class AliasChecks:
             return True
         if spec.is_configured or (own is not None and own.service == name):
             return True
-        authorizer = await self._rights(spec.token or self._tokens.default)
+        authorizer = await self._authorizer_for(spec.token or self._tokens.default)
         return authorizer is not None and authorizer.service_read(name)
 
     async def _may_quote_node(self, spec: CheckSpec) -> bool:
@@ -124,19 +120,18 @@ class AliasChecks:
         failing = next((each for each in self._state.checks_of("") if each.status != PASSING), None)
         if failing is None:
             return False
-        authorizer = await self._rights(spec.token or self._tokens.default)
+        authorizer = await self._authorizer_for(spec.token or self._tokens.default)
         return authorizer is not None and authorizer.node_read(failing.node)
 
-    async def _local_result(
+    def _local_result(
         self, spec: CheckSpec, readable_name: str, reads_node: bool
     ) -> tuple[str, str]:
-        async with self._judging:
-            followed = self._state.service(spec.how.alias_service)
-            if followed is None or followed.service != readable_name:
-                return _missing(spec)
-            counting = self._state.checks_for(spec.how.alias_service)
-            others = (check for check in counting if check.check_id != spec.check_id)
-            return (await run_steps(judged(spec, others, reads_node=reads_node), internal=True))[:2]
+        followed = self._state.service(spec.how.alias_service)
+        if followed is None or followed.service != readable_name:
+            return _missing(spec)
+        checks = self._state.checks_for(spec.how.alias_service)
+        others = (check for check in checks if check.check_id != spec.check_id)
+        return evaluate(spec, others, reads_node=reads_node)[:2]
 
     async def _follow_catalog(self, spec: CheckSpec) -> None:
         request = NodeSpecificRequest(
@@ -151,9 +146,9 @@ class AliasChecks:
         while True:
             if failures > FAILURES_MIN:
                 await asyncio.sleep(QUERY_RETRY_S)
-            asked = msgspec.structs.replace(request, min_query_index=index)
+            blocking = msgspec.structs.replace(request, min_query_index=index)
             try:
-                answer = await self._caller(methods.HEALTH_NODE_CHECKS, asked)
+                response = await self._caller(methods.HEALTH_NODE_CHECKS, blocking)
             except (ProconsulError, TimeoutError) as error:
                 failures, index = failures + 1, 0
                 if failures > 1:
@@ -162,61 +157,37 @@ class AliasChecks:
                 else:
                     await asyncio.sleep(1)
                 continue
-            failures, index = 0, max(answer.index, 1)
+            failures, index = 0, max(response.index, 1)
             await checkpoint()
-            async with self._judging:
-                status, output, found = await run_steps(
-                    judged(spec, answer.health_checks or ()), internal=True
-                )
+            status, output, found = evaluate(spec, response.health_checks or ())
             if not found and not await self._exists(request, spec.how.alias_service):
                 status, output = _missing(spec)
             self._update(spec.check_id, status, output)
 
     async def _exists(self, request: NodeSpecificRequest, service_id: str) -> bool:
-        """True if the other node has the service, and also if no server answers."""
+        """True if the other node has the service, and also if no server responds."""
         for attempt in range(1, EXISTENCE_ATTEMPTS + 1):
             try:
-                answer = await self._caller(methods.CATALOG_NODE_SERVICES, request)
+                response = await self._caller(methods.CATALOG_NODE_SERVICES, request)
             except (ProconsulError, TimeoutError):
                 await asyncio.sleep(attempt)
                 continue
-            found = answer.node_services
+            found = response.node_services
             return found is not None and service_id in (found.services or {})
         return True
 
 
-class _Signal:
-    """An event whose wait has a time limit."""
-
-    def __init__(self) -> None:
-        self._event = asyncio.Event()
-        self.set, self.clear = self._event.set, self._event.clear
-
-    async def wait(self, timeout_s: float) -> None:
-        timer = asyncio.get_running_loop().call_later(timeout_s, self.set)
-        try:
-            await self._event.wait()
-        finally:
-            timer.cancel()
-
-
-def judged(
+def evaluate(
     spec: CheckSpec, checks: Iterable[HealthCheck], *, reads_node: bool = True
-) -> Steps[tuple[str, str, bool]]:
+) -> tuple[str, str, bool]:
     """Returns the status, the output, and whether the aliased service has a check of its own.
 
     Of the worst checks, it quotes the one whose failure has passed through the fewest aliases. Without
     `reads_node`, the node's checks count, but their names and outputs are hidden.
     """
-    output, found, units = "No checks found.", False, 0
+    output, found = "No checks found.", False
     failing: tuple[tuple[bool, int], HealthCheck] | None = None
     for check in checks:
-        units += _CHECK_UNITS + (
-            len(check.output) // _CHARS_PER_UNIT if check.type == "alias" else 0
-        )
-        if units >= UNITS_PER_STEP:
-            units = 0
-            yield
         if spec.how.alias_node and check.node != spec.how.alias_node:
             continue
         own = check.service_id == spec.how.alias_service

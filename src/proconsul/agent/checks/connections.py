@@ -22,7 +22,7 @@ from proconsul.util.address import is_ip
 T = TypeVar("T")
 
 LOOKUPS_MAX = 32
-"""How many names are looked up at once. Threads are started only when they are needed."""
+"""How many names are looked up concurrently. Threads are started only when they are needed."""
 _loading = threading.Lock()
 
 
@@ -89,7 +89,7 @@ async def tls_context(skip_verify: bool, alpn: str = "") -> ssl.SSLContext:
         return _context(True, alpn)
 
     def load() -> ssl.SSLContext:
-        with _loading:  # many checks may begin at once
+        with _loading:  # many checks may begin together
             return _context(False, alpn)
 
     return await asyncio.to_thread(load)

@@ -8,14 +8,11 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
-import httptools
-
-from proconsul.agent.checks.network import HttpAnswer, ProbeError, read_answer
+from proconsul.agent.checks.network import ProbeError
 from proconsul.agent.checks.scripts import ScriptResult, captured
+from proconsul.runtime.workers import load
 
 DEFAULT_HOST = "unix:///var/run/docker.sock"
-_CREATED, _OK, _NOT_FOUND, _CONFLICT = 201, 200, 404, 409
-_ANSWER_BYTES_MAX = 1 << 20
 
 
 class DockerHost(NamedTuple):
@@ -44,83 +41,69 @@ def parse_host(text: str) -> DockerHost:
 async def run_in_container(
     host: DockerHost, container: str, command: Sequence[str], output_max: int
 ) -> ScriptResult:
-    """Runs `command` in a container to its end. Raises `ProbeError` with Consul's text."""
-    exec_id = await _create(host, container, command)
-    answer = await _call(host, container, "start exec", "POST", f"/exec/{exec_id}/start",
-                         {"Detach": False, "Tty": True})  # fmt: skip
-    if answer.status == _NOT_FOUND:
-        raise ProbeError(f"start exec failed for container {container}: invalid exec id {exec_id}")
-    if answer.status == _CONFLICT:
-        raise ProbeError(f"start exec failed since container {container} is paused or stopped")
-    if answer.status != _OK:
-        raise _unexpected("start exec", container, answer)
-    output = captured(bytes(answer.body), output_max)
-    ended = await _call(host, container, "inspect exec", "GET", f"/exec/{exec_id}/json", None)
-    if ended.status == _NOT_FOUND:
-        raise ProbeError(
-            f"inspect exec failed for container {container}: invalid exec id {exec_id}"
-        )
-    if ended.status != _OK:
-        raise _unexpected("inspect exec", container, ended)
-    return ScriptResult(int(_field(ended, "ExitCode", 0, "inspect exec", container)), output)
-
-
-async def _create(host: DockerHost, container: str, command: Sequence[str]) -> str:
+    """Runs `command` in a container until it exits. Raises `ProbeError` with Consul's message."""
+    stopped = f"since container {container} is paused or stopped"
     request = {
         "AttachStdin": False, "AttachStdout": True, "AttachStderr": True, "Tty": False,
         "Cmd": list(command),
     }  # fmt: skip
-    path = f"/containers/{quote(container, safe='')}/exec"
-    answer = await _call(host, container, "create exec", "POST", path, request)
-    if answer.status == _NOT_FOUND:
-        raise ProbeError(f"create exec failed for unknown container {container}")
-    if answer.status == _CONFLICT:
-        raise ProbeError(f"create exec failed since container {container} is paused or stopped")
-    if answer.status != _CREATED:
-        raise _unexpected("create exec", container, answer)
-    return quote(str(_field(answer, "Id", "", "create exec", container)), safe="")
 
+    async def call(action: str, path: str, body: object, errors: Mapping[int, str]) -> bytes:
+        failed = f"{action} exec failed"
+        try:
+            status, data = await _request(host, path, body)
+        except (OSError, ValueError) as error:
+            raise ProbeError(f"{failed} for container {container}: {error}") from error
+        if status == (201 if action == "create" else 200):
+            return data
+        shown = data[:1024].decode(errors="replace")
+        unexpected = f"for container {container} with status {status}: {shown}"
+        raise ProbeError(f"{failed} {errors.get(status, unexpected)}")
 
-def _unexpected(what: str, container: str, answer: HttpAnswer) -> ProbeError:
-    text = bytes(answer.body[:1024]).decode("utf-8", "replace")
-    return ProbeError(
-        f"{what} failed for container {container} with status {answer.status}: {text}"
+    path, unknown = (
+        f"/containers/{quote(container, safe='')}/exec",
+        f"for unknown container {container}",
+    )
+    created = await call("create", path, request, {404: unknown, 409: stopped})
+    exec_id = quote(_field(created, "Id", "", "create", container), safe="")
+    path, unknown = f"/exec/{exec_id}", f"for container {container}: invalid exec id {exec_id}"
+    output = await call(
+        "start", f"{path}/start", {"Detach": False, "Tty": True}, {404: unknown, 409: stopped}
+    )
+    state = await call("inspect", f"{path}/json", None, {404: unknown})
+    return ScriptResult(
+        _field(state, "ExitCode", 0, "inspect", container), captured(output, output_max)
     )
 
 
-def _field(answer: HttpAnswer, name: str, missing: Any, what: str, container: str) -> Any:
+def _field(body: bytes, name: str, default: Any, action: str, container: str) -> Any:
     try:
-        value = json.loads(bytes(answer.body)).get(name, missing)
-        return type(missing)(value)
+        return type(default)(json.loads(body).get(name, default))
     except (ValueError, AttributeError, TypeError, RecursionError) as error:
         raise ProbeError(
-            f"{what} response for container {container} cannot be parsed: {error}"
+            f"{action} exec response for container {container} cannot be parsed: {error}"
         ) from error
 
 
-async def _call(
-    host: DockerHost,
-    container: str,
-    what: str,
-    method: str,
-    path: str,
-    body: Mapping[str, Any] | None,
-) -> HttpAnswer:
-    data = b"" if body is None else json.dumps(body).encode()
-    head = (
-        f"{method} {host.base}{path} HTTP/1.1\r\nHost: {host.host or 'docker'}\r\n"
-        f"Content-Type: application/json\r\nContent-Length: {len(data)}\r\n"
-        "Connection: close\r\n\r\n"
-    )
+async def _request(host: DockerHost, path: str, body: object) -> tuple[int, bytes]:
+    """Sends a POST, or a GET if `body` is None. Returns status and body. Raises OSError, ValueError."""
+    await load("proconsul.net.http.client")
+    from proconsul.net.http.client import RESPONSE_BYTES_MAX, send_request
+
+    if host.socket:
+        reader, writer = await asyncio.open_unix_connection(host.socket)
+    else:
+        reader, writer = await asyncio.open_connection(host.host, host.port)
     try:
-        if host.socket:
-            reader, writer = await asyncio.open_unix_connection(host.socket)
-        else:
-            reader, writer = await asyncio.open_connection(host.host, host.port)
-        try:
-            writer.write(head.encode() + data)
-            return await read_answer(reader, _ANSWER_BYTES_MAX)
-        finally:
-            writer.transport.abort()
-    except (OSError, httptools.HttpParserError, httptools.HttpParserUpgrade, ProbeError) as error:
-        raise ProbeError(f"{what} failed for container {container}: {error}") from error
+        response = await send_request(
+            reader,
+            writer,
+            method="GET" if body is None else "POST",
+            target=host.base + path,
+            headers={"Host": [host.host or "docker"], "Content-Type": ["application/json"]},
+            body=[] if body is None else [json.dumps(body).encode()],
+            body_bytes_max=RESPONSE_BYTES_MAX,
+        )
+    finally:
+        writer.transport.abort()
+    return response.status, response.body

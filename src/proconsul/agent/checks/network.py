@@ -10,30 +10,28 @@ import os
 import socket
 import ssl
 from collections.abc import Mapping, Sequence
-from urllib.parse import SplitResult, urljoin, urlsplit
-
-import httptools
-from msgspec import Struct, field
+from functools import partial
+from typing import TYPE_CHECKING
+from urllib.parse import urljoin, urlsplit
 
 from proconsul.agent.checks.connections import addresses_of, converse, tls_context
+from proconsul.runtime.scheduler import checkpoint
+from proconsul.runtime.workers import load
 from proconsul.util import defaults
 from proconsul.util.address import excess_in_target, host_port
 from proconsul.util.errors import ProconsulError
 
-ANSWER_BYTES_MAX = 1 << 20
-"""How much of an answer is read, head and body together. Less of it may be stored."""
+if TYPE_CHECKING:
+    from proconsul.net.http.client import ClientResponse
+
 REDIRECTS_MAX = 10
-_CHUNK_BYTES = 8192
-"""How much is parsed in one turn of the loop. It may hold thousands of headers."""
-_REASON_CHARS_MAX = 256
-"""The limit for the text after the status code, which becomes part of the check's output."""
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
 _REDIRECTS_AS_IS = frozenset({307, 308})
 USER_AGENT = "Consul Health Check"
 
 
 class ProbeError(ProconsulError):
-    """The target did not answer as expected. The text becomes the output of the check."""
+    """The target did not respond as expected. The message becomes the output of the check."""
 
 
 async def tcp_probe(
@@ -57,7 +55,7 @@ async def tcp_probe(
 
 
 async def udp_probe(host: str, port: int, timeout_s: float) -> None:
-    """Sends an empty datagram. Any answer is good. Raises `ProbeError`."""
+    """Sends an empty datagram. Any response is good. Raises `ProbeError`."""
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(timeout_s):
@@ -78,47 +76,12 @@ async def udp_probe(host: str, port: int, timeout_s: float) -> None:
 
 
 def _dial_failure(target: str, error: OSError) -> str:
-    """Returns the error text in Go's form."""
+    """Returns the error message in Go's form."""
     if isinstance(error, socket.gaierror):
         return f"dial tcp: lookup {target.rpartition(':')[0]}: no such host"
     if isinstance(error, ssl.SSLError) or not error.errno:
         return f"dial tcp {target}: {error}"
     return f"dial tcp {target}: connect: {os.strerror(error.errno).lower()}"
-
-
-class HttpAnswer(Struct):
-    """An HTTP answer. `body` is the end of its body, `output_max` bytes at most."""
-
-    status: int = 0
-    reason: str = ""
-    body: bytearray = field(default_factory=bytearray)
-    location: str = ""
-
-
-class _Parser:
-    """The callbacks for httptools."""
-
-    def __init__(self, output_max: int) -> None:
-        self.answer = HttpAnswer()
-        self.has_head = self.complete = False
-        self._output_max = output_max
-
-    def on_status(self, status: bytes) -> None:
-        self.answer.reason = (self.answer.reason + status.decode("latin-1"))[:_REASON_CHARS_MAX]
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        if name.lower() == b"location":
-            self.answer.location = value.decode("latin-1")
-
-    def on_headers_complete(self) -> None:
-        self.has_head = True
-
-    def on_body(self, body: bytes) -> None:
-        self.answer.body += body
-        del self.answer.body[: -self._output_max]
-
-    def on_message_complete(self) -> None:
-        self.complete = True
 
 
 async def http_probe(
@@ -133,120 +96,72 @@ async def http_probe(
     server_name: str = "",
     timeout_s: float = 10.0,
     output_max: int = defaults.CHECK_OUTPUT_MAX,
-) -> HttpAnswer:
+) -> ClientResponse:
     """Sends a request and follows redirects, as Go's client does. Raises `ProbeError`.
 
-    Other hosts do not get the headers, which may contain a token. With `redirects_max` 0, the first answer is
-    returned. `context` replaces the system's certificate authorities; the certificate must then be valid for
-    `server_name`. A long `body` should be given in pieces, which are sent one at a time.
+    Other hosts do not get the headers, which may contain a token. With `redirects_max` 0, the first response
+    is returned. `context` replaces the system's certificate authorities; the certificate must then be valid
+    for `server_name`. A long `body` should be given in chunks, which are sent one at a time.
     """
+    await load("proconsul.net.http.client")
+    from proconsul.net.http.client import send_request
+
+    await checkpoint()  # thousands of checks may have waited for the import
+
     try:
         async with asyncio.timeout(timeout_s):
             for _ in range(max(redirects_max, 1)):
-                is_secure = urlsplit(url).scheme == "https"
-                tls = (context or await tls_context(tls_skip_verify)) if is_secure else None
-                answer = await _ask(url, method, headers or {}, body, tls, server_name, output_max)
-                redirects = answer.status in _REDIRECTS and answer.location
-                if not redirects or not redirects_max:
-                    return answer
-                before, url = url, _redirected(url, answer.location)
-                if _origin(before) != _origin(url):
+                parts = urlsplit(url)
+                scheme, host, port = _origin(url)
+                tls = (context or await tls_context(tls_skip_verify)) if scheme == "https" else None
+                exchange = partial(
+                    send_request,
+                    method=method,
+                    target=(parts.path or "/") + (f"?{parts.query}" if parts.query else ""),
+                    headers=_with_defaults(headers or {}, parts.netloc.rpartition("@")[2]),
+                    body=[body.encode()] if isinstance(body, str) else body,
+                    body_bytes_max=output_max,
+                )
+                response = await converse(host, port, tls, server_name, exchange)
+                if not (redirects_max and response.status in _REDIRECTS and response.location):
+                    return response
+                url = _redirect_target(url, response.location)
+                if _origin(url) != (scheme, host, port):
                     headers = None
-                if answer.status not in _REDIRECTS_AS_IS:
+                if response.status not in _REDIRECTS_AS_IS:
                     method, body = ("HEAD" if method == "HEAD" else "GET"), ""
+        problem = f"stopped after {redirects_max} redirects"
     except TimeoutError:
-        raise ProbeError(
-            f'{method.capitalize()} "{url}": context deadline exceeded (Client.Timeout exceeded while '
-            "awaiting headers)"
-        ) from None
-    except ssl.SSLError as error:
-        raise ProbeError(f'{method.capitalize()} "{url}": {error}') from error
+        problem = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
+    except (ssl.SSLError, ValueError) as error:
+        problem = str(error)
     except OSError as error:
-        text = _dial_failure(_target(urlsplit(url)), error)
-        raise ProbeError(f'{method.capitalize()} "{url}": {text}') from error
-    except (httptools.HttpParserError, httptools.HttpParserUpgrade, ValueError) as error:
-        raise ProbeError(f'{method.capitalize()} "{url}": {error}') from error
-    raise ProbeError(f'{method.capitalize()} "{url}": stopped after {redirects_max} redirects')
+        problem = _dial_failure(host_port(_origin(url)[1:]), error)
+    raise ProbeError(f'{method.capitalize()} "{url}": {problem}')
 
 
-def _redirected(url: str, location: str) -> str:
+def _redirect_target(url: str, location: str) -> str:
     """Returns the URL that a redirect leads to. Raises ValueError, also if it is too long."""
     if problem := excess_in_target(location) or excess_in_target(url := urljoin(url, location)):
         raise ValueError(f"the redirect is too long: {problem}")
     return url
 
 
-def _origin(url: str) -> tuple[str, str]:
-    parts = urlsplit(url)
-    return parts.scheme, _target(parts)
-
-
-def _target(parts: SplitResult) -> str:
-    return host_port((str(parts.hostname), parts.port or (443 if parts.scheme == "https" else 80)))
-
-
-async def _ask(
-    url: str,
-    method: str,
-    headers: Mapping[str, Sequence[str]],
-    body: str | Sequence[bytes],
-    tls: ssl.SSLContext | None,
-    server_name: str,
-    output_max: int,
-) -> HttpAnswer:
+def _origin(url: str) -> tuple[str, str, int]:
+    """Returns the scheme, host and port of a URL. Raises `ProbeError` or ValueError."""
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
         raise ProbeError(f"{url}: the URL must begin with http:// or https:// and contain a host")
-    port = parts.port or (443 if tls else 80)
-
-    async def exchange(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> HttpAnswer:
-        pieces = [body.encode()] if isinstance(body, str) else body
-        writer.write(_head(parts, method, headers, sum(map(len, pieces))) + b"".join(pieces[:1]))
-        for piece in pieces[1:]:
-            await writer.drain()
-            await asyncio.sleep(0)  # `drain` does not suspend while the peer keeps up
-            writer.write(piece)
-        return await read_answer(reader, output_max)
-
-    return await converse(parts.hostname, port, tls, server_name, exchange)
+    return parts.scheme, parts.hostname, parts.port or (443 if parts.scheme == "https" else 80)
 
 
-def _head(
-    parts: SplitResult, method: str, headers: Mapping[str, Sequence[str]], body_bytes: int
-) -> bytes:
-    path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-    named = {name.lower() for name in headers}
-    lines = [f"{method} {path} HTTP/1.1"]
-    if "host" not in named:
-        lines.append(f"Host: {parts.netloc.rpartition('@')[2]}")
-    if "user-agent" not in named:
-        lines.append(f"User-Agent: {USER_AGENT}")
-    if "accept" not in named:
-        lines.append("Accept: text/plain, text/*, */*")
-    lines += [f"{name}: {value}" for name, values in headers.items() for value in values]
-    lines += [f"Content-Length: {body_bytes}", "Connection: close", "", ""]
-    if any("\r" in line or "\n" in line for line in lines):
-        raise ProbeError("the check's URL, method and headers must not contain a line break")
-    return "\r\n".join(lines).encode("utf-8")
-
-
-async def read_answer(reader: asyncio.StreamReader, output_max: int) -> HttpAnswer:
-    """Reads one HTTP answer. Raises `ProbeError`, OSError, or httptools' errors."""
-    parser = _Parser(output_max)
-    http = httptools.HttpResponseParser(parser)
-    received = 0
-    while not parser.complete and received < ANSWER_BYTES_MAX:
-        chunk = await reader.read(_CHUNK_BYTES)
-        if not chunk:
-            break
-        received += len(chunk)
-        http.feed_data(chunk)
-        if len(chunk) == _CHUNK_BYTES:  # more is buffered, so the next read would not wait
-            await asyncio.sleep(0)
-    if not parser.has_head:
-        raise ProbeError("the connection was closed without an answer")
-    parser.answer.status = http.get_status_code()
-    return parser.answer
+def _with_defaults(headers: Mapping[str, Sequence[str]], host: str) -> dict[str, Sequence[str]]:
+    given = {name.lower() for name, values in headers.items() if values}
+    usual = {"Host": host, "User-Agent": USER_AGENT, "Accept": "text/plain, text/*, */*"}
+    return {
+        **headers,
+        **{name: [value] for name, value in usual.items() if name.lower() not in given},
+    }
 
 
 ALPN = "h2"
@@ -266,7 +181,7 @@ def _frame(kind: int, flags: int = 0, payload: bytes = b"") -> bytes:
 async def http2_ping(
     host: str, port: int, timeout_s: float, tls: ssl.SSLContext | None = None, server_name: str = ""
 ) -> None:
-    """Connects, sends a PING (RFC 9113, section 6.7) and waits for the answer.
+    """Connects, sends a PING (RFC 9113, section 6.7) and waits for the response.
 
     `tls` must offer `ALPN`. Raises `ProbeError`.
     """
@@ -274,7 +189,7 @@ async def http2_ping(
         async with asyncio.timeout(timeout_s):
             await converse(host, port, tls, server_name, _ping)
     except TimeoutError:
-        raise ProbeError("HTTP2 ping failed: no answer in time") from None
+        raise ProbeError("HTTP2 ping failed: no response in time") from None
     except asyncio.IncompleteReadError:
         raise ProbeError("HTTP2 ping failed: the connection was closed") from None
     except (OSError, ValueError) as error:
@@ -294,4 +209,4 @@ async def _ping(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
         if kind == _SETTINGS and not flags & _ACK:
             writer.write(_frame(_SETTINGS, _ACK))
             await writer.drain()
-        await asyncio.sleep(0)  # thousands of frames may be buffered
+        await checkpoint()  # thousands of frames may be buffered

@@ -1,4 +1,4 @@
-"""Runs a check once. Statuses and texts are those of Consul's `agent/checks`."""
+"""Runs a check once. Statuses and outputs are those of Consul's `agent/checks`."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class CheckSpec:
     deregister_after_s: float = 0.0
     """Deregister the service once it was critical for this long; 0: never."""
     is_configured: bool = False
-    """True if it comes from the configuration, so that an alias needs no right to read its service."""
+    """True if it comes from the configuration, so that an alias needs no permission to read its service."""
 
     @property
     def ttl_s(self) -> float:
@@ -101,7 +101,7 @@ class Probes:
             if spec.how.tcp:
                 return await self._tcp(spec)
             if spec.how.grpc:
-                return await self._ask_grpc(spec)
+                return await self._grpc_health(spec)
             if spec.how.udp:
                 await udp_probe(*parse_host_port(spec.how.udp), spec.timeout_s or TIMEOUT_S)
                 return PASSING, f"UDP connect {spec.how.udp}: Success"
@@ -125,7 +125,7 @@ class Probes:
     async def _http(self, spec: CheckSpec) -> tuple[str, str]:
         method = spec.how.method or "GET"
         tls = self._tls
-        answer = await http_probe(
+        response = await http_probe(
             spec.how.http,
             method=method,
             headers=spec.how.header,
@@ -137,11 +137,13 @@ class Probes:
             timeout_s=spec.timeout_s or TIMEOUT_S,
             output_max=spec.output_max,
         )
-        text = bytes(answer.body).decode("utf-8", "replace")
-        output = f"HTTP {method} {spec.how.http}: {answer.status} {answer.reason} Output: {text}"
-        if 200 <= answer.status <= 299:
+        text = response.body.decode("utf-8", "replace")
+        output = (
+            f"HTTP {method} {spec.how.http}: {response.status} {response.reason} Output: {text}"
+        )
+        if 200 <= response.status <= 299:
             return PASSING, output
-        return (WARNING if answer.status == HTTP_TOO_MANY_REQUESTS else CRITICAL), output
+        return (WARNING if response.status == HTTP_TOO_MANY_REQUESTS else CRITICAL), output
 
     def _server_name(self, spec: CheckSpec) -> str:
         return spec.how.tls_server_name or (self._tls.server_name if self._tls else "")
@@ -156,7 +158,7 @@ class Probes:
         await http2_ping(*address, timeout_s, context, self._server_name(spec))
         return PASSING, "HTTP2 ping was successful"
 
-    async def _ask_grpc(self, spec: CheckSpec) -> tuple[str, str]:
+    async def _grpc_health(self, spec: CheckSpec) -> tuple[str, str]:
         if self._grpc is None:
             raise ProbeError("gRPC checks need grpcio, which this agent was built without")
         await self._grpc(

@@ -1,7 +1,7 @@
 """Runs this agent's checks.
 
-Statuses and texts follow Consul's `agent/checks`. Two things differ (docs/divergence.md): the first
-probe of a check runs at once, and one that fails is probed again after 0.1 s, doubling up to 1 s,
+Statuses and outputs follow Consul's `agent/checks`. Two things differ (docs/divergence.md): the first
+probe of a check runs immediately, and one that fails is probed again after 0.1 s, doubling up to 1 s,
 for its first minute of failing. A gateway is thus usable when its Envoy listens, not ten
 seconds later.
 """
@@ -106,13 +106,13 @@ class CheckRunner:
 
         def expire() -> None:
             if self._ttl.get(spec.check_id) is armed:  # no report has come meanwhile
-                self._expired(spec)
+                self._expire(spec)
 
         armed = self._ttl[spec.check_id] = loop.call_later(
             spec.ttl_s, running_scheduler().defer, expire, "checks"
         )
 
-    def _expired(self, spec: CheckSpec) -> None:
+    def _expire(self, spec: CheckSpec) -> None:
         log.warning("Check missed TTL, is now critical: check=%s", spec.check_id)
         last = self._ttl_output.get(spec.check_id, "")
         text = "TTL expired"
@@ -126,7 +126,7 @@ class _Probing:
 
     def __init__(self, spec: CheckSpec, probes: Probes, update: Update, rng: Rng) -> None:
         self._spec, self._probes, self._update, self._rng = spec, probes, update, rng
-        # The counters begin at their limits, so that the first result is reported at once.
+        # The counters begin at their limits, so that the first result is reported immediately.
         self._successes = spec.how.success_before_passing
         self._failures = spec.how.failures_before_critical
         self._reported = ""

@@ -16,7 +16,7 @@ from proconsul.runtime.subprocesses import (
 from proconsul.util.goduration import format_duration
 
 _PIPES_END_S = 1.0
-"""Children of a script may keep its output open after it has ended. We wait for them no longer than this."""
+"""Children of a script may keep its output open after it has exited. We wait for them no longer than this."""
 
 
 class ScriptResult(NamedTuple):

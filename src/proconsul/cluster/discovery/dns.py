@@ -60,14 +60,14 @@ class DnsProvider:
         """Resolves the targets of SRV records. Targets without an address are left out."""
         out: list[str] = []
         failure: DnsError | None = None
-        for record in await resolver.services(name):
+        for target, port in await resolver.services(name):
             for kind in ("A", "AAAA"):
                 try:
-                    found = await resolver.addresses(f"{record.target}.", kind)
+                    found = await resolver.addresses(target, kind)
                 except DnsError as error:
                     failure = error
                 else:
-                    out += [host_port((address, record.port)) for address in found]
+                    out += [host_port((address, port)) for address in found]
         if not out and failure is not None:
             raise failure
         return list(dict.fromkeys(out))
@@ -100,7 +100,7 @@ class SrvProvider:
             found = await resolver.services(name)
         except DnsError as error:
             raise DiscoveryError(str(error)) from error
-        return [f"{record.target}.:{record.port}" for record in found]
+        return [f"{target}:{port}" for target, port in found]
 
 
 def _resolver(args: Mapping[str, str], provider: str) -> StubResolver:

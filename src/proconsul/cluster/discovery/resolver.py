@@ -93,7 +93,7 @@ class Discover:
             async with asyncio.timeout(DISCOVER_S_MAX):
                 return (await provider.addrs(args))[:ADDRESSES_MAX]
         except TimeoutError:
-            raise DiscoveryError(f"discover-{name}: no answer in {DISCOVER_S_MAX:g}s") from None
+            raise DiscoveryError(f"discover-{name}: no response in {DISCOVER_S_MAX:g}s") from None
 
 
 def installed_discover() -> Discover:

@@ -1,4 +1,7 @@
-"""An HTTP/1.1 server on httptools and uvloop: connections, limits and keep-alive, but no routes."""
+"""An HTTP/1.1 server on httptools and uvloop: connections, limits and keep-alive, but no routes.
+
+`client` is separate from it, and sends the agent's own requests.
+"""
 
 from proconsul.net.http.limits import HttpLimits
 from proconsul.net.http.message import Request, Response

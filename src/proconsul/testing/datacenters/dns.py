@@ -10,9 +10,9 @@ import select
 import socket
 import threading
 
-from dnslib import QTYPE, RCODE, RR, A, DNSRecord
-
 from proconsul.testing.datacenters import netns
+from proconsul.util.errors import WireError
+from proconsul.wire import dns
 
 _POLL_S = 0.2
 
@@ -54,17 +54,15 @@ class NameServer:
         while not self._closed.is_set():
             ready, _, _ = select.select(list(self._sockets.values()), [], [], _POLL_S)
             for made in ready:
-                with contextlib.suppress(OSError):
+                with contextlib.suppress(OSError, WireError):
                     data, sender = made.recvfrom(4096)
                     made.sendto(self._answer(data), sender)
 
     def _answer(self, data: bytes) -> bytes:
-        question = DNSRecord.parse(data)
-        reply = question.reply()
-        addresses = self.records.get(str(question.q.qname).rstrip("."))
-        if addresses is None:
-            reply.header.rcode = RCODE.NXDOMAIN
-        elif question.q.qtype == QTYPE.A:
-            for address in addresses:
-                reply.add_answer(RR(question.q.qname, QTYPE.A, rdata=A(address), ttl=1))
-        return bytes(reply.pack())
+        query, flags = dns.decode(data), dns.QR | dns.AA | dns.RD | dns.RA
+        question = query.question
+        if question is None or (name := b".".join(question.name).decode()) not in self.records:
+            return dns.encode(query.id, flags | dns.NXDOMAIN, question)
+        addresses = self.records.get(name, ()) if question.qtype == dns.A else ()
+        records = [dns.Record(None, dns.A, 1, (socket.inet_aton(each),)) for each in addresses]
+        return dns.encode(query.id, flags, question, (records, (), ()))

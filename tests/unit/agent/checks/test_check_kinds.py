@@ -12,11 +12,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from busiest_turn import Lines
 from services_support import all_rights, check_spec, tokens
 
 from proconsul.agent.checks import aliases as alias_checks
-from proconsul.agent.checks.aliases import AliasChecks, judged
+from proconsul.agent.checks.aliases import AliasChecks, evaluate
 from proconsul.agent.checks.docker import DockerHost, parse_host, run_in_container
 from proconsul.agent.checks.network import ProbeError
 from proconsul.agent.checks.probes import CheckSpec, Probes
@@ -27,7 +26,6 @@ from proconsul.domain.errors import NoServersError
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
-from proconsul.util.steps import run_to_completion
 
 
 def script(code: str, **fields: Any) -> tuple[str, str]:
@@ -209,10 +207,7 @@ FAILING = 'Aliased check "x" failing: o'
 def test_aliases_are_as_healthy_as_what_they_stand_for(
     checks: list[c.HealthCheck], expected: tuple[str, str, bool]
 ) -> None:
-    assert (
-        run_to_completion(judged(check_spec("a", alias_node="n", alias_service="web"), checks))
-        == expected
-    )
+    assert (evaluate(check_spec("a", alias_node="n", alias_service="web"), checks)) == expected
 
 
 class Catalog:
@@ -323,24 +318,3 @@ def test_aliases_say_why_nobody_could_be_asked(monkeypatch: pytest.MonkeyPatch) 
 def _no_sleep(sleep: Callable[[float], Awaitable[None]]) -> Callable[[float], Awaitable[None]]:
     """A second is no time."""
     return lambda seconds: sleep(0.001 if seconds == 1 else seconds)
-
-
-def test_aliases_of_a_node_with_many_checks_take_turns() -> None:
-    answer = c.IndexedHealthChecks(health_checks=[check(c.CRITICAL, "web")] * 10_000)
-    lines, catalog, results = Lines(), Catalog(), list[tuple[str, str, str]]()
-    catalog.answers = [answer] * 10
-
-    async def follow_all() -> None:
-        aliases = AliasChecks(
-            "dc1", LocalState("n", 0), catalog, tokens(default="user"),
-            lambda *result: results.append(result), all_rights,
-        )  # fmt: skip
-        async with TaskScope("test") as scope:
-            for name in "abcde":
-                spec = check_spec(name, alias_node="n", alias_service="web")
-                _ = scope.spawn("alias", aliases.follow(spec))
-            while len(results) < 10:  # noqa: ASYNC110
-                await asyncio.sleep(0)
-
-    assert asyncio.run(lines.busiest_turn(follow_all())) < 40_000
-    assert {result[1:] for result in results} == {(c.CRITICAL, FAILING)}

@@ -14,6 +14,7 @@ from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.checks.runner import CheckRunner
 from proconsul.agent.services.local import LocalStateError
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
+from proconsul.net.http.client import ClientResponse
 from proconsul.runtime.scope import TaskScope
 
 Result = tuple[str, str, str]
@@ -136,9 +137,8 @@ def test_a_failing_probe_is_repeated_soon_in_its_first_minute(
         def time(self) -> float:
             return now[0]
 
-    class NoCrowd:
-        async def turn(self) -> None:
-            pass
+    async def checkpoint() -> None:
+        pass
 
     async def refuse(*_: object) -> None:
         raise probes.ProbeError("refused")
@@ -147,14 +147,15 @@ def test_a_failing_probe_is_repeated_soon_in_its_first_minute(
         spec = check_spec("c", tcp="127.0.0.1:80", interval_s=10.0)
         probing = checks._Probing(spec, Probes(), lambda *_: None, random.Random(0))
         monkeypatch.setattr(check_probes, "tcp_probe", refuse)
+        monkeypatch.setattr(checks, "checkpoint", checkpoint)
         monkeypatch.setattr("asyncio.get_running_loop", Loop)
         monkeypatch.setattr("asyncio.sleep", sleep)
         with pytest.raises(asyncio.CancelledError):
-            await probing.run(NoCrowd())  # type: ignore[arg-type]
+            await probing.run()
         monkeypatch.undo()
 
     asyncio.run(run())
-    assert waits[:6] == [0.1, 0.2, 0.4, 0.8, 1.0, 1.0], "the first probe came at once"
+    assert waits[:6] == [0.1, 0.2, 0.4, 0.8, 1.0, 1.0], "the first probe ran immediately"
     assert set(waits[5:-2]) == {1.0}
     assert 9.0 <= waits[-1] <= 10.0, "after a minute by its interval"
 
@@ -178,8 +179,8 @@ def test_malformed_targets_are_critical_with_a_reason() -> None:
 def test_http_status_makes_the_health(
     status: int, health: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def answer(url: str, **_: object) -> probes.HttpAnswer:
-        return probes.HttpAnswer(status, "Text", bytearray(b"body\xff"))
+    async def answer(url: str, **_: object) -> ClientResponse:
+        return ClientResponse(status, "Text", "", b"body\xff")
 
     monkeypatch.setattr(check_probes, "http_probe", answer)
 

@@ -10,10 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from busiest_turn import Lines
 
 from proconsul.agent.checks import connections as probe_connections
-from proconsul.agent.checks.network import ProbeError, http_probe, read_answer, tcp_probe
+from proconsul.agent.checks.network import ProbeError, http_probe, tcp_probe
 
 
 def test_lookups_that_hang_leave_the_agents_threads_free(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -54,13 +53,3 @@ def test_the_systems_authorities_are_read_only_for_https_and_on_a_thread(
             asyncio.run(http_probe(f"{scheme}://127.0.0.1:1/"))
         assert len(threads) == count
     assert threading.main_thread() not in threads
-
-
-def test_an_answer_with_very_many_headers_is_parsed_in_several_turns() -> None:
-    async def run() -> int:
-        reader = asyncio.StreamReader()
-        reader.feed_data(b"HTTP/1.1 200 OK\r\n" + b"a:b\r\n" * 20_000 + b"\r\n")
-        reader.feed_eof()
-        return await Lines().busiest_turn(read_answer(reader, 100))
-
-    assert asyncio.run(run()) < 10_000

@@ -6,11 +6,11 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from proconsul.agent.checks import network as probes
-from proconsul.agent.checks.network import HttpAnswer, ProbeError, http_probe, tcp_probe
+from proconsul.agent.checks.network import ProbeError, http_probe, tcp_probe
+from proconsul.net.http.client import ClientResponse
 
 Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
-Answers = Callable[[bytes], bytes]
+Responder = Callable[[bytes], bytes]
 
 
 @asynccontextmanager
@@ -39,33 +39,35 @@ async def _hangs(reader: asyncio.StreamReader, _writer: asyncio.StreamWriter) ->
         pass
 
 
-def _ask(answer: Answers, path: str = "/", **options: object) -> tuple[HttpAnswer, list[bytes]]:
-    """One probe of a server that answers each request with `answer(request)`."""
+def _probe(
+    respond: Responder, path: str = "/", **options: object
+) -> tuple[ClientResponse, list[bytes]]:
+    """One probe of a server that responds to each request with `respond(request)`."""
     requests: list[bytes] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = await reader.readuntil(b"\r\n\r\n")
         size = int(head.lower().partition(b"content-length: ")[2].partition(b"\r\n")[0])
         requests.append(head + await reader.readexactly(size))
-        writer.write(answer(requests[-1]))
+        writer.write(respond(requests[-1]))
         writer.write_eof()
 
-    async def run() -> HttpAnswer:
+    async def run() -> ClientResponse:
         async with _serving(serve) as (host, port):
             return await http_probe(f"http://{host}:{port}{path}", **options)  # type: ignore[arg-type]
 
     return asyncio.run(run()), requests
 
 
-def test_request_and_answer() -> None:
-    answer, (request,) = _ask(
+def test_request_and_response() -> None:
+    response, (request,) = _probe(
         lambda _: b"HTTP/1.1 503 Not Now\r\nContent-Length: 4\r\n\r\nbusy",
         "/a?b=1",
         method="PUT",
         headers={"X-A": ["1", "2"], "User-Agent": ["mine"]},
         body="hé",
     )
-    assert (answer.status, answer.reason, answer.body) == (503, "Not Now", b"busy")
+    assert (response.status, response.reason, response.body) == (503, "Not Now", b"busy")
     lines = request.decode().split("\r\n")
     assert lines[0] == "PUT /a?b=1 HTTP/1.1"
     assert {"X-A: 1", "X-A: 2", "User-Agent: mine", "Content-Length: 3"} <= set(lines)
@@ -74,37 +76,37 @@ def test_request_and_answer() -> None:
 
 
 def test_only_the_end_of_a_body_is_kept() -> None:
-    answer, _ = _ask(lambda _: b"HTTP/1.0 200 OK\r\n\r\n" + b"x" * 5000 + b"end", output_max=10)
-    assert answer.body == b"x" * 7 + b"end"
+    response, _ = _probe(lambda _: b"HTTP/1.0 200 OK\r\n\r\n" + b"x" * 5000 + b"end", output_max=10)
+    assert response.body == b"x" * 7 + b"end"
 
 
 @pytest.mark.parametrize(("status", "second"), [(302, b"GET"), (307, b"POST")])
 def test_redirects_are_followed_as_go_does(status: int, second: bytes) -> None:
-    def answer(request: bytes) -> bytes:
+    def respond(request: bytes) -> bytes:
         if b" /old " in request:
             return b"HTTP/1.1 %d Moved\r\nLocation: /new\r\nContent-Length: 0\r\n\r\n" % status
         return b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
 
-    found, requests = _ask(answer, "/old", method="POST", body="data")
+    found, requests = _probe(respond, "/old", method="POST", body="data")
     assert found.status == 200
     assert requests[1].startswith(second + b" /new ")
     assert requests[1].endswith(b"data") is (second == b"POST")
 
 
-def test_another_host_is_not_told_the_headers_of_a_check() -> None:
-    def answer(request: bytes) -> bytes:
+def test_another_host_does_not_get_the_headers_of_a_check() -> None:
+    def respond(request: bytes) -> bytes:
         if b"GET /new " in request:
             return b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
         port = request.partition(b"Host: ")[2].partition(b"\r\n")[0].rpartition(b":")[2]
         return b"HTTP/1.1 302 Found\r\nLocation: http://localhost:%s/new\r\n\r\n" % port
 
-    found, requests = _ask(answer, "/old", headers={"X-Consul-Token": ["secret"]})
+    found, requests = _probe(respond, "/old", headers={"X-Consul-Token": ["secret"]})
     assert found.status == 200
     assert [b"secret" in request for request in requests] == [True, False]
 
 
 def test_redirects_may_be_left_alone() -> None:
-    found, requests = _ask(
+    found, requests = _probe(
         lambda _: b"HTTP/1.1 302 Found\r\nLocation: /new\r\nContent-Length: 0\r\n\r\n",
         redirects_max=0,
     )
@@ -112,33 +114,44 @@ def test_redirects_may_be_left_alone() -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "reason"),
+    ("response", "reason"),
     [
         (b"HTTP/1.1 302 Found\r\nLocation: http://x:99999/\r\n\r\n", "Port out of range"),
         (b"HTTP/1.1 301 Moved\r\nLocation: /\r\nContent-Length: 0\r\n\r\n", "stopped after 10"),
-        (b"", "closed without an answer"),
+        (b"", "without sending a response"),
         (b"SSH-2.0-x\r\n", "Get"),
-        (
-            b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\nConnection: upgrade\r\n\r\nyy",
-            "Get",
-        ),
+        (b"HTTP/1.1 101 Switching\r\nUpgrade: x\r\nConnection: upgrade\r\n\r\nyy", "Get"),
         (b"HTTP/1.1 302 Found\r\nLocation: ftp://x/\r\nContent-Length: 0\r\n\r\n", "ftp://x/"),
     ],
 )
-def test_answers_that_are_none(answer: bytes, reason: str) -> None:
+def test_invalid_responses_are_errors(response: bytes, reason: str) -> None:
     with pytest.raises(ProbeError, match=reason):
-        _ask(lambda _: answer)
+        _probe(lambda _: response)
 
 
-def test_endless_heads_are_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(probes, "ANSWER_BYTES_MAX", 100_000)
-    with pytest.raises(ProbeError, match="closed without an answer"):
-        _ask(lambda _: b"HTTP/1.1 200 OK\r\n" + b"A: b\r\n" * 20_000)
+@pytest.mark.parametrize("filler", [b"b\r\nA: ", b" ", b"\t", b"\r\n "])
+def test_heads_that_would_take_long_to_parse_are_cut_off(filler: bytes) -> None:
+    with pytest.raises(ProbeError, match="headers of the response are too large"):
+        _probe(lambda _: b"HTTP/1.1 200 OK\r\nA:" + filler * 5000 + b"\0\r\n\r\n")
+
+
+def test_only_a_mebibyte_of_a_body_is_read_and_it_may_be_blank() -> None:
+    head = b"HTTP/1.1 200 OK\r\nContent-Length: 99999999\r\n\r\n"
+    found, _ = _probe(lambda _: head + b" " * (2 << 20), output_max=4 << 20)
+    assert (found.status, len(head + found.body)) == (200, 1 << 20)
+
+
+def test_requests_are_normalised_as_in_go() -> None:
+    headers = {"Content-Length": ["9"], "X": [" é "], "host": ["mine"]}
+    _, (request,) = _probe(lambda _: b"HTTP/1.1 204 No\r\n\r\n", "/é %2F", headers=headers)
+    lines = set(request.decode().split("\r\n"))
+    assert {"GET /%C3%A9%20%2F HTTP/1.1", "Content-Length: 0", "X: é"} <= lines
+    assert b"127.0.0.1" not in request
 
 
 def test_line_breaks_cannot_be_smuggled_in() -> None:
     with pytest.raises(ProbeError, match="line break"):
-        _ask(lambda _: b"", headers={"X": ["a\r\nHost: b"]})
+        _probe(lambda _: b"", headers={"X": ["a\r\nHost: b"]})
 
 
 def test_timeouts_name_the_target() -> None:

@@ -56,7 +56,7 @@ def _look_up(args: Args, endpoint: Endpoint | None, secrets: Secrets) -> list[st
         page = ec2.connection.request(ec2.path, params=dict(params)).object
         space = page.tag.partition("}")[0] + "}" if page.tag.startswith("{") else ""
         if page.tag != f"{space}DescribeInstancesResponse":
-            raise DiscoveryError(f"the API sent an unexpected answer: {page.tag}")
+            raise DiscoveryError(f"the API sent an unexpected response: {page.tag}")
         for instance in page.iterfind(
             f"{space}reservationSet/{space}item/{space}instancesSet/{space}item"
         ):

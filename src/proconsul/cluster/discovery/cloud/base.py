@@ -26,7 +26,7 @@ CALLS_MAX = 8
 SECRET_CHARS_MIN = 4
 """Shorter values are not replaced, since that would only garble the text."""
 ERROR_CHARS_MAX = 400
-"""The length of an API's answer in an error, since some APIs answer with a whole page."""
+"""The length of an API's response in an error, since some APIs respond with a whole page."""
 
 Args = Mapping[str, str]
 Secrets = list[str]
@@ -100,7 +100,7 @@ class CloudProvider(Struct, frozen=True):
         except DiscoveryError as error:
             text = str(error)
         except Exception as error:  # noqa: BLE001 - libcloud raises bare `Exception`s, and others
-            # for unexpected answers. The cause is not chained, since it may show secrets.
+            # for unexpected responses. The cause is not chained, since it may show secrets.
             text = _explain(error)
         raise DiscoveryError(f"discover-{self.name}: {scrubbed(text, secrets)}")
 
@@ -116,14 +116,14 @@ def _explain(error: Exception) -> str:
     if isinstance(error, InvalidCredsError):
         return f"the credentials were refused: {_line(error.value)}"
     if isinstance(error, MalformedResponseError):
-        return f"the API sent an unexpected answer: {_line(error.value)}: {_line(error.body)}"
+        return f"the API sent an unexpected response: {_line(error.value)}: {_line(error.body)}"
     if isinstance(error, LibcloudError):
         status = getattr(error, "http_code", None)
         text = _line(getattr(error, "value", "")) or _line(error.args)
         return f"HTTP status {status}: {text}" if status else text
     if type(error) is Exception or isinstance(error, OSError):
         return f"{type(error).__name__}: {_line(str(error))}"
-    return f"unexpected answer or argument ({type(error).__name__}: {_line(str(error))})"
+    return f"unexpected response or argument ({type(error).__name__}: {_line(str(error))})"
 
 
 def _line(value: object) -> str:
@@ -140,7 +140,7 @@ def _line(value: object) -> str:
 def refuse_errors(connection: Any) -> None:
     """Makes a libcloud connection raise `DiscoveryError` for every HTTP error, with the API's text.
 
-    libcloud itself loses the status of unexpected answers.
+    libcloud itself loses the status of unexpected responses.
     """
 
     def check(response: Any, **_: Any) -> None:
@@ -180,7 +180,7 @@ def _message(found: object) -> str:
 def scrubbed(text: str, secrets: Secrets) -> str:
     """Removes secrets from an error text, in every encoding in which they are sent.
 
-    Libraries put URLs and answers into their errors.
+    Libraries put URLs and responses into their errors.
     """
     for value in sorted({s for s in secrets if len(s) >= SECRET_CHARS_MIN}, key=len, reverse=True):
         for form in (value, quote(value, safe=""), quote(value), quote_plus(value),

@@ -67,13 +67,13 @@ def _aliyun(args: Args, endpoint: Endpoint | None, _secrets: Secrets) -> list[st
     out: list[str] = []
     for page in range(1, PAGES_MAX + 1):
         page_params = {**params, "PageNumber": str(page)}
-        answer = cloud.connection.request(cloud.path, params=page_params).object
-        if answer.tag != "DescribeInstancesResponse":
-            raise DiscoveryError(f"the API sent an unexpected answer: {answer.tag}")
-        for instance in answer.iterfind("Instances/Instance"):
+        response = cloud.connection.request(cloud.path, params=page_params).object
+        if response.tag != "DescribeInstancesResponse":
+            raise DiscoveryError(f"the API sent an unexpected response: {response.tag}")
+        for instance in response.iterfind("Instances/Instance"):
             found = [e.text for path in _ALIYUN_ADDRESSES for e in instance.iterfind(path)]
             out += [address for address in found if address][:1]
-        if page * PAGE_MACHINES >= int(answer.findtext("TotalCount") or 0):
+        if page * PAGE_MACHINES >= int(response.findtext("TotalCount") or 0):
             break
     return out
 
@@ -88,11 +88,11 @@ def _packet(args: Args, endpoint: Endpoint | None, _secrets: Secrets) -> list[st
     out: list[str] = []
     for page in range(1, PAGES_MAX + 1):
         params = {"page": page, "per_page": PAGE_MACHINES}
-        answer = cloud.connection.request(path, params=params).object
-        for device in answer["devices"]:
+        response = cloud.connection.request(path, params=params).object
+        for device in response["devices"]:
             if _wanted(device, args):
                 out += _packet_addresses(device, args.get("address_type", ""))
-        if page >= int((answer.get("meta") or {}).get("last_page") or 1):
+        if page >= int((response.get("meta") or {}).get("last_page") or 1):
             break
     return out
 

@@ -23,8 +23,8 @@ _OPENSTACK = "http://169.254.169.254/openstack/latest/meta_data.json"
 def get(url: str, headers: Mapping[str, str] | None = None, method: str = "GET") -> str:
     """Returns the body. Never uses a proxy, since the address is local. Raises OSError."""
     request = Request(url, headers=dict(headers or {}), method=method)
-    with build_opener(ProxyHandler({})).open(request, timeout=TIMEOUT_S) as answer:
-        body: bytes = answer.read(BYTES_MAX)
+    with build_opener(ProxyHandler({})).open(request, timeout=TIMEOUT_S) as response:
+        body: bytes = response.read(BYTES_MAX)
     return body.decode("utf-8", "replace")
 
 

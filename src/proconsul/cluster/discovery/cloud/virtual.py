@@ -158,13 +158,13 @@ def _openstack(args: Args, endpoint: Endpoint | None, _secrets: Secrets) -> list
     identity.timeout = REQUEST_S_MAX
     identity.connect()
     refuse_errors(identity.connection)
-    answer = cloud._paginated_request(  # noqa: SLF001
+    response = cloud._paginated_request(  # noqa: SLF001
         "/servers/detail", "servers", cloud.connection, {"status": "ACTIVE"}
     )
     key, value = args.get("tag_key", ""), args.get("tag_value", "")
     return [
         address["addr"]
-        for server in answer["servers"]
+        for server in response["servers"]
         if (server.get("metadata") or {}).get(key) == value
         for address in chain.from_iterable((server.get("addresses") or {}).values())
         if address.get("OS-EXT-IPS:type") == "fixed"
