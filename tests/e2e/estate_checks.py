@@ -1,5 +1,5 @@
-"""What datacenters of one federation share, whoever runs each: config entries, intentions, ACLs, the
-mesh CA. Each check takes a world whose ACLs deny by default, and waits.
+"""What datacenters of one federation share, whichever program runs them: config entries, intentions, ACLs,
+the mesh CA. Each check takes a world whose ACLs deny by default, and waits.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from proconsul.testing.datacenters.world import World
 
 
 def everywhere(world: World, read: Callable[[Api], Any], wanted: Any, what: str) -> None:
-    """Each datacenter's first server comes to give this answer."""
+    """Waits until each datacenter's first server returns this value."""
     for server in first_servers(world):
 
         def check(server: Host = server) -> None:
@@ -33,7 +33,7 @@ def everywhere(world: World, read: Callable[[Api], Any], wanted: Any, what: str)
 
 
 def _field(name: str, path: str, **params: object) -> Callable[[Api], Any]:
-    """Reads one field of an answer."""
+    """Reads one field of a response."""
     return lambda api: api.get(path, **params)[name]
 
 

@@ -1,4 +1,4 @@
-"""Estates of several datacenters, each run by us or by real Consul, and what their logs say.
+"""Starts several datacenters, each run by us or by real Consul, and analyses their logs.
 
 Everything is verified and encrypted, and ACLs deny by default.
 """
@@ -53,7 +53,7 @@ _SLOW = re.compile(
     r"|leadership|No cluster leader|not the leader|Not ready to serve"
     # A dialer abandons a handshake that takes longer than its probe, or than that with another gateway.
     r"|TLS handshake failed: conn=\S+ error=EOF"
-    # If an answer was on its way to the abandoned connection, the server sees a reset.
+    # If a response was on its way to the abandoned connection, the server sees a reset.
     r"|(?:TLS handshake failed|cannot decode request).*(?:reset by peer|broken pipe)"
     r"|TLS handshake failed: conn=\S+ error=connection ended within the handshake"
     # An agent that started before its token existed remembers that for 30 s.

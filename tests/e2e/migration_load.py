@@ -39,10 +39,10 @@ class Seen:
     """What one kind of request of one application came to."""
 
     errors: Counter[str] = field(default_factory=Counter)
-    """By their text, as `estates.normal` has it."""
+    """The errors by message, as `deployments.normal` returns it."""
     answered: int = 0
     gap_s_max: float = 0.0
-    """The longest time without an answer."""
+    """The longest time without a response."""
     last: float = field(default_factory=time.monotonic)
 
     def answer(self) -> None:
@@ -65,7 +65,7 @@ class Applications(threading.Thread):
         """By kind of request."""
         self.acknowledged: dict[str, str] = {}
         self.wrong: list[str] = []
-        """Answers that are not true."""
+        """The incorrect responses."""
 
     @override
     def run(self) -> None:

@@ -77,7 +77,7 @@ def _page_shows(client: Api, path: str, *patterns: str) -> None:
 
 
 def _statsd(case: Case) -> tuple[socket.socket, str]:
-    """Returns a socket with room for the datagrams of several flushes, and its URL."""
+    """Returns a socket with space for the datagrams of several flushes, and its URL."""
     sink = case.bound_socket(socket.SOCK_DGRAM)
     sink.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 16 << 20)
     return sink, f"udp://127.0.0.1:{sink.getsockname()[1]}"

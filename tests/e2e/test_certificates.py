@@ -89,7 +89,7 @@ def test_refused_with_the_reason(world: World, what: str, cause: str, words: str
     measured(f"{what}: named by federation status", named)
     status_shows(world, here, 1, cause, "what to do")
     if what in {"wrong CA", "expired", "not yet valid"}:
-        # Its own calls are refused, too: clients are judged by CA and time, not by name
+        # Its own calls are refused, too: clients are verified by CA and time, not by name
         api = world.api(there, HEALED_S)
         status, _, _ = measured("it answers", lambda: api.request("GET", f"/v1/kv/{key}?dc=dc1"))
         assert status == 500

@@ -252,7 +252,7 @@ def test_a_dialog_does_not_overwrite_a_change_made_meanwhile(
     console.shows("Saved")
 
 
-def test_a_token_of_few_rights_is_told_which_it_lacks(
+def test_a_token_with_few_permissions_is_told_which_it_lacks(
     browser: Browser, world: World, api: Api
 ) -> None:
     secret = token_with(api, "banner", 'key "shop/banner" { policy = "read" }')
@@ -339,7 +339,7 @@ def test_10000_services_are_scrolled_and_searched_with_few_elements(
     expect(console.page.locator("tbody a")).to_have_text(["bulk-04711"])
 
 
-def test_a_killed_gateway_turns_red_and_old_answers_show_their_age(
+def test_a_killed_gateway_turns_red_and_old_responses_show_their_age(
     console: Console, world: World
 ) -> None:
     console.visit("nodes?dc=singapore")

@@ -135,7 +135,7 @@ def test_a_failed_gateway_is_tried_last(world: World, which: int, how: str) -> N
 def _is_avoided(world: World, server: Host, gateway: Host) -> None:
     """Raises Missing if more than 6 of 60 dials try the gateway. A random order would make it 15.
 
-    The gateway rightly has its turn whenever the others are slow, so this does not hold at all times.
+    The gateway is correctly tried whenever the others are slow, so this does not hold at all times.
     """
     total, through = counter(world, server, DIALS), _dials(world, server, gateway)[0]
     while counter(world, server, DIALS) < total + 60:

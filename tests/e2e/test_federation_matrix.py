@@ -132,7 +132,7 @@ def test_a_refusal_names_the_rule(world: World, report: str) -> None:
         world.api(world.host("dc1-s1"), 40.0, token="").get(f"{API}/{report}")
 
 
-def test_a_datacenter_does_not_report_to_a_token_without_rights_there(world: World) -> None:
+def test_a_datacenter_does_not_report_to_a_token_without_permissions_there(world: World) -> None:
     server = world.host("dc1-s1")
     primary = world.api(server, 40.0)
     policy = {"Name": "local", "Rules": 'operator = "read"', "Datacenters": ["dc1"]}

@@ -2,7 +2,7 @@
 servers and the gateway of the secondary, then the primary's.
 
 Each datacenter has a single server, so that ours is started beside it, and it leaves when ours votes.
-Whoever asks meanwhile is answered, but for the moment at which a datacenter's only gateway is exchanged.
+Requests succeed throughout, except while a datacenter's only gateway is replaced.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ def test_a_used_federation_becomes_ours(worlds: Worlds) -> None:
             world.api(client).kv_put("known", client.datacenter.name)
         one, two = world.clients()
         applications = [Application(world, one, "dc2"), Application(world, two, "dc1")]
-        # Both at once: real Consul's autopilot looks every 10 s
+        # Both are replaced concurrently, since real Consul's autopilot looks every 10 s
         for server in [_add_ours(world, "dc2"), _add_ours(world, "dc1")]:
             measured(f"{server.label} votes", partial(_votes, world, server), PATIENCE_S)
         for gateway in world.gateways():

@@ -35,7 +35,7 @@ pytestmark = [pytest.mark.peer, pytest.mark.timeout(300 + 2 * SECONDS)]
 
 TIMEOUT_S = 60.0
 REPEATS = 4
-"""So many calls in a row have to agree, since Envoy takes turns among its endpoints."""
+"""So many calls in a row have to agree, since Envoy balances round-robin over its endpoints."""
 _GATEWAY_HOPS = {"local": ["local-gateway", "remote-gateway"], "remote": ["remote-gateway"]}
 
 

@@ -1,4 +1,4 @@
-"""A live estate of real Consul becomes ours, one process at a time, and real Consul again.
+"""Migrates a live deployment from real Consul to proconsul and back, one process at a time.
 
 Beside it, as the yardstick, the same is done to another one in which real Consul replaces itself:
 applications must see no error of ours that Consul does not give there.
@@ -67,13 +67,13 @@ SAME = (
 )
 """Texts that say the same to an application: it is a matter of the moment which one it gets."""
 GAP_MORE_S = 20.0
-"""How much longer than in the yardstick an application may be without an answer. Our agent needs more
+"""How much longer than in the baseline an application may be without a response. Our agent needs more
 processor time to start: a second on an idle machine, several on a busy one."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What the applications of one estate saw."""
+    """What the applications of one deployment saw."""
 
     seen: dict[str, Seen]
     software: Sequence[Software]

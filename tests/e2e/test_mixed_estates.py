@@ -1,6 +1,6 @@
-"""Three datacenters, one run by real Consul and two by us, with either as the primary, ACLs in
-default deny. Each test looks at both estates. Beside them stands one of real Consul alone: what its
-logs do not complain of, those of the mixed ones must not either.
+"""Three datacenters, one run by real Consul and two by us, with either as the primary, ACLs in default deny.
+Each test looks at both deployments. A third runs only real Consul, as a baseline: the mixed ones must not log
+any errors that it does not log.
 
 PROCONSUL_HEALTHY_S says for how many seconds the logs are compared (120 unless set).
 """
@@ -77,8 +77,8 @@ class Estates:
 
 
 class Pure(threading.Thread):
-    """An estate of real Consul alone, which takes its time: it stands in a thread of its own, since
-    programs of a world end with the thread that started them."""
+    """A deployment of only real Consul, which starts slowly. It has its own thread, since the programs of a
+    world stop with the thread that started them."""
 
     def __init__(self, spec: WorldSpec) -> None:
         super().__init__(name="pure estate", daemon=True)
@@ -146,7 +146,7 @@ def estates(worlds: Worlds) -> Iterator[Estates]:
 
 @pytest.fixture(params=KINDS)
 def world(estates: Estates, request: pytest.FixtureRequest) -> World:
-    """Each of the mixed estates."""
+    """Each of the mixed deployments."""
     return estates.worlds[request.param]
 
 
@@ -304,7 +304,8 @@ def test_requests_that_need_connections_of_their_own_do_not_use_up_those_of_a_ga
         return world.api(ours, PATIENCE_S).request("GET", target)[0]
 
     with ThreadPoolExecutor(150) as pool:
-        # Some may get 500. Consul closes a connection at once when it refuses, which can destroy the refusal.
+        # Some may get 500. Consul closes a connection immediately when it refuses, which can destroy the
+        # refusal.
         assert min(pool.map(ask, range(150))) == status
     assert not [line for line in mark.complaints(world, world.hosts) if "max_conns" in line]
 

@@ -26,7 +26,7 @@ from proconsul.testing.worlds import Worlds
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360)]
 
 GAP_S_MAX = 15 * ELECTION_TIMEOUT_S
-"""An order of magnitude above what is normal: how fast elections are is judged by comparison."""
+"""This is ten times the normal duration. The speed of elections is evaluated by comparison instead."""
 PRESENT_S = 4.5
 """How long a fault stays at least. It stays until writes go on, too."""
 CALM_S = 1.5
@@ -39,7 +39,7 @@ WITH_DEFAULTS = replace(quorum_spec(3), agent_config={"performance": {"raft_mult
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """What happens at once: a fault of the leader, of a follower, or of both."""
+    """Simultaneous faults: of the leader, of a follower, or of both."""
 
     leader: Fault | None = None
     follower: Fault | None = None

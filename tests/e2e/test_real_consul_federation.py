@@ -194,7 +194,7 @@ def test_catalog_and_health_of_the_other_datacenter(world: World) -> None:
 
 
 def _plain(value: Any) -> Any:
-    """What is equal whoever answers: each writes empty lists and maps its own way."""
+    """Normalises a response, since each program writes empty lists and maps differently."""
     if isinstance(value, dict):
         return {k: plain for k, v in value.items() if (plain := _plain(v)) not in ({}, [], None)}
     if isinstance(value, list):

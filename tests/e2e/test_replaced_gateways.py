@@ -1,4 +1,4 @@
-"""All gateways of the primary are replaced by new addresses at once; the DNS name that secondaries
+"""All gateways of the primary are replaced by new addresses at the same time; the DNS name that secondaries
 know them by answers with the new ones then."""
 
 from __future__ import annotations

@@ -70,7 +70,7 @@ def free_address() -> str:
 
 
 def until(check: Callable[[], T], seconds: float = PATIENCE_S, step: float = 0.05) -> T:
-    """Returns the first true result of `check`. Failed assertions and incomplete answers mean not yet."""
+    """Returns the first true result of `check`. Failed assertions and incomplete responses mean not yet."""
     deadline = time.monotonic() + seconds
     while True:
         failure: Exception | None = None
@@ -189,19 +189,19 @@ class AgentProcess:
             connection.close()
 
     def get(self, target: str, timeout: float = 60.0) -> Any:
-        """The JSON answer of a GET, which must succeed."""
+        """The JSON response of a GET, which must succeed."""
         status, _, body = self.ask("GET", target, timeout=timeout)
         assert status == 200, (status, body, target)
         return json.loads(body)
 
     def put(self, target: str, body: Any = None) -> Any:
-        """The JSON answer of a PUT, which must succeed; None for an empty one."""
+        """The JSON response of a PUT, which must succeed; None for an empty one."""
         status, _, answer = self.ask("PUT", target, body)
         assert status == 200, (status, answer, target)
         return json.loads(answer) if answer else None
 
     def index(self, target: str) -> int:
-        """The index of an answer."""
+        """The index of a response."""
         return int(self.ask("GET", target)[1]["X-Consul-Index"])
 
     def leader(self) -> str:

@@ -62,7 +62,7 @@ def exchange(
 
 
 def plain(data: bytes, own: str) -> dict[str, Any]:
-    """What of an answer is the same however often it is asked for, and for every agent."""
+    """Returns the parts of an answer that are the same for every query and every agent."""
     record = dnslib.DNSRecord.parse(data)
     header = record.header
     seen: dict[str, Any] = {
@@ -77,7 +77,7 @@ def plain(data: bytes, own: str) -> dict[str, Any]:
 
 
 def counted(data: bytes) -> dict[str, Any]:
-    """Where answers are drawn by lot: how many records of each type, and the flags."""
+    """Returns the flags and the number of records of each type, for answers with randomly chosen records."""
     record = dnslib.DNSRecord.parse(data)
     sections = (record.rr, record.auth, record.ar)
     return {

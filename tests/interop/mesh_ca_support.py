@@ -1,4 +1,4 @@
-"""Keys for the mesh's CA, and OpenSSL's judgement of what it signed."""
+"""Keys for the mesh's CA, and verification of its certificates with OpenSSL."""
 
 from __future__ import annotations
 

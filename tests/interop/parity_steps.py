@@ -1,7 +1,7 @@
 # ruff: noqa: E501 - a table of requests, one a line
 """One list of HTTP requests, good and bad, over every endpoint: `test_http_parity.py` sends it to two agents.
 
-A step is (method, target, body, save): `save` names the fields of the answer that later steps use in braces.
+A step is (method, target, body, save): `save` names the fields of the response that later steps use in braces.
 """
 
 from __future__ import annotations

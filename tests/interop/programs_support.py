@@ -1,6 +1,6 @@
 """What the tests of programs that people run on Consul share: a server, tokens, and processes.
 
-The server denies by default, so that each program needs the rights that its documentation names.
+The server denies by default, so that each program needs the permissions that its documentation names.
 `PROCONSUL_PROGRAMS_ON=consul` puts real Consul in its place: what tests expect has to hold there too.
 """
 

@@ -105,7 +105,7 @@ def insist(server: AgentProcess, target: str, body: Any) -> None:
 
 def _comparable(target: str, answer: tuple[int, bytes, str | None]) -> Any:
     if target.startswith("/v1/catalog/services"):
-        # Consul collects tags in a map: their order changes from one answer to the next.
+        # Consul collects tags in a map: their order changes from one response to the next.
         return answer[0], sorted(answer[1]), answer[2]
     if target.startswith("/v1/catalog/node/") and answer[1] == b"null":
         return answer[:2]  # Consul's index for a missing node falls to 1, and ours rises on purpose

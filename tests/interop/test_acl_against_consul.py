@@ -148,7 +148,7 @@ def _played(agent: AgentProcess, steps: list[Step], saved: dict[str, str]) -> li
     return played
 
 
-def test_the_same_answers(both: Pair) -> None:
+def test_the_same_responses(both: Pair) -> None:
     steps = POLICIES + ROLES + TOKENS + REST
     ours, theirs = (_played(agent, steps, {}) for agent in both)
     assert not _different(ours, theirs)

@@ -1,4 +1,4 @@
-"""Client agents judge tokens by what servers of the other kind tell them. Default deny.
+"""Client agents resolve tokens through servers of the other kind. The default policy is deny.
 
 Costs two agents of each kind, about 10 s.
 """

@@ -59,7 +59,7 @@ class Server:
             return status, text if status != 200 else "<text>"
 
     def put(self, path: str, body: Any, method: str = "PUT") -> None:
-        """With all rights; must succeed."""
+        """Sends a request with all permissions, which must succeed."""
         status, _, answer = self.agent.ask(method, f"/v1/{path}?token={MASTER}", body)
         assert status == 200, (path, answer)
 
@@ -225,7 +225,7 @@ def test_writes_are_refused_alike(servers: tuple[Server, Server]) -> None:
     assert not unlike, "\n".join(unlike)
 
 
-def test_clients_judge_by_what_servers_of_the_other_kind_say(
+def test_clients_resolve_tokens_through_servers_of_the_other_kind(
     agents: Agents, servers: tuple[Server, Server]
 ) -> None:
     """A real client of our server, and ours of a real one, which must be out of legacy mode."""

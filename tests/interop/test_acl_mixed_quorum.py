@@ -1,4 +1,4 @@
-"""ACLs in one quorum of both kinds: whoever leads, both hold the same rows. Default deny.
+"""ACLs in one quorum of both kinds: whichever leads, both hold the same rows. Default deny.
 
 Costs two agents of each kind, about 10 s.
 """

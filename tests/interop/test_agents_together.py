@@ -46,7 +46,7 @@ class Pair:
         return self.server, self.client
 
     def same(self, target: str) -> Any:
-        """Returns the answer of both, once it is equal."""
+        """Returns the response of both, once it is equal."""
         return agreed(lambda agent: agent.get(target), self.both)
 
 
@@ -246,8 +246,9 @@ def test_the_catalog_is_corrected(pair: Pair) -> None:
     assert forgotten or after["Services"] == before["Services"]
     names = ("kept", "gateway-dc1")
     sent = [client.log().count(f"Synced service: service={name}\n") for name in names]
-    # A real leader answers before it has replayed its log: who asks just then sends all again. On a
-    # busy machine an answer may come too late: what was sent is then found in sync, and not logged.
+    # A real leader answers before it has replayed its log, so an agent that asks just then sends everything
+    # again. On a busy machine a response may come too late: what was sent is then found in sync, and not
+    # logged.
     assert max(sent) <= (1 + forgotten if server.ours else 2)
     for name in names:
         client.put(f"/v1/agent/service/deregister/{name}")

@@ -121,7 +121,7 @@ def test_the_list_of_certificates_follows_a_rotation(agents: Agents) -> None:
 
 
 def test_who_may_not_be_a_node_gets_no_certificate(agents: Agents) -> None:
-    """Until the rights are given: the client asks again."""
+    """The client retries until it has the permissions."""
     server, ca_file = _server(agents, OURS)
     _may_be(server, "another")
     client = agents.client(

@@ -1,4 +1,4 @@
-"""What agents remember is for good tokens only: cached answers, and leaf certificates with their keys."""
+"""Agents serve cached responses, leaf certificates and their keys only to valid tokens."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[AgentProces
 
 
 @pytest.mark.parametrize("at", [0, 1], ids=["server", "client"])
-def test_a_token_that_was_deleted_or_lost_its_rights_gets_nothing(
+def test_a_token_that_was_deleted_or_lost_its_permissions_gets_nothing(
     pair: tuple[AgentProcess, AgentProcess], at: int
 ) -> None:
     server, agent = pair[0], pair[at]

@@ -30,7 +30,7 @@ Two = tuple[AgentProcess, AgentProcess]
 
 
 class Site(http.server.BaseHTTPRequestHandler):
-    """Answers with what it was asked."""
+    """Echoes the request."""
 
     protocol_version = "HTTP/1.1"
 

@@ -224,7 +224,7 @@ def test_servers_come_and_go(estate: Estate) -> None:
             until(lambda: len(cluster.leader().get("/v1/health/service/consul?passing")) == 3)
     # Reads are repeated, for as long as either client waits for a leader.
     assert len(mine.failed["read"]) <= len(real.failed["read"]), mine.failed["read"]
-    # A write that is under way when its leader goes cannot be repeated: one for each election.
+    # A write that is in flight when its leader goes cannot be repeated: one for each election.
     elections = term_of(cluster.leader()) - first_term
     assert len(mine.failed["write"]) <= max(elections, len(real.failed["write"])), mine.failed[
         "write"

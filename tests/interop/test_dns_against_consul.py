@@ -74,7 +74,7 @@ def test_answers_are_those_of_consul(pair: list[Any]) -> None:
     assert len(EXACT) > 150
 
 
-def test_answers_that_are_drawn_are_cut_as_consul_cuts_them(pair: list[Any]) -> None:
+def test_random_answers_are_truncated_as_in_consul(pair: list[Any]) -> None:
     different = []
     for ask in DRAWN:
         # Names differ in length, and so does what fits: the fewest and the most of a few draws

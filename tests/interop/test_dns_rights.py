@@ -68,7 +68,7 @@ def _fill(agent: Any) -> None:
         assert agent.ask("POST", _as("/v1/query"), query)[0] == 200
 
 
-def test_the_default_tokens_rights_decide(pair: list[Any]) -> None:
+def test_the_default_tokens_permissions_decide(pair: list[Any]) -> None:
     names = ("web.service", "secret.service", "dark.service", "n1.node", "hidden.node", "vm.node",
              "consul.service", "mine.query", "read-it.query", "read-web.query", "other.query",
              "nope.query")  # fmt: skip
@@ -90,7 +90,7 @@ def test_the_default_tokens_rights_decide(pair: list[Any]) -> None:
     assert not different, "\n".join(map(str, different))
 
 
-def test_rights_to_queries_are_those_of_consul(pair: list[Any]) -> None:
+def test_permissions_for_queries_are_those_of_consul(pair: list[Any]) -> None:
     ids = [{q["Name"]: q["ID"] for q in agent.get(_as("/v1/query"))} for agent in pair]
     different = []
     for token, name in itertools.product(("anonymous", SOME, MASTER), ids[0]):

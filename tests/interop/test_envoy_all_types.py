@@ -46,7 +46,7 @@ async def backend(name: str) -> AsyncIterator[Endpoint]:
 
 
 async def answer(address: tuple[str, int], context: ssl.SSLContext) -> tuple[str, str]:
-    """Who shows a certificate at `address`, and who answers a request there."""
+    """Returns the identity in the certificate at `address`, and the name of the application behind it."""
     async with asyncio.timeout(60):
         reader, writer = await asyncio.open_connection(
             *address, ssl=context, server_hostname="web.example"

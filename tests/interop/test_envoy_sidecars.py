@@ -105,7 +105,7 @@ class Mesh:
 
 
 def status_on(connection: Connection, path: str = "/", **headers: str) -> int:
-    """Returns the status of a GET, or 0 if there is no answer."""
+    """Returns the status of a GET, or 0 if there is no response."""
     try:
         connection.request("GET", path, headers=headers)
         answer = connection.getresponse()

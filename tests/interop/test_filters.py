@@ -174,7 +174,7 @@ def agents(
 
 
 def _known(value: Any) -> Any:
-    """What both agents must have alike: of answers, no indexes and no id of the node itself."""
+    """Removes the indexes and the node's own ID from a response, since they differ between agents."""
     if isinstance(value, dict):
         gone = {"CreateIndex", "ModifyIndex", "CreatedAt", "UpdatedAt", "Hash"}
         return {k: _known(v) for k, v in value.items() if k not in gone and not _is_node_id(k, v)}

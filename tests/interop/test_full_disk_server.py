@@ -29,7 +29,7 @@ def disk(tmp_path: Path) -> Iterator[Path]:
 
 
 def _fill(disk: Path, left: int = 0) -> Path:
-    """Take all room there is but `left` bytes."""
+    """Fills the disk until only `left` bytes are free."""
     filler = disk / "filler"
     with open(filler, "wb", buffering=0) as file, contextlib.suppress(OSError):
         while file.write(b"\0" * 4096):
@@ -82,8 +82,8 @@ def test_a_full_disk_stops_writes_alone_and_loses_nothing(disk: Path, tmp_path: 
             assert _put(agent, number, acknowledged)[0] == 200
         assert _holds(agent, acknowledged)
 
-        # Once more, with room for a part of a write, and killed while it is full: a start needs no
-        # room, and finds everything.
+        # Once more, with space for a part of a write, and killed while it is full: a start needs no space,
+        # and finds everything.
         filler = _fill(disk, left=3 * 4096)
         for number in range(120, 150):
             status, body = _put(agent, number, acknowledged)

@@ -242,7 +242,7 @@ def test_reads_of_the_same_state(consul: Consul, target: str) -> None:
         assert mine[0] == 400
         return
     if target.startswith("/v1/catalog/services"):
-        # Consul collects tags in a map: their order changes from one answer to the next.
+        # Consul collects tags in a map: their order changes from one response to the next.
         assert sorted(mine[2]) == sorted(theirs[2])
         mine, theirs = mine[:2], theirs[:2]
     assert mine == theirs
@@ -384,7 +384,7 @@ def registered(consul: Consul, ours_url: str) -> Iterator[None]:
 @pytest.mark.parametrize("target", SAME_STATE)
 def test_a_whole_agent(consul: Consul, ours_url: str, target: str) -> None:
     if target.startswith("/v1/catalog/services"):
-        # Consul collects tags in a map: their order changes from one answer to the next.
+        # Consul collects tags in a map: their order changes from one response to the next.
         mine, theirs = (ask(base, "GET", target) for base in (ours_url, consul.http))
         assert sorted(mine[2]) == sorted(theirs[2])
         return

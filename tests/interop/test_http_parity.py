@@ -74,7 +74,7 @@ DIVERGENCES = {
     r"agent/join/": r"Failed to",
     # Later versions read a body here (`BootstrapSecret`), and refuse one that they cannot read
     r"/acl/bootstrap": r"ours 400|Request decoding failed",
-    # Without rights nobody learns which IDs exist
+    # Without permissions nobody learns which IDs exist
     r"/v1/agent/(service|check|health/service/id)/.*\bx\b": (
         r"ours 403|ours 'Permission denied|ServiceId x not found|ours 'text/plain"
     ),
@@ -245,7 +245,7 @@ def test_both_answer_alike(sides: tuple[Side, Side], group: str) -> None:
 
 
 def excused(step: str, difference: str) -> bool:
-    """Whether it is one of `DIVERGENCES`; remembered, since those must go on differing."""
+    """Returns True for one of `DIVERGENCES`, and records it, since those must continue to differ."""
     for where, what in DIVERGENCES.items():
         if re.search(where, step) and re.search(what, difference):
             EXCUSED.add(where)
@@ -258,7 +258,7 @@ def test_what_differs_on_purpose_still_does(sides: tuple[Side, Side]) -> None:
 
 
 @pytest.mark.parametrize("unlike", UNLIKE, ids=lambda u: f"{u[0][0]} {u[0][1][:40]}")
-def test_each_answers_as_it_is_known_to(sides: tuple[Side, Side], unlike: Any) -> None:
+def test_each_responds_as_it_is_known_to(sides: tuple[Side, Side], unlike: Any) -> None:
     (method, target, body), *expected = unlike
     target += ("&" if "?" in target else "?") + f"token={MASTER}"
     answers = [side.agent.ask(method, target, body) for side in sides]

@@ -1,4 +1,4 @@
-"""The mesh's CA among real Consul's servers and clients: whoever signs, whoever asks.
+"""The mesh's CA with real Consul's servers and clients, with either program signing and requesting.
 
 Two datacenters in plain WAN federation, the primary of one kind, the secondary of the other.
 """
@@ -26,7 +26,7 @@ ACL = {
     "enabled": True, "default_policy": "deny", "enable_token_replication": True,
     "tokens": dict.fromkeys(("master", "replication", "agent", "default"), MASTER),
 }  # fmt: skip
-"""Everything is denied; agents, and requests without a token, have the master's rights."""
+"""Everything is denied; agents, and requests without a token, have the master's permissions."""
 
 
 @contextmanager
@@ -132,7 +132,7 @@ def _led(servers: list[AgentProcess]) -> None:
 
 
 @pytest.mark.parametrize(("first", "then"), [(OURS, THEIRS), (THEIRS, OURS)])
-def test_whoever_takes_over_carries_on(
+def test_a_new_leader_of_either_kind_carries_on(
     tmp_path: Path, first: tuple[str, ...], then: tuple[str, ...]
 ) -> None:
     """The root rotates in mixed quorums; then leadership of both goes to the other kind, and it

@@ -48,7 +48,7 @@ def plain(text: str) -> str:
 
 def asked(agent: AgentProcess, method: str, path: str, body: Any = None) -> tuple[Any, ...]:
     status, headers, answer = agent.ask(method, path, body)
-    if status != 200:  # Consul writes the headers of an empty answer for some errors
+    if status != 200:  # Consul writes the headers of an empty response for some errors
         return status, plain(answer.decode()), headers.get("Content-Type"), headers.get("Allow")
     shown = {name: headers.get(name) for name in _HEADERS}
     return status, plain(answer.decode()), shown, "X-Consul-Index" in headers

@@ -1,4 +1,4 @@
-"""`operator` beside real Consul: its command line on ours, ours on its, the same HTTP answers."""
+"""`operator` beside real Consul: its command line on ours, ours on its, the same HTTP responses."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def test_the_same_from_either_command_line_on_either_agent(
         assert shown == [shown[-1]] * 4, line
 
 
-def test_the_same_http_answers(both: tuple[AgentProcess, AgentProcess]) -> None:
+def test_the_same_http_responses(both: tuple[AgentProcess, AgentProcess]) -> None:
     for method, target, body in HTTP:
         ours, theirs = (ask(agent, method, target, body) for agent in both)
         assert ours == theirs, (method, target, body)

@@ -160,7 +160,7 @@ def plain(agent: AgentProcess, method: str, target: str, body: Any) -> tuple[int
     return status, {k: v for k, v in headers.items() if k not in _OWN}, text
 
 
-def test_the_same_requests_get_the_same_answers(both: tuple[AgentProcess, AgentProcess]) -> None:
+def test_the_same_requests_get_the_same_responses(both: tuple[AgentProcess, AgentProcess]) -> None:
     ours, theirs = both
     for method, target, body in REQUESTS:
         expected = plain(theirs, method, target, body)

@@ -1,4 +1,4 @@
-"""Rights on operators' endpoints: with each token our agent answers as a real one does."""
+"""Permissions on operators' endpoints: with each token our agent answers as a real one does."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ class Secured:
             assert self.ask("PUT", f"/v1/kv/{key}", "x", MASTER)[0] == 200
 
     def plain(self, method: str, target: str, body: Any, name: str) -> tuple[int, Any, str]:
-        """An answer without what differs from agent to agent."""
+        """A response without what differs from agent to agent."""
         status, headers, raw = self.ask(method, target, body, self.tokens[name])
         text = raw.decode().replace(self.agent.address, "ADDRESS")
         text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", text)

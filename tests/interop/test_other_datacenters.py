@@ -41,7 +41,7 @@ def test_a_lock_is_held_in_another_datacenter(servers: list[AgentProcess]) -> No
     assert here.get("/v1/session/list") == there.get("/v1/session/list") == []
 
 
-def test_a_query_fails_over_past_a_hung_datacenter_at_once(servers: list[AgentProcess]) -> None:
+def test_a_query_fails_over_past_a_hung_datacenter_immediately(servers: list[AgentProcess]) -> None:
     here, hung, healthy = servers
     for server in (hung, healthy):
         server.put("/v1/agent/service/register", {"Name": "web"})

@@ -12,7 +12,7 @@ from quorum_support import Cluster, term_of, write_something
 pytestmark = [*needs_consul, pytest.mark.timeout(480)]
 
 SUSPENDED_S = 15
-"""Longer than any election timeout here, and than a real leader waits for an answer (10 s)."""
+"""Longer than any election timeout here, and than a real leader waits for a response (10 s)."""
 
 
 @pytest.mark.parametrize("mixture", ["oot", "ott"])

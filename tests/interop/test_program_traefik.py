@@ -42,7 +42,7 @@ def website(text: str, tls: ssl.SSLContext | None = None) -> Iterator[int]:
             self.wfile.write(text.encode())
 
         def log_message(self, *_: object) -> None:
-            """Tests read the answers."""
+            """Tests read the responses."""
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Answer)
     if tls:

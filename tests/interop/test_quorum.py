@@ -63,7 +63,7 @@ def test_a_life_of_a_cluster(clusters: Callable[..., Cluster], mixture: str) -> 
         cluster.settled()
     before = cluster.same_everywhere()
 
-    # All die at once: what was written is still there.
+    # All servers die together, and no write is lost.
     for server in cluster.servers:
         server.stop()
     for server in cluster.servers:

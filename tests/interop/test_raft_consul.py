@@ -201,8 +201,8 @@ async def _both_lead_in_turn(tmp_path: Path, consul: Consul, our_id: str) -> Non
         assert {s.id for s in node.configuration()[0].servers} == {consul.id, our_id}
         await node.aclose()
 
-    # A new life for both: ours is the impatient one now, and leads. Its lease is half of its
-    # patience, which a machine with other work to do must not exceed.
+    # Restart both. Ours now has the shorter timeout, and leads. Its lease is half of that timeout, which a
+    # busy machine must not exceed.
     fsm = Recorder()
     node = _node(tmp_path, our_id, ours, fsm, patience_s=4.0)
     with consul.running(patience=10):

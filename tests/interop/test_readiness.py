@@ -36,7 +36,7 @@ def test_a_server_alone_is_ready_when_its_http_port_answers(
         if "-dev" in flags:
             del agent.config["data_dir"]
         agent.start(*flags)
-        leader = until(lambda: [agent.leader()])  # the first answer, whatever it is
+        leader = until(lambda: [agent.leader()])  # the first response, whatever it is
         checks = agent.get("/v1/health/node/vm")
         node = agent.get("/v1/catalog/node/vm")["Node"]
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as dns:

@@ -164,7 +164,7 @@ def test_snapshots_in_a_quorum_of_both(agents: Agents, tmp_path: Path) -> None:
     until(lambda: len(values(ours)) == 5)
     expected = values(ours)
     path = tmp_path / "archive"
-    # Whoever leads: each saves and restores through the other program's server.
+    # With either leader, each program saves and restores through the other's server.
     for leader_ours in (leads(ours), not leads(ours)):
         pass_leadership(servers, to_ours=leader_ours)
         until(lambda: all(server.get("/v1/kv/0?consistent") for server in servers))

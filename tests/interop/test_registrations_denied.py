@@ -115,5 +115,5 @@ def test_each_is_deregistered_with_its_token(
     for client in clients:
         for name in ("web", "db", "denied"):
             assert _put(client, f"/v1/agent/service/deregister/{name}")[0] == 200
-    # With the right to write the service, whoever's node it is.
+    # Permission to write the service is enough, on any node.
     until(lambda: [_services(server, client.name) for client in clients] == [{}, {}])

@@ -38,7 +38,7 @@ def lines(text: str) -> list[str]:
     return sorted(text.splitlines())
 
 
-def test_all_nodes_run_it_whoever_asks(agents: list[AgentProcess]) -> None:
+def test_all_nodes_run_it_whichever_program_sends_it(agents: list[AgentProcess]) -> None:
     server, _, silent = agents
     results = [
         agent.cli(command, "exec", WAIT, "-verbose", "echo", "one;", "echo", "two", ">&2")

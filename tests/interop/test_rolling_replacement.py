@@ -57,10 +57,10 @@ ROWS = {
 
 
 class Writer:
-    """One client that writes without a pause, at whoever takes it, and knows what was taken."""
+    """A client that writes continuously to any available server, and records the acknowledged writes."""
 
     def __init__(self, servers: list[AgentProcess]) -> None:
-        self.servers = servers  # whoever may be asked: replaced, never changed
+        self.servers = servers  # the available servers; replaced, never mutated
         self.keys: dict[str, tuple[int, str]] = {}
         self.nodes: dict[str, str] = {}
         self.latest = 0
@@ -192,9 +192,9 @@ class Rolling:
         return new
 
     def leave(self, *servers: AgentProcess) -> None:
-        """Servers leave gracefully, at once, and there is a quorum without them."""
+        """Servers leave gracefully, immediately, and there is a quorum without them."""
         self.servers = [s for s in self.servers if s not in servers]
-        with ThreadPoolExecutor(len(servers)) as pool:  # the answer comes when it has left
+        with ThreadPoolExecutor(len(servers)) as pool:  # the response comes when it has left
             list(pool.map(lambda server: server.put("/v1/agent/leave"), servers))
         for server in servers:
             server.wait_exit()

@@ -200,8 +200,8 @@ def test_snapshot_save(peer: Peer, dialer: Dialer) -> None:
     async def main() -> None:
         stream = await dialer.dial(peer.to, Purpose.RPC_SNAPSHOT, _soon())
         await stream.write(_pack({"Datacenter": "dc1", "Op": 0, "AllowStale": True}))
-        # No half-close here: Consul would not read it, and closing with something unread makes
-        # its kernel drop the end of a long answer.
+        # No half-close here: Consul would not read it, and closing with something unread makes its kernel
+        # drop the end of a long response.
         assert b"\x1f\x8b" in await _rest(stream)  # the gzip archive
 
     uvloop.run(main())
@@ -221,8 +221,8 @@ def test_snapshot_restore_needs_a_half_closed_stream(peer: Peer, dialer: Dialer)
                 answer = await restore()
                 break
             except StreamError:
-                # Consul closes without reading our close_notify; if that came late, its kernel
-                # resets the connection and drops the answer with it.
+                # Consul closes without reading our close_notify; if that came late, its kernel resets the
+                # connection and drops the response with it.
                 continue
         assert b"failed to decompress snapshot" in answer
 

@@ -1,4 +1,4 @@
-"""Sessions beside real Consul: the same answers, and one quorum of both in which they live on."""
+"""Sessions beside real Consul: the same responses, and one quorum of both in which they live on."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def ask(agent: AgentProcess, method: str, target: str, body: str = "") -> tuple[
     return status, headers.get("Content-Type", ""), text
 
 
-def test_the_same_answers(both: tuple[AgentProcess, AgentProcess]) -> None:
+def test_the_same_responses(both: tuple[AgentProcess, AgentProcess]) -> None:
     for body in BODIES:
         created = [ask(agent, "PUT", "/v1/session/create", body) for agent in both]
         if created[1][0] == 400:  # the texts of Go's decoder have more of Go in them than we copy

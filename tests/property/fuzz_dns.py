@@ -45,7 +45,7 @@ def _dns_queries() -> list[bytes]:
 
 
 def _dns_server() -> Callable[[bytes], object]:
-    """All that an agent without a catalog answers at once."""
+    """All that an agent without a catalog answers immediately."""
 
     class Nothing:
         metrics = Metrics()

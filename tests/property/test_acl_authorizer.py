@@ -1,4 +1,4 @@
-"""Authorizers against the plainest reading of their rules: look at all of them for every question."""
+"""Authorizers against the plainest reading of their rules: look at all of them for every check."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_the_exact_rule_or_the_longest_prefix_decides(
 
 @settings(max_examples=300, deadline=None)
 @given(POLICIES, NAMES, st.booleans(), st.lists(NAMES, max_size=4))
-def test_whoever_may_delete_a_tree_may_write_all_in_it(
+def test_a_token_that_may_delete_a_tree_may_write_all_in_it(
     policies: list[list[tuple[bool, str, str]]], prefix: str, allow: bool, below: list[str]
 ) -> None:
     may = _built(policies, allow=allow)

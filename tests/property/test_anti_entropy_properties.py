@@ -40,7 +40,7 @@ STEPS = st.one_of(
 
 
 class _SlowCatalog(FakeCatalog):
-    """Answers only after a turn of the loop, so that things happen while calls are under way."""
+    """Responds only after a loop iteration, so that things happen while calls are in flight."""
 
     async def call(self, method: Method, request: object) -> object:
         await asyncio.sleep(0)

@@ -128,7 +128,7 @@ def compare(operator: Operator, found: Any, wanted: str | None) -> bool:
 
 
 @given(EXPRESSIONS, st.lists(ROWS, max_size=12))
-def test_many_rows_at_once_are_judged_like_each_alone(
+def test_a_batch_of_rows_is_evaluated_like_each_row_alone(
     expression: str, rows: list[c.CheckServiceNode]
 ) -> None:
     tree, fields = run_to_completion(parse(expression)), fields_of(c.CheckServiceNode)

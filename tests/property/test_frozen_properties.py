@@ -70,7 +70,7 @@ _COMMANDS = st.one_of(
 def test_a_snapshot_is_of_one_moment(
     before: list[bytes], meanwhile: list[tuple[bytes, int]]
 ) -> None:
-    size, snapshot._CHUNK_BYTES = snapshot._CHUNK_BYTES, 1  # a record a piece
+    size, snapshot._CHUNK_BYTES = snapshot._CHUNK_BYTES, 1  # one record per chunk
     try:
         fsm = Fsm()
         for index, command in enumerate(before, start=2):
@@ -112,7 +112,7 @@ def _one_step(query: Steps[QueryResult[Any]]) -> QueryResult[Any] | None:
     st.lists(_COMMANDS, max_size=12),
     st.lists(st.tuples(_COMMANDS, st.lists(st.sampled_from(sorted(_QUERIES)))), max_size=8),
 )
-def test_a_query_in_steps_gives_what_it_would_have_given_at_once(
+def test_a_query_in_steps_gives_what_it_would_have_given_synchronously(
     before: list[bytes], meanwhile: list[tuple[bytes, list[str]]]
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:

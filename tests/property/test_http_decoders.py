@@ -1,4 +1,4 @@
-"""Any bytes from a client get an answer or a closed connection, and never an unhandled error."""
+"""Any bytes from a client get a response or a closed connection, and never an unhandled error."""
 
 from __future__ import annotations
 

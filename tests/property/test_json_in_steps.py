@@ -1,4 +1,4 @@
-"""JSON that is parsed in steps gives the same as JSON that is parsed at once."""
+"""JSON that is parsed in steps gives the same as JSON that is parsed in one call."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Bugs planted into Raft's core, to show that the simulation finds them.
 
-Each replaces a piece of one function's source. The piece must be there exactly once, so that a
-mutation cannot silently become none when the core changes.
+Each replaces a fragment of one function's source. The fragment must be there exactly once, so that a mutation
+cannot silently become none when the core changes.
 """
 
 from __future__ import annotations

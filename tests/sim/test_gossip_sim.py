@@ -69,7 +69,7 @@ class _Cluster:
     def whole(self) -> bool:
         """Everyone holds everyone for alive."""
         machines = self.machines
-        # Who was not yet there last time is asked first: that ends most calls at once.
+        # The node that failed the check last time is checked first, so most calls return early.
         for index in (self._last_unready, *range(len(machines))):
             nodes = machines[index].nodes
             if len(nodes) < len(machines) or any(

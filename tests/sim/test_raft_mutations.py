@@ -20,7 +20,7 @@ RUNS = 60
 @pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
 def test_a_planted_bug_is_found(mutation: Mutation, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(mutation, monkeypatch)
-    # Frequent heartbeats mend most of what goes wrong before it shows.
+    # Frequent heartbeats repair most faults before they become visible.
     monkeypatch.setattr(replication, "SILENCE_S", 2.0**20)
     # Two mutations about snapshots need a rare order of messages. With the longer delay, no seed here has it.
     monkeypatch.setattr(replication, "BUSY_FACTOR", 1)

@@ -1,4 +1,4 @@
-"""A remembered answer is always the one that the ordinary way gives at the same moment.
+"""A cached response always equals the uncached response at the same moment.
 
 Between the reads, rows, tokens, policies, leadership, limits and the agent's own token change at random.
 """
@@ -134,7 +134,7 @@ def _shown(answer: Response) -> tuple[int, bytes, bytes]:
 
 
 async def _read(world: World, path: str, token: str) -> int:
-    """Reads a few times, and compares each remembered answer. Returns how many there were."""
+    """Reads a few times, and compares each cached response. Returns how many there were."""
     recalled = 0
     for _ in range(3):
         answer = world.recall(path, token)
@@ -149,10 +149,10 @@ async def _read(world: World, path: str, token: str) -> int:
 @pytest.mark.parametrize("acls", [False, True])
 @pytest.mark.parametrize("rows_at_once", [long_json.FEW_ROWS, 1])
 @pytest.mark.parametrize("seed", range(2))
-def test_every_remembered_answer_is_the_present_one(
+def test_every_cached_response_is_the_present_one(
     monkeypatch: pytest.MonkeyPatch, seed: int, rows_at_once: int, acls: bool
 ) -> None:
-    """Answers with more than `rows_at_once` are encoded in steps."""
+    """Responses with more than `batch_rows` rows are encoded in steps."""
     for module in (long_json, health):
         monkeypatch.setattr(module, "FEW_ROWS", rows_at_once)
     world = World(seed, acls=acls)

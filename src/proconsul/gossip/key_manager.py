@@ -1,7 +1,7 @@
 """Changes the gossip keys of a whole pool, like Serf's `keymanager.go`.
 
 Each operation is a query to all members, including this node. `gossip.core.serf.internal` answers it, and
-this module counts the answers.
+this module counts the responses.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ OPERATIONS = {
 
 
 class KeyOutcome(Struct):
-    """The answers of one pool's members. Keys are base64."""
+    """The responses of one pool's members. Keys are base64."""
 
     messages: dict[str, str] = field(default_factory=dict)
     """Why a member refused, or its warning, by member."""
@@ -86,7 +86,7 @@ class KeyManager:
 
 
 def _count(outcome: KeyOutcome, name: str, data: bytes) -> bool:
-    """Counts one member's answer. Returns True if the member reported a failure."""
+    """Counts one member's response. Returns True if the member reported a failure."""
     try:
         response = decode_key_response(data)
     except WireError as error:

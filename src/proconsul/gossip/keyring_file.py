@@ -31,7 +31,7 @@ FILE_BYTES_MAX = 64 * 1024
 
 
 class KeyringFileError(ProconsulError):
-    """The keys could not be saved. The text is Consul's."""
+    """The keys could not be saved. The message is Consul's."""
 
 
 def load(path: Path, key: bytes | None, pool: str) -> Keyring | None:

@@ -1,8 +1,8 @@
 """One gossip pool (LAN or WAN) of this agent. It runs Serf's machine with sockets, real time and a file.
 
 The rest of the system uses only `GossipPool`. The machine and its sockets may run on their own event loop, so
-that no request delays the answer to a probe. Calls are passed to that loop, and events come back. Nothing is
-polled: the machine runs when a packet, bytes of a stream or a request arrive, or when its timer is due.
+that no request delays the response to a probe. Calls are passed to that loop, and events come back. Nothing
+is polled: the machine runs when a packet, bytes of a stream or a request arrive, or when its timer is due.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ JOINS_AT_ONCE = 8
 
 
 class QueryResult(Struct):
-    """The nodes that acknowledged a query, and the answers by node."""
+    """The nodes that acknowledged a query, and the responses by node."""
 
     acks: list[str] = field(default_factory=list)
     responses: dict[str, bytes] = field(default_factory=dict)
@@ -115,7 +115,7 @@ class GossipPool:
         self._newer_key_turn = asyncio.Lock()
         self.left = False
 
-    # --- start and end ------------------------------------------------------------------------
+    # --- start and stop -----------------------------------------------------------------------
 
     async def start(self) -> None:
         """Opens the sockets, reads the snapshot, and begins to rejoin the known members.
@@ -181,7 +181,7 @@ class GossipPool:
             await self._file.flush(durable=True)
 
     async def shutdown(self) -> None:
-        """Stops at once. Without a previous `leave`, other members report a failure. Idempotent."""
+        """Stops immediately. Without a previous `leave`, other members report a failure. Idempotent."""
         await self._own.run(self._shutdown())
 
     async def _shutdown(self) -> None:
@@ -315,9 +315,9 @@ class GossipPool:
         *,
         enough: int | None = None,
     ) -> QueryResult:
-        """Sends a query to all nodes, and waits until its time is over. Raises `SerfError`.
+        """Sends a query to all nodes, and waits until it times out. Raises `SerfError`.
 
-        It ends earlier after `enough` answers.
+        It returns earlier once it has `enough` responses.
         """
         return await self._own.run(self._query(name, payload, params, on_reply, enough))
 
@@ -352,7 +352,7 @@ class GossipPool:
         return result
 
     def respond(self, event: QueryEvent, payload: bytes) -> None:
-        """Answers a query from `on_event`. Logs a warning if it is too late or the answer is too large."""
+        """Answers a query from `on_event`. Logs a warning if it is too late or the response is too large."""
         self._own.post(self._respond, event, payload)
 
     def _respond(self, event: QueryEvent, payload: bytes) -> None:

@@ -36,14 +36,14 @@ from proconsul.util.steps import Steps
 log = logging.getLogger("proconsul.memberlist")
 
 STREAM_GRACE_S = 5.0
-"""The machine has time limits for its streams. This much later, the driver closes those that did not end."""
+"""The machine has timeouts for its streams. This much later, the driver closes those that did not end."""
 REST_S_MAX = 0.01
 """After its timer, the machine rests for as long as it has worked, up to this time. Timers drive the merging
 of large tables, and a thread that never rests delays every system call of the main thread."""
 WAITING_PACKET_BYTES_MAX = 2048
-"""Members send at most 1,400 bytes. Larger datagrams are dropped while others wait for their turn."""
+"""Members send at most 1,400 bytes. Larger datagrams are dropped while others are queued."""
 UNREAD_BYTES_MAX = 64 << 20
-"""The limit for the answers on all accepted streams together. A request of 30 bytes gets our whole state."""
+"""The limit for the responses on all accepted streams together. A request of 30 bytes gets our whole state."""
 
 
 class Pump:
@@ -78,7 +78,7 @@ class Pump:
         self.run()
 
     def close(self) -> None:
-        """Ends the machine. The owner closes the transport and the scope."""
+        """Stops the machine. The owner closes the transport and the scope."""
         self.closed = True
         if self._timer is not None:
             self._timer.cancel()
@@ -138,7 +138,7 @@ class Pump:
                 self._on_output(output)
 
     def _count_answer(self, stream: Stream, answer: bytes) -> None:
-        """Counts an answer until its stream ends. Beyond the limit, the slowest streams are closed."""
+        """Counts a response until its stream ends. Beyond the limit, the slowest streams are closed."""
         unread = self._unread
         unread.release(stream)
         unread.hold(stream, answer, len(answer))
@@ -150,7 +150,7 @@ class Pump:
             slowest.abort()
 
     def packet(self, data: bytes, source: Address) -> None:
-        """Handles a datagram. If there is too much work for one turn of the loop, the senders take turns."""
+        """Handles a datagram. If this loop iteration has no time left, it is queued fairly by sender."""
         if self.closed:
             return
         self._metrics.incr("consul.memberlist.udp.received", len(data), self._labels)

@@ -2,7 +2,7 @@
 long.
 
 If the process dies within `FLUSH_S` of a change, some lines are lost. At worst, an address is then out of
-date. A leave is made durable at once.
+date. A leave is made durable immediately.
 """
 
 from __future__ import annotations

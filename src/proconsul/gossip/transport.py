@@ -62,7 +62,7 @@ class GossipTransport(Protocol):
         ...
 
     async def aclose(self) -> None:
-        """Closes all sockets and ends all handlers. Idempotent."""
+        """Closes all sockets and cancels all handlers. Idempotent."""
         ...
 
 

@@ -35,14 +35,14 @@ QUEUED_BYTES_MAX, QUEUED_PER_CLIENT_MAX = 4 << 20, 1024
 _DATAGRAM_BYTES = 1024
 """The memory of a waiting datagram in addition to its size."""
 TASKS_MAX, TASKS_PER_CLIENT_MAX = 2048, 512
-"""Limits for questions that wait for an answer or for their turn. Further ones are dropped."""
+"""Limits for questions that wait for an answer or for the scheduler. Further ones are dropped."""
 MESSAGE_BYTES_MAX = 65535
 RECEIVE_BUFFER_BYTES = 1 << 20
 FIRST_S, IDLE_S = 2.0, 8.0
 """How long a TCP connection may wait before its first question, and between questions."""
 STREAM_QUERIES_MAX = 128
 STREAM_READ_BYTES, SHORT_READ_BYTES = 32 * 1024, 2048
-"""The size of a stream's read while the turn has time left, and after it has run out."""
+"""The size of a stream's read while the loop iteration has time left, and after it has run out."""
 STREAMS_MAX = 1024
 STREAMS_PER_CLIENT_MAX = 256
 _PKTINFO, _RECVPKTINFO6, _PKTINFO6 = 8, 49, 50
@@ -62,7 +62,7 @@ class DnsListener:
         self.waiting: Counter[str] = Counter()
         """Datagrams that wait for their answers, by client."""
         self.has_time = running_scheduler().has_time
-        """Returns True if another question from TCP may be answered in this turn of the loop."""
+        """Returns True if another question from TCP may be answered in this loop iteration."""
         self.dropped = 0
         """Datagrams that were dropped because too many were waiting."""
         self._loop = asyncio.get_running_loop()
@@ -120,7 +120,7 @@ class _Datagrams:
         self._buffer = bytearray(MESSAGE_BYTES_MAX)
         self._view = memoryview(self._buffer)
         self._queues: OrderedDict[str, deque[tuple[bytes, Any, Any]]] = OrderedDict()
-        """Datagrams that wait for their turn, by client. The client that has waited longest is first."""
+        """Queued datagrams, by client. The client that has waited longest is first."""
         self._queued_bytes = 0
         self._loop.add_reader(sock.fileno(), self._readable)
 
@@ -168,7 +168,7 @@ class _Datagrams:
         self._queued_bytes += size
 
     def _answer_queued(self) -> None:
-        """Answers queued datagrams for a slice of time. The clients take turns."""
+        """Answers queued datagrams for a slice of time. Clients are served round-robin."""
         until = time.perf_counter() + SLICE_S
         try:
             while self._queues and time.perf_counter() < until:
@@ -256,7 +256,7 @@ class _Stream(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport | None = None
         self._client = ""
         self._busy = False
-        """True while a question waits for its answer, or for the next turn of the loop."""
+        """True while a question waits for its answer, or for the next loop iteration."""
         self._reading = True
         self._queries = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -301,7 +301,7 @@ class _Stream(asyncio.BufferedProtocol):
             self._transport.abort()
 
     def end(self) -> None:
-        """Closes the connection at once."""
+        """Closes the connection immediately."""
         if self._transport is not None:
             self._transport.abort()
 

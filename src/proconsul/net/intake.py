@@ -1,11 +1,12 @@
-"""Limits how long one turn of an event loop handles the bytes that its TCP streams have received.
+"""Limits how long one loop iteration spends on the bytes that TCP streams have received.
 
 A peer decides what its bytes cost. One read may hold 11,000 TLS records, and thousands of sockets may be
-readable at once. Bytes are therefore handled in portions, which are timed. Once the time of a turn is used
-up, further bytes wait in the `Backlog` of their stream, and hosts take turns. As in FQ-CoDel (RFC 8290), a
-host that has just begun to wait does not queue behind those that send all the time.
+readable immediately. Bytes are therefore handled in chunks, which are timed. Once the time of a loop
+iteration is used up, further bytes wait in the `Backlog` of their stream, and hosts are served round-robin.
+As in FQ-CoDel (RFC 8290), a host that has just begun to wait does not queue behind those that send all the
+time.
 
-Work that tasks do with the bytes is only estimated here. `runtime.pace` measures it.
+Work that tasks do with the bytes is only estimated here. `runtime.scheduler` measures it.
 """
 
 from __future__ import annotations
@@ -19,21 +20,21 @@ from typing import Protocol, runtime_checkable
 from weakref import WeakKeyDictionary
 
 SLICE_S = 0.002
-"""The time for received bytes in one turn of the loop. The last portion may exceed it."""
+"""The time for received bytes in one loop iteration. The last chunk may exceed it."""
 READ_S, BYTE_S = 0.0001, 4e-9
 """The estimated cost of each read and of each byte, for the system call and for the task that it wakes."""
 QUIET_S = 0.05
-"""After this time without a read, the budget is reset, so that an idle server needs no additional turns."""
+"""After this time without a read, the budget is reset, so that an idle server needs no extra iterations."""
 READ_BYTES, SHORT_READ_BYTES = 256 * 1024, 16 * 1024
-"""The size of a read while the turn has time left, and after it has run out."""
+"""The size of a read while the loop iteration has time left, and after it has run out."""
 
 
 @runtime_checkable
 class Portioned(Protocol):
-    """A receiver that cannot limit the cost of a whole read, and therefore gets it in portions."""
+    """A receiver that cannot limit the cost of a whole read, and therefore gets it in chunks."""
 
     def portion_end(self, data: bytes, start: int) -> int:
-        """Returns where the portion that begins at `start` ends. That portion is the next to be received."""
+        """Returns where the chunk that begins at `start` ends. That chunk is the next to be received."""
         ...
 
 
@@ -53,7 +54,7 @@ class Backlog:
         self.size = len(self._data)
 
     def take(self, cutter: Portioned | None) -> bytes:
-        """Removes and returns the next portion; all bytes if there is no `cutter`."""
+        """Removes and returns the next chunk; all bytes if there is no `cutter`."""
         data = self._data
         start = len(data) - self.size
         end = len(data) if cutter is None else cutter.portion_end(data, start)
@@ -69,7 +70,7 @@ class Intake:
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
         self.clock = clock
         self.left_s = SLICE_S
-        """The time that remains in this turn. Streams handle bytes only while it is above 0."""
+        """The time that remains in this loop iteration. Streams handle bytes only while it is above 0."""
         self._waiting: dict[str, deque[Callable[[], None]]] = {}
         """The calls that continue the streams, by host."""
         self._hosts = deque[str](), deque[str]()
@@ -84,7 +85,7 @@ class Intake:
     def spend(self, began: float, ended: float, size: int) -> None:
         """Counts a read of `size` bytes that was handled between two times on `clock`.
 
-        Small amounts are carried into later turns, since noticing the end of a turn has a cost.
+        Small amounts are carried into later loop iterations, since noticing the end of one has a cost.
         """
         if began - self._ended > QUIET_S and not self._is_scheduled:
             self.left_s = SLICE_S
@@ -94,7 +95,7 @@ class Intake:
             self._schedule()
 
     def later(self, host: str, call: Callable[[], None]) -> None:
-        """Calls `call` once, in a later turn that has time left."""
+        """Calls `call` once, in a later loop iteration that has time left."""
         if host not in self._waiting:
             self._waiting[host] = deque()
             self._hosts[0].append(host)

@@ -71,7 +71,7 @@ class Stream(Protocol):
         ...
 
     def abort(self) -> None:
-        """Drops the stream at once. Idempotent, and never raises."""
+        """Drops the stream immediately. Idempotent, and never raises."""
         ...
 
 

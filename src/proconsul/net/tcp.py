@@ -100,7 +100,7 @@ class TcpStream(asyncio.BufferedProtocol):
         data = intake.buffer[:nbytes].tobytes()
         if self._receiver is None and intake.left_s > 0 and not self._is_throttled:
             began = intake.clock()
-            self._pass_on(data)  # the buffer needs no portions
+            self._pass_on(data)  # the buffer needs no chunks
             intake.spend(began, intake.clock(), nbytes)
             return
         self._backlog.append(data)
@@ -353,7 +353,7 @@ class TcpStream(asyncio.BufferedProtocol):
             self._buffer.feed_eof()
 
     def _pace(self) -> None:
-        """Asks for a turn if something waits. Meanwhile nothing is read, so that no reset overtakes it."""
+        """Applies backpressure: schedules any backlog, and pauses reading so that no reset overtakes it."""
         transport, intake, size = self._transport, self._intake, self._backlog.size
         if transport is None or intake is None or transport.is_closing():
             return

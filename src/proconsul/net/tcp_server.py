@@ -18,8 +18,8 @@ log = logging.getLogger("proconsul.tcp")
 class Server:
     """A listening socket. A task runs `handler(stream)` for every accepted stream.
 
-    The stream is closed when the handler returns. New connections are dropped at once if there are more than
-    `max_connections`, or if `admit` returns False, because that costs less than queueing them.
+    The stream is closed when the handler returns. New connections are dropped immediately if there are more
+    than `max_connections`, or if `admit` returns False, because that costs less than queueing them.
     """
 
     def __init__(

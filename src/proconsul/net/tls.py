@@ -35,7 +35,7 @@ READ_LOW_WATER = 64 * 1024
 _HEADER_BYTES = 5
 """A record begins with its type, its version, and its length in two bytes (RFC 8446, section 5.1)."""
 _SSL2_BIT, _BLIND_PORTION_BYTES = 0x80, 512
-"""OpenSSL also accepts a first record in the format of SSL 2. After one, portions have a fixed size."""
+"""OpenSSL also accepts a first record in the format of SSL 2. After one, chunks have a fixed size."""
 _CUT = "UNEXPECTED_EOF_WHILE_READING"
 
 
@@ -52,7 +52,7 @@ async def client_handshake(
 
     `needed_name` must be in the peer's certificate (`TlsNameError`). `alpn` is the protocol that `context`
     offers and the peer must choose (`TlsAlpnError`). After a failure, closes `stream` and raises a
-    `TlsError`. Raises ValueError at once if `server_name` is not a host name.
+    `TlsError`. Raises ValueError immediately if `server_name` is not a host name.
     """
     if server_name and not is_resolvable(server_name):
         raise ValueError("it must be ASCII, with at most 253 characters and 63 between two dots")

@@ -34,8 +34,7 @@ ROOT_DAYS = 3650
 CROSS_SIGNED = timedelta(days=7)
 """The minimum validity of a cross-signed root, while some leaves are only verified with the old root."""
 BACKDATE = timedelta(minutes=1)
-"""Certificates begin a little earlier, because clocks differ and a new one must be valid everywhere at
-once."""
+"""Certificates begin a little earlier, because clocks differ and a new one must be valid immediately."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -90,7 +90,7 @@ def load_certificate(pem: str) -> x509.Certificate:
 
 
 def load_key(pem: str) -> PrivateKey:
-    """Returns a signing key, EC or RSA. Raises `CertificateError`, whose text never contains the key.
+    """Returns a signing key, EC or RSA. Raises `CertificateError`, whose message never contains the key.
 
     It does not check whether the numbers of an RSA key belong together; see `check_key`. OpenSSL would test
     its primes at every load. This can take seconds, in which no thread can run Python.
@@ -312,7 +312,7 @@ def _check_rest_of_chain(root_pem: str) -> None:
 def check_intermediate(
     intermediate_pem: str, root_pem: str, key_pem: str, trust: SigningId, now: datetime
 ) -> CertificateFacts:
-    """Checks the certificate that the primary has signed. Raises `CertificateError` with Consul's texts."""
+    """Checks the certificate that the primary has signed. Raises `CertificateError` with Consul's messages."""
     certificate, key = load_certificate(intermediate_pem), load_key(key_pem)
     if public_key_of(certificate) != key.public_key():
         raise CertificateError("intermediate cert is for a different private key")
@@ -372,8 +372,8 @@ def utc(unix_ns: int) -> datetime:
 
 
 class SigningRequestError(ProconsulError):
-    """The signing request is invalid. The text says why."""
+    """The signing request is invalid. The message says why."""
 
 
 class CertificateError(ProconsulError):
-    """A certificate or key of the mesh cannot be used. The text says why."""
+    """A certificate or key of the mesh cannot be used. The message says why."""

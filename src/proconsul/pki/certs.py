@@ -26,7 +26,7 @@ from proconsul.util.errors import ProconsulError
 
 
 class CertificateError(ProconsulError):
-    """The CA or key cannot be used to sign. The text says what to do."""
+    """The CA or key cannot be used to sign. The message says what to do."""
 
 
 class Role(Enum):

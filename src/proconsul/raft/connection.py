@@ -1,8 +1,8 @@
 """One connection of Raft's transport: a stream with msgpack values and raw bytes.
 
-Most reads contain exactly one short AppendEntries, or one answer to it. That is decoded in one call and
-handled at once, without waking the task that reads all other messages. Idle servers exchange the same bytes
-again and again, so a message that equals the last one is not even decoded.
+Most reads contain exactly one short AppendEntries, or one response to it. That is decoded in one call and
+handled synchronously, without waking the task that reads all other messages. Idle servers exchange the same
+bytes again and again, so a message that equals the last one is not even decoded.
 """
 
 from __future__ import annotations
@@ -34,22 +34,22 @@ from proconsul.wire.raft import (
 )
 
 UNANSWERED_MAX = 128
-"""How many requests of one connection may wait for their answers."""
+"""How many requests of one connection may wait for their responses."""
 _ITEMS_MAX = 32
 """The limit for all maps and lists except the entries. Messages have about ten fields."""
 _READ_BYTES = 256 * 1024
 _TEXT_BYTES_MAX = 2 * _READ_BYTES
-"""The size of the unpacker's buffer. It must hold one read and a configuration, the longest other text."""
+"""The size of the unpacker's buffer. It must hold one read and a configuration, the longest other string."""
 _CHEAP_BYTES_MAX = 256
-"""The first request in a read of up to this size, such as a heartbeat, does not wait for a turn."""
+"""The first request in a read of up to this size, such as a heartbeat, bypasses the scheduler."""
 _ENTRIES = LongList(b"Entries", ENTRIES_MAX, b"Data", ENTRY_BYTES_MAX)
 _SHORT_BYTES_MAX, _SHORT_ITEMS_MAX = 64 * 1024, 64
 """The size and the number of entries up to which a message is decoded in one call."""
 _APPEND, _NO_ERROR = bytes((RpcType.APPEND_ENTRIES,)), b"\xa0"
-"""The first byte of an AppendEntries, and of an answer that is not an error."""
+"""The first byte of an AppendEntries, and of a response that is not an error."""
 _CLOSED = "raft connection closed by peer"
 _REPEATED_BYTES_MAX = 512
-"""Messages up to this size, such as heartbeats, are remembered in case they are repeated."""
+"""Messages up to this size, such as heartbeats, are cached in case they are repeated."""
 
 
 class Connection:
@@ -126,7 +126,7 @@ class Connection:
             self._inbound.hold(self.stream, size)
 
     async def raw(self, size: int, timeout_s: float) -> AsyncIterator[bytes]:
-        """Yields exactly `size` raw bytes in pieces, each of which may take `timeout_s`.
+        """Yields exactly `size` raw bytes in chunks, each of which may take `timeout_s`.
 
         After a longer silence the connection is closed, because later messages could not be found in the
         stream.
@@ -148,7 +148,7 @@ class Connection:
             yield data
 
     async def answer(self, request: Request) -> Response | None:
-        """Returns the answer to `request`. Raises `RemoteError` if it is an error."""
+        """Returns the response to `request`. Raises `RemoteError` if it is an error."""
         error = as_text(await self.value())
         response = decode_response(request, await self.value())
         if error:
@@ -156,9 +156,9 @@ class Connection:
         return response
 
     async def until_answer(self, on_answer: Callable[[AppendEntriesResponse], None]) -> None:
-        """Returns once an answer has begun that must be read with `answer`.
+        """Returns once a response has begun that must be read with `read_response`.
 
-        All requests must be AppendEntries. Answers that arrive alone are passed to `on_answer` in the
+        All requests must be AppendEntries. Responses that arrive alone are passed to `on_answer` in the
         meantime. Raises `StreamError` and `WireError`.
         """
         if not self._decoder.buffered:
@@ -189,7 +189,7 @@ def _single_value(data: bytes, first_byte: bytes) -> object:
 
 
 class Answers:
-    """Writes the answers of one connection in the order of its requests, each as soon as it is ready."""
+    """Writes the responses of one connection in the order of its requests, each as soon as it is ready."""
 
     def __init__(self, stream: PushStream) -> None:
         self._stream = stream
@@ -198,11 +198,11 @@ class Answers:
 
     @property
     def is_full(self) -> bool:
-        """True while further requests must wait, because too many answers are unsent."""
+        """True while further requests must wait, because too many responses are unsent."""
         return len(self._waiting) >= UNANSWERED_MAX or self._stream.write_paused
 
     def add(self, answer: asyncio.Future[tuple[Response | None, str]]) -> None:
-        """Takes a future with (answer, error text). Raises `StreamError`."""
+        """Takes a future with (response, error message). Raises `StreamError`."""
         if self._is_broken:
             raise StreamError("cannot write an answer, because the Raft connection is closed")
         self._waiting.append(answer)

@@ -247,7 +247,7 @@ class Engine:
     def _refuses(self, request: Request) -> bool:
         """Returns True if the request needs the full disk.
 
-        Heartbeats do not, and a leader must notice its end.
+        Heartbeats do not need it, and a leader must still notice that it was deposed.
         """
         if self.full is None or self._leading or isinstance(request, InstallSnapshotRequest):
             return False
@@ -329,7 +329,7 @@ class Engine:
         self.pump()
 
     def done(self, rid: int) -> Callable[[Response | None], None]:
-        """Returns the callback for the answer to request `rid`. It gets None if the request failed."""
+        """Returns the callback for the response to request `rid`. It gets None if the request failed."""
 
         def done(response: Response | None) -> None:
             if self.stopped or self.core is None:
@@ -378,9 +378,9 @@ class Engine:
         done(response)
 
     def _patience_s(self, request: Request) -> float | None:
-        """Returns how many seconds to wait for the answer; None for the usual time.
+        """Returns the timeout for the response in seconds; None for the default.
 
-        The answers to these requests are useless once the next election has begun.
+        The responses to these requests are useless once the next election has begun.
         """
         if isinstance(request, AppendEntriesRequest | RequestPreVoteRequest):
             return self.running().state.config.heartbeat_timeout_s

@@ -1,6 +1,6 @@
 """Reasons why a write to the log fails outside of the Raft protocol.
 
-They are in a module of their own, because clients recognise their texts, but do not run Raft.
+They are in a module of their own, because clients recognise their messages, but do not run Raft.
 """
 
 from __future__ import annotations

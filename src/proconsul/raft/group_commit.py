@@ -1,8 +1,9 @@
-"""Collects proposals on the server's event loop, so that they are replicated together.
+"""Group commit: collects proposals on the server's event loop, so that they are replicated together.
 
 Each batch costs every server a sync and several messages, about as much work as ten small writes. A busy
-server answers only a few requests in each turn of its loop, so it has to collect them over several turns. A
-single writer never waits. The rule for siblings resembles PostgreSQL's `commit_delay` and `commit_siblings`.
+server handles only a few requests in each loop iteration, so it has to collect them over several iterations.
+A single writer never waits. The rule for siblings resembles PostgreSQL's `commit_delay` and
+`commit_siblings`.
 """
 
 from __future__ import annotations

@@ -260,7 +260,7 @@ class RaftNode:
             raise NotLeader(self.leader)
 
     def _verify(self) -> None:
-        """Asks the quorum once for all callers of one turn of the loop."""
+        """Asks the quorum once for all callers of one loop iteration."""
         futures, self._unverified = self._unverified, []
         self._own.post(self._requests.verify, futures)
 

@@ -1,4 +1,4 @@
-"""AppendEntries requests to one server that follow each other without waiting for answers."""
+"""AppendEntries requests to one server that follow each other without waiting for responses."""
 
 from __future__ import annotations
 
@@ -43,13 +43,13 @@ class Pipeline:
         self._wake = asyncio.Event()
         self._clock = asyncio.get_running_loop().time
         self._waits_since = 0.0
-        """When the wait for the next answer began."""
+        """When the wait for the next response began."""
         self._stream: PushStream | None = None
         """The stream of the connection, once there is one."""
         self.closed = False
 
     def put(self, request: AppendEntriesRequest, done: Callable[[Response | None], None]) -> None:
-        """Sends a request at once, or queues it while the follower cannot accept it.
+        """Sends a request immediately, or queues it while the follower cannot accept it.
 
         Replication limits the number of requests.
         """
@@ -122,7 +122,7 @@ class Pipeline:
         self._sent.popleft()[1](response)
 
     async def _watch(self) -> None:
-        """Raises TimeoutError once an answer is overdue. This costs less than a timer for each request."""
+        """Raises TimeoutError once a response is overdue. This costs less than a timer for each request."""
         left_s = self._timeout_s
         while left_s > 0:
             await asyncio.sleep(left_s)
@@ -130,7 +130,7 @@ class Pipeline:
         raise TimeoutError
 
     def fail(self) -> None:
-        """Calls `done(None)` for all requests without an answer."""
+        """Calls `done(None)` for all requests without a response."""
         self.closed = True
         for _, done in (*self._sent, *self._unsent):
             done(None)

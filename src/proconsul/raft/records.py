@@ -59,7 +59,7 @@ def put(txn: Any, table: Any, key: bytes, value: bytes) -> None:
 def get(txn: Any, table: Any, key: bytes) -> memoryview | None:
     """Returns a value; None if it is missing.
 
-    In a transaction with buffers, it is valid until the end of that.
+    In a transaction with buffers, it is valid until the transaction ends.
     """
     value = txn.get(key, db=table)
     if value is None:
@@ -79,7 +79,7 @@ def child_probes(path: Path, writing: int, lock: int) -> NoReturn:
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
         os.dup2(
             os.open(os.devnull, os.O_WRONLY), 2
-        )  # the texts of LMDB's assertions would not help
+        )  # the messages of LMDB's assertions would not help
         _check_heads(path / "data.mdb")
         env = open_environment(path)
         fill_up(env, path)

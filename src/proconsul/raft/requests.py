@@ -83,7 +83,7 @@ class Requests:
         engine.pump()
 
     def transfer(self, future: asyncio.Future[str], server_id: str | None) -> None:
-        """Transfers leadership. `future` gets an error text, or "" on success."""
+        """Transfers leadership. `future` gets an error message, or "" on success."""
         engine = self._engine
         try:
             engine.running().transfer(future, server_id, engine.now())
@@ -125,7 +125,7 @@ class Requests:
 class Deadlines:
     """Futures of one event loop with a deadline on the loop's clock.
 
-    One timer serves all of them, since most get their answer long before the limit. A separate
+    One timer serves all of them, since most get their result long before the limit. A separate
     `asyncio.timeout_at` for each would be a tenth of the cost of a write.
     """
 

@@ -45,7 +45,7 @@ _BEHIND_MAX = 64 << 20
 
 
 class ArchiveError(ProconsulError):
-    """The file is not an archive, or it is damaged or incomplete. The text is Consul's."""
+    """The file is not an archive, or it is damaged or incomplete. The message is Consul's."""
 
 
 class ArchiveMeta(Struct, frozen=True):
@@ -124,7 +124,7 @@ def read_archive(source: BinaryIO, state: BinaryIO | None) -> ArchiveMeta:
     """Checks a whole archive and copies its `state.bin` to `state`. Returns its metadata.
 
     `source` must be seekable. After an error, ignore what was copied. Nothing is copied if the length differs
-    from the announced one, or if the disk has too little space. Raises `ArchiveError` with Consul's texts,
+    from the announced one, or if the disk has too little space. Raises `ArchiveError` with Consul's messages,
     and OSError if `state` cannot be written.
     """
     reader = _Reader(source)
@@ -303,7 +303,7 @@ def _verify(sums: bytes, digests: dict[str, str]) -> None:
 
 
 def _gzip_error(error: Exception) -> str:
-    """Returns Go's text for the error."""
+    """Returns Go's message for the error."""
     if isinstance(error, EOFError):
         return "unexpected EOF"
     if isinstance(error, gzip.BadGzipFile):
@@ -340,7 +340,7 @@ def _number(fields: dict[str, Any], name: str, end: int = 1 << 64) -> int:
 
 
 def _text(fields: dict[str, Any], name: str) -> str:
-    """Returns a text like Go's decoder: "" if it is missing, and U+FFFD for half a surrogate pair."""
+    """Returns a string like Go's decoder: "" if it is missing, and U+FFFD for half a surrogate pair."""
     value = fields.get(name) or ""
     if not isinstance(value, str):
         raise TypeError(f"{name} is not a string")

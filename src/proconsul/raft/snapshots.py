@@ -38,7 +38,7 @@ _READ_BYTES = 1 << 20
 
 
 class SnapshotError(RaftError):
-    """A snapshot cannot be written or read. The text names its path."""
+    """A snapshot cannot be written or read. The message names its path."""
 
 
 class NotTakenBack(SnapshotError):

@@ -56,7 +56,7 @@ _FULL_BYTES = 1 << 20
 
 
 class StoreError(RaftError):
-    """The log on disk cannot be used. The text names the path and what to do."""
+    """The log on disk cannot be used. The message names the path and what to do."""
 
 
 class DiskFull(StoreError):

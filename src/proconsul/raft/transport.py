@@ -1,7 +1,7 @@
-"""Raft's requests and answers over `Stream`s, like hashicorp/raft's NetworkTransport.
+"""Raft's requests and responses over `Stream`s, like hashicorp/raft's NetworkTransport.
 
 A connection carries one request at a time. Only in a pipeline do AppendEntries follow each other, and their
-answers come back in order. Each snapshot has its own connection.
+responses come back in order. Each snapshot has its own connection.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ OpenStream = Callable[[str, str, float], Awaitable[PushStream]]
 """`open_stream(server_id, "ip:port", deadline)` returns a stream to that server's Raft."""
 
 TIMEOUT_S = 10.0
-"""Time limit for one request and its answer, as in Consul."""
+"""The timeout for one request and its response, as in Consul."""
 REQUEST_S = 60.0
 """How long a request may take to arrive completely. Its sender gives up much earlier."""
 SNAPSHOT_BYTES_PER_TIMEOUT = 256 << 10
@@ -45,7 +45,7 @@ REFUSAL_S = 1.0
 
 
 class Handler(Protocol):
-    """Answers incoming requests. The future gets (answer, error text)."""
+    """Answers incoming requests. The future gets (response, error message)."""
 
     def handle(self, request: Request) -> asyncio.Future[tuple[Response | None, str]]: ...
 
@@ -114,10 +114,10 @@ class Transport:
     async def _pre_vote(
         self, key: tuple[str, str], request: RequestPreVoteRequest, deadline: float
     ) -> Response | None:
-        """Returns the answer to a pre-vote, or a `RequestVoteResponse` if the server does not know pre-votes.
+        """Returns the response to a pre-vote, or a `RequestVoteResponse` if the server does not know pre-votes.
 
         Before version 1.7, hashicorp/raft closes a connection with a pre-vote. The request therefore gets a
-        new connection. If that is closed, a second one asks for a sign of life and is kept. As long as it is
+        new connection. If that is closed, a second one carries a liveness probe and is kept. As long as it is
         open, the same process is at its other end and need not be asked again. After a restart, the server
         may know pre-votes.
         """
@@ -137,7 +137,7 @@ class Transport:
     async def _ask_for_life(
         self, key: tuple[str, str], connection: Connection, request: RequestPreVoteRequest
     ) -> Response | None:
-        """Asks a server that does not know pre-votes for a sign of life.
+        """Sends a liveness probe to a server that does not know pre-votes.
 
         Keeps the connection if it answers.
         """
@@ -211,7 +211,7 @@ class Transport:
         request: InstallSnapshotRequest,
         chunks: AsyncIterator[bytes],
     ) -> Response | None:
-        """Sends a snapshot on its own connection. The time limit grows with its size."""
+        """Sends a snapshot on its own connection. The timeout grows with its size."""
         factor = max(1.0, request.size / SNAPSHOT_BYTES_PER_TIMEOUT)
         async with asyncio.timeout(self._timeout_s * factor):
             connection = await self._connect((server_id, address), self._deadline())

@@ -1,8 +1,9 @@
-"""Tells whether events that arrive over several turns of the event loop are still coming.
+"""Decides how long to keep a batch open while its events arrive over several loop iterations.
 
-A busy loop handles only a few requests in each turn (`runtime.pace`). If their results left at the end of
-each turn, a group of requests would be split further at every hop, and each part would cost system calls,
-thread switches and syncs of its own. Senders therefore hold results back while a burst continues.
+A busy loop handles only a few requests in each iteration (`runtime.scheduler`). If their results left at the
+end of each iteration, a group of requests would be split further at every hop, and each part would cost
+system calls, thread switches and syncs of its own. Senders therefore hold results back while the window is
+open.
 """
 
 from __future__ import annotations
@@ -10,11 +11,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 QUIET_TURNS = 3
-"""A burst ends after this many turns without an event. A task that had to wait runs two turns later."""
+"""A window closes after this many loop iterations without an event. A deferred task runs two iterations
+later."""
 
 
 class Burst:
-    """Tracks one burst. Call `begin` for the first event, and add 1 to `count` for each later one."""
+    """The window of one batch. Call `begin` for the first event, and add 1 to `count` for each later one."""
 
     __slots__ = ("_clock", "_quiet_turns", "_seconds_max", "_seen", "began", "count")
 
@@ -25,14 +27,14 @@ class Burst:
         """The time of the first event, on `clock`."""
 
     def begin(self) -> None:
-        """Notes the first event."""
+        """Opens the window with the first event."""
         self.count = self._seen = 1
         self._quiet_turns, self.began = 0, self._clock()
 
     def continues(self) -> bool:
-        """Returns True if more events are likely to come. Call it once in each turn of the loop.
+        """Returns True if more events are likely to come. Call it once in each loop iteration.
 
-        A single event is not a burst, and no burst lasts longer than `seconds_max`.
+        A single event does not keep the window open, and no window lasts longer than `seconds_max`.
         """
         self._quiet_turns = 0 if self.count > self._seen else self._quiet_turns + 1
         self._seen = self.count

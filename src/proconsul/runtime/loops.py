@@ -42,7 +42,7 @@ class EventLoop:
     def post(self, call: Callable[..., object], *arguments: object) -> None:
         """Calls `call(*arguments)` on that loop, after all earlier posts.
 
-        On the caller's own loop, it is called at once. If the loop has ended, nothing happens.
+        On the caller's own loop, it is called synchronously. If the loop has ended, nothing happens.
         """
         if self.is_here:
             call(*arguments)
@@ -133,7 +133,7 @@ class LoopThread(EventLoop):
 
     async def _until_stopped(self) -> None:
         await self._stopped.wait()
-        await asyncio.sleep(0)  # aborted transports close in the next turn of the loop
+        await asyncio.sleep(0)  # aborted transports close in the next loop iteration
 
     @property
     def has_ended(self) -> bool:
@@ -141,7 +141,7 @@ class LoopThread(EventLoop):
         return self._thread.ident is not None and not self._thread.is_alive()
 
     async def stop(self) -> None:
-        """Ends the loop and everything that runs on it, and waits for the thread. Idempotent."""
+        """Stops the loop and everything that runs on it, and waits for the thread. Idempotent."""
         if not self.has_ended:
             self.post(self._stopped.set)
             await asyncio.to_thread(self._thread.join, STOP_S)

@@ -40,9 +40,9 @@ class RunningCommand:
         return await self._process.stdout.read(size)
 
     async def output(self, size: int, idle_s: float, silence_s: float) -> AsyncIterator[bytes]:
-        """Yields output in pieces of at most `size` bytes, or less after `idle_s` seconds without more.
+        """Yields output in chunks of at most `size` bytes, or less after `idle_s` seconds without more.
 
-        An empty piece means that nothing came for `silence_s`.
+        An empty chunk means that nothing came for `silence_s`.
         """
         gathered = b""
         while True:

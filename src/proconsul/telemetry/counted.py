@@ -1,4 +1,4 @@
-"""Notes what is counted while a request is answered, so that giving the answer again counts the same."""
+"""Records the metrics of a request, so that they can be replayed when its response comes from a cache."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ class Counted:
         self.counters: list[tuple[_Count, str, float, Labels]] = []
         self.timers: list[tuple[_Count, str, Labels]] = []
         self.is_open = False
-        """True while notes are taken. Tasks that a request has started may outlive that."""
+        """True while metrics are being recorded. Tasks that a request has started may outlive that."""
 
     @property
     def has_room(self) -> bool:
-        """True if another note may be added."""
+        """True if another entry may be added."""
         return self.is_open and len(self.counters) + len(self.timers) < NOTES_MAX
 
     def repeat(self, took_ms: float, times: int = 1) -> None:
@@ -38,7 +38,7 @@ class Counted:
             count(name, took_ms, labels, times)
 
     def only(self, prefixes: tuple[str, ...]) -> Counted:
-        """Returns the notes whose names begin with one of `prefixes`."""
+        """Returns the entries whose names begin with one of `prefixes`."""
         chosen = Counted()
         chosen.counters = [note for note in self.counters if note[1].startswith(prefixes)]
         chosen.timers = [note for note in self.timers if note[1].startswith(prefixes)]
@@ -47,12 +47,12 @@ class Counted:
 
 _current: ContextVar[Counted | None] = ContextVar("counted", default=None)
 current = _current.get
-"""Returns the notes of this context, or None. Add to them only if they have room."""
+"""Returns the recording of this context, or None. Add to it only if it has capacity."""
 
 
 @contextmanager
 def noting(counted: Counted | None = None) -> Iterator[Counted]:
-    """Notes what is counted in the meantime, in the present context only. Continues the notes `counted`."""
+    """Records the metrics that the block emits in the current context. Appends to `counted` if given."""
     counted = counted or Counted()
     counted.is_open = True
     before = _current.set(counted)

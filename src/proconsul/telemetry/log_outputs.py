@@ -117,7 +117,7 @@ class LogFile(logging.Handler):
 class Syslog(logging.Handler):
     """The machine's syslog (`enable_syslog`).
 
-    Lines that it does not accept at once are lost, because an agent must not stop when syslog does.
+    Lines that it does not accept immediately are lost, because an agent must not stop when syslog does.
     """
 
     def __init__(self, facility: str, path: str = SYSLOG) -> None:

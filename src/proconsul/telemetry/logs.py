@@ -67,14 +67,14 @@ def _one_line(text: str) -> str:
 
 
 def _with_text(argument: object) -> object:
-    """Returns the argument, or the type of an error without text, such as asyncio's timeouts."""
+    """Returns the argument, or the type of an error without a message, such as asyncio's timeouts."""
     if isinstance(argument, BaseException) and not str(argument):
         return "timeout" if isinstance(argument, TimeoutError) else type(argument).__name__
     return argument
 
 
 def _text(record: logging.LogRecord) -> str:
-    """Returns the message. Errors without a text are replaced in the record itself, for all its handlers."""
+    """Returns the message. Errors without one are replaced in the record itself, for all its handlers."""
     text: str | None = getattr(record, _TEXT, None)
     if text is None:
         if isinstance(record.args, tuple):

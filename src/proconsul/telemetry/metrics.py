@@ -103,7 +103,7 @@ class Series:
         self.pending: list[float] = []
 
     def add(self, value: float, times: int) -> None:
-        """Adds a value as often as `times` says, at once."""
+        """Adds a value as often as `times` says, without batching."""
         self._aggregate.ingest(value, times)
 
     def aggregate(self) -> Aggregate:
@@ -284,7 +284,7 @@ class Metrics:
         key: _Key,
         aggregate: Aggregate,
     ) -> Series:
-        """Returns a new series that continues the key's earlier totals, and keeps it if there is room."""
+        """Returns a new series that continues the key's earlier totals, and keeps it within the limit."""
         new = Series(aggregate)
         if len(current) >= SERIES_MAX:
             self.dropped += 1

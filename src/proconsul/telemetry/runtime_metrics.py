@@ -68,7 +68,7 @@ class RuntimeMetrics:
         pause_ns = time.perf_counter_ns() - self._began_ns
         self._runs += 1
         self._paused_ns += pause_ns
-        # In a context of its own, because it belongs to no request that is being answered now.
+        # In a context of its own, because it belongs to no request that is in flight.
         Context().run(self._metrics.sample, "consul.runtime.gc_pause_ns", pause_ns)
 
 

@@ -9,7 +9,7 @@ while the register explains every result, and never repeat a combination of plac
 
 The recorder must distinguish three outcomes:
 
-- The operation happened: `returned` is the time of the answer.
+- The operation happened: `returned` is the time of the response.
 - The outcome is unknown (timeout, lost connection, "leadership lost"): `returned=None`. It may have happened
   at any time after `called`, or never. Each of these slows down the search, so leave out unknown reads.
 - The operation certainly did not happen (it was refused before it was proposed): leave it out.
@@ -295,7 +295,7 @@ def _place(i: int, base: int, mask: int, extra: int, known: int) -> tuple[int, i
 
 
 def _until(operations: Sequence[Operation], time: float) -> list[Operation]:
-    """Returns the history as it was known at `time`. Calls without an answer by then are unknown."""
+    """Returns the history as it was known at `time`. Calls without a response by then are unknown."""
     return [
         op if op.returned is None or op.returned <= time else replace(op, returned=None)
         for op in operations

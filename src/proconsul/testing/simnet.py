@@ -277,7 +277,7 @@ class SimNet:
                 self.pump(target)
                 host.machine.stream_connected(request.sid, self.now)
                 self.pump(host)
-            # Across a partition there is no answer: the machine's own deadline ends the attempt.
+            # Across a partition there is no response: the machine's own deadline ends the attempt.
 
         self._later(arrive)
 
@@ -296,7 +296,7 @@ class SimNet:
         self._in_order(lambda: self._eof(peer, peer_sid))
 
     def _in_order(self, action: Callable[[], None]) -> None:
-        # Streams keep their order, so all their pieces take the longest latency.
+        # Streams keep their order, so all their chunks take the longest latency.
         self.at(self.now + self.latency_s[1], action)
 
     def _data(self, host: SimHost, sid: int, data: bytes) -> None:

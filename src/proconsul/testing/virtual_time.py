@@ -1,7 +1,7 @@
 """An event loop whose clock moves only while there is nothing else to do.
 
-It is for tests of code that waits in memory: a timer of a second fires at once, but never before earlier
-work, however busy the machine is. It is not for tests with sockets or processes, whose answers take real
+It is for tests of code that waits in memory: a timer of a second fires immediately, but never before earlier
+work, however busy the machine is. It is not for tests with sockets or processes, whose responses take real
 time.
 """
 

@@ -75,7 +75,7 @@ def running_world(
     """Starts a world whose agents all answer and reach every datacenter, and removes it after the block.
 
     Each host has its own network namespace, or without root a loopback address. Raises WorldError if the
-    agents are not ready within `ready_s` seconds. With 0 the world is returned at once, while they start.
+    agents are not ready within `ready_s` seconds. With 0 the world is returned immediately, while they start.
     If the block fails, the last lines of the agents' logs are written to standard error.
     """
     if network is None:

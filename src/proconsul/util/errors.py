@@ -8,7 +8,7 @@ from __future__ import annotations
 
 
 class ProconsulError(Exception):
-    """Base of all expected errors. Their texts are written for operators."""
+    """Base of all expected errors. Their messages are written for operators."""
 
 
 class WireError(ProconsulError):
@@ -16,10 +16,10 @@ class WireError(ProconsulError):
 
 
 class RemoteError(ProconsulError):
-    """Another server executed the call and answered with this text, which stays unchanged."""
+    """Another server executed the call and returned this error message, which stays unchanged."""
 
     safe_to_retry = False
 
 
 class ConfigError(ProconsulError):
-    """A setting is unknown, malformed or contradictory. The text names the key, the file and what to do."""
+    """A setting is unknown, malformed or contradictory. The message names the key, the file and what to do."""

@@ -1,4 +1,4 @@
-"""Go's `base64.StdEncoding`. It is strict, ignores line breaks, and has Go's error texts."""
+"""Go's `base64.StdEncoding`. It is strict, ignores line breaks, and has Go's error messages."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _LEGAL = re.compile(r"[A-Za-z0-9+/]*+")
 
 
 def decode(text: str) -> bytes:
-    """Returns the decoded bytes. Raises ValueError with Go's text."""
+    """Returns the decoded bytes. Raises ValueError with Go's message."""
     kept = text.replace("\r", "").replace("\n", "") if "\r" in text or "\n" in text else text
     try:
         return b64decode(kept, validate=True)

@@ -14,7 +14,7 @@ _PART = re.compile(r"([0-9]*)(\.[0-9]*)?([^0-9.]*)")
 
 
 def parse_duration_ns(text: str) -> int:
-    """Parses a Go duration and returns nanoseconds. Raises ValueError with Go's text.
+    """Parses a Go duration and returns nanoseconds. Raises ValueError with Go's message.
 
     As in Go, fractions of a nanosecond are cut off.
     """
@@ -47,7 +47,7 @@ def parse_duration_ns(text: str) -> int:
 
 
 def parse_duration(text: str) -> float:
-    """Parses a Go duration and returns seconds. Raises ValueError with Go's text."""
+    """Parses a Go duration and returns seconds. Raises ValueError with Go's message."""
     return parse_duration_ns(text) / 1e9
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 QUOTED_CHARS_MAX = 1024
-"""Longer texts are cut, because quoted texts go into messages, and clients often choose them."""
+"""Longer strings are cut, because quoted strings go into messages, and clients often choose them."""
 _ESCAPES = {"a": 7, "b": 8, "f": 12, "n": 10, "r": 13, "t": 9, "v": 11, "\\": 92, '"': 34}
 
 

@@ -1,4 +1,4 @@
-"""Collects a long text that arrives in pieces, without stopping other threads.
+"""Collects a long byte string that arrives in chunks, without stopping other threads.
 
 A growing buffer is copied again and again, and no other thread runs during such a copy. `bytes.join` lets
 other threads run if the result has a megabyte or more.
@@ -7,11 +7,11 @@ other threads run if the result has a megabyte or more.
 from __future__ import annotations
 
 PIECE_BYTES_MIN = 4096
-"""Shorter pieces are combined, since a peer that sends one byte at a time would multiply their memory."""
+"""Shorter chunks are combined, since a peer that sends one byte at a time would multiply their memory."""
 
 
 class Pieces:
-    """The pieces of one text."""
+    """The pieces of one byte string."""
 
     __slots__ = ("_pieces",)
 
@@ -19,7 +19,7 @@ class Pieces:
         self._pieces: list[bytes] = []
 
     def add(self, piece: bytes) -> int:
-        """Appends a piece, and returns its length."""
+        """Appends a chunk, and returns its length."""
         if self._pieces and len(self._pieces[-1]) < PIECE_BYTES_MIN:
             self._pieces[-1] += piece
         else:
@@ -27,5 +27,5 @@ class Pieces:
         return len(piece)
 
     def joined(self) -> bytes:
-        """Returns the whole text."""
+        """Returns the whole byte string."""
         return b"".join(self._pieces)

@@ -49,7 +49,7 @@ class News:
 
 
 class Bucket:
-    """Allows `rate` events per second, and `burst` at once, like golang.org/x/time/rate.
+    """A token bucket: allows `rate` events per second and bursts of `burst`, like golang.org/x/time/rate.
 
     A negative rate means no limit.
     """

@@ -22,7 +22,7 @@ _LITERALS = [bytes((i,)) for i in range(256)] + [b"", b""]
 
 
 def compress(data: bytes) -> bytes:
-    """Encodes `data` at once. It takes about 0.1 microseconds per byte."""
+    """Encodes `data` in one call. It takes about 0.1 microseconds per byte."""
     return run_to_completion(compress_steps(data))
 
 
@@ -93,7 +93,7 @@ def decompress(data: bytes, size_max: int) -> bytes:
 
 
 class Decompressor:
-    """Decodes a stream that arrives in pieces. It takes about 0.4 microseconds per byte of input."""
+    """Decodes a stream that arrives in chunks. It takes about 0.4 microseconds per byte of input."""
 
     __slots__ = ("_bits", "_last", "_n_bits", "_table", "_width", "ended")
 
@@ -102,7 +102,7 @@ class Decompressor:
         self._width = _WIDTH_MIN
         self._last: bytes | None = None
         self._bits = self._n_bits = 0
-        """Bits that are read and not decoded yet. Between two pieces, there are fewer than `_width`."""
+        """Bits that are read and not decoded yet. Between two chunks, there are fewer than `_width`."""
         self.ended = False
         """True after the end code."""
 

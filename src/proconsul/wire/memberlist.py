@@ -88,7 +88,7 @@ class NodeState(IntEnum):
 
 
 class Ping(msgspec.Struct, frozen=True, gc=False):
-    """Asks whether `node` is alive. The answer goes to the source, if one is given."""
+    """Asks whether `node` is alive. The response goes to the source, if one is given."""
 
     seq_no: int
     node: str
@@ -98,7 +98,7 @@ class Ping(msgspec.Struct, frozen=True, gc=False):
 
 
 class IndirectPing(msgspec.Struct, frozen=True, gc=False):
-    """Asks a peer to ping `node` at `target`. With `nack`, the peer also reports a missing answer."""
+    """Asks a peer to ping `node` at `target`. With `nack`, the peer also reports a missing response."""
 
     seq_no: int
     target: bytes
@@ -111,7 +111,7 @@ class IndirectPing(msgspec.Struct, frozen=True, gc=False):
 
 
 class Ack(msgspec.Struct, frozen=True, gc=False):
-    """The answer to a ping. The delegate provides `payload`; Serf sends a coordinate."""
+    """The response to a ping. The delegate provides `payload`; Serf sends a coordinate."""
 
     seq_no: int
     payload: bytes = b""

@@ -27,7 +27,7 @@ _KEYS_MAX = 64
 _AT_ONCE_BYTES = 32 << 10
 """Up to this size, all keys are tried in one step."""
 NO_KEY_FITS = "No installed keys could decrypt the message"
-"""The answer of a member with other keys. The text is memberlist's."""
+"""The error of a member with other keys. The message is memberlist's."""
 
 
 def overhead_bytes(version: int) -> int:
@@ -123,9 +123,9 @@ class Keyring:
         raise WireError(NO_KEY_FITS)
 
     def open_steps(self, sealed: Sequence[bytes], header: bytes) -> Steps[list[bytes]]:
-        """Does the same as `open`, one piece in each step, because anybody may send megabytes of noise.
+        """Does the same as `open`, one chunk in each step, because anybody may send megabytes of noise.
 
-        If there are several pieces, each must be longer than the nonce, the padding and the tag together.
+        If there are several chunks, each must be longer than the nonce, the padding and the tag together.
         """
         if len(sealed) == 1 and len(sealed[0]) <= _AT_ONCE_BYTES:
             return [self.open(sealed[0], header)]

@@ -42,11 +42,11 @@ PLAIN_BYTES_MAX = Cost.TABLE.value
 NODES_MAX = 100_000
 _HEADER_BYTES = 5
 _PORTION_BYTES, _PACKED_PORTION_BYTES = 8192, 512
-"""How much is passed to the decoder at once, and to LZW, which may expand it thousands of times."""
+"""How much is passed to the decoder in one call, and to LZW, which may expand it thousands of times."""
 _STEP_BYTES, _PACKED_FACTOR = 32 << 10, 8
 """How much is read in one step, and how many times a compressed byte counts."""
 _SEALED_PIECE_BYTES = 256 << 10
-"""How much is decrypted in one step. The last piece may be almost twice as large."""
+"""How much is decrypted in one step. The last chunk may be almost twice as large."""
 _VALUE_BYTES_MAX = 64 << 10
 """The limit for a header or a row."""
 _ROWS_PER_STEP = 256
@@ -123,7 +123,7 @@ def wrap_stream(
 
 
 class StreamReader:
-    """Reads the single message of a stream, which may arrive in any number of pieces.
+    """Reads the single message of a stream, which may arrive in any number of chunks.
 
     Each call works for a few milliseconds at most. While `busy`, call `work` to continue with the received
     bytes. The table of a large cluster takes a second to decompress and read.
@@ -279,7 +279,7 @@ class StreamReader:
         self._decoder.feed(portion)
 
     def _take(self) -> bytes:
-        """Removes a portion from the buffer, and returns it without compression."""
+        """Removes a chunk from the buffer, and returns it without compression."""
         size = _PORTION_BYTES if self._lzw is None else _PACKED_PORTION_BYTES
         portion = bytes(self._buffer[:size])
         del self._buffer[:size]

@@ -1,11 +1,11 @@
 """Helpers for msgpack in the form of Go's old codec (`hashicorp/go-msgpack` 0.5).
 
-That codec has only one type for text and bytes ("raw", today's `str`), and never writes `bin` or `str8`. It
-writes a nil slice as nil. Our decoders accept all of today's forms. Since texts are not always valid UTF-8,
-keys and values are decoded as `bytes`.
+That codec has only one type for strings and bytes ("raw", today's `str`), and never writes `bin` or `str8`.
+It writes a nil slice as nil. Our decoders accept all of today's forms. Since strings are not always valid
+UTF-8, keys and values are decoded as `bytes`.
 
 Every decoder limits the size, the announced number of items in a container, and the nesting (the C extension
-stops at 1,024 levels). The keys of maps must be texts, because a sender could choose numbers or times whose
+stops at 1,024 levels). The keys of maps must be strings, because a sender could choose numbers or times whose
 hashes collide.
 """
 
@@ -25,13 +25,13 @@ _ITEMS_TRUSTED = 256
 _HARMLESS_BYTES = 512
 """A shorter value is decoded quickly, whatever it contains."""
 _SHORT_MAP_ITEMS = 1024
-"""A longer map keeps only keys that are texts, because numbers can be chosen to collide in a `dict`."""
+"""A longer map keeps only keys that are strings, because numbers can be chosen to collide in a `dict`."""
 _CONTAINER_ITEMS = 8
 """A list or map needs as much memory as this many of its items."""
 FIXED_TEXTS = range(0xA0, 0xC0)
-"""The first bytes of texts that contain their length, which is 0 to 31."""
+"""The first bytes of strings that contain their length, which is 0 to 31."""
 LENGTH_BYTES = {0xD9: 1, 0xC4: 1, 0xDA: 2, 0xC5: 2, 0xDB: 4, 0xC6: 4}
-"""How many bytes of length follow the first byte of all other texts (str and bin)."""
+"""How many bytes of length follow the first byte of all other strings (str and bin)."""
 _FIRST_BUFFER_BYTES = 512
 """The buffer grows as needed. Allocating the default of 256 KB costs more than encoding a small value."""
 
@@ -53,7 +53,7 @@ def packer() -> Callable[[object], bytes]:
 
 
 def unpack(data: bytes | memoryview, *, items_max: int = _ITEMS_MAX) -> Any:
-    """Decodes a single value that fills `data`. Texts and keys are `bytes`.
+    """Decodes a single value that fills `data`. Strings and keys are `bytes`.
 
     Raises `WireError` if it is malformed, has trailing bytes, or announces a container with more than
     `items_max` items.
@@ -87,7 +87,7 @@ def _as_map(pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
 
 
 def unpack_text(data: bytes | memoryview) -> Any:
-    """Decodes a single value like `unpack`, but texts are `str`, with surrogate escapes.
+    """Decodes a single value like `unpack`, but strings are `str`, with surrogate escapes.
 
     There is no limit for items, except that they must all be there.
     """
@@ -239,5 +239,5 @@ def as_uint(value: object, bits: int = 64) -> int:
 
 
 def reason_of(error: Exception) -> str:
-    """Returns a short text for an error of the unpacker."""
+    """Returns a short message for an error of the unpacker."""
     return str(error)[:120] or type(error).__name__

@@ -1,8 +1,8 @@
-"""Decodes a msgpack map with one long list, such as Raft's AppendEntries, from bytes that arrive in pieces.
+"""Decodes a msgpack map with one long list, such as Raft's AppendEntries, from bytes that arrive in chunks.
 
-The unpacker of the `msgpack` package allocates lists as long as announced. It also copies a long text
+The unpacker of the `msgpack` package allocates lists as long as announced. It also copies a long string
 several times, during which no other thread runs. So it gets low limits, and this module reads the long list
-and the long texts in it. Other values are for `msgpack_stream`, which also feeds the unpacker.
+and the long strings in it. Other values are for `msgpack_stream`, which also feeds the unpacker.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ ITEM_FIELDS_MAX = 8
 
 
 class LongList(Struct, frozen=True):
-    """The only list of a map that may be long. Its items are maps, each with one text that may be long."""
+    """The only list of a map that may be long. Its items are maps, each with one string that may be long."""
 
     key: bytes
     items_max: int
@@ -45,7 +45,7 @@ class LongMaps:
         self._short_item = re.compile(
             rb"[\x81-\x8f]%b[\xa0-\xc0\xc4\xc5\xd9\xda]" % re.escape(pack(long.text_key))
         )
-        """Matches the start of a map whose first field is the text, which is nil or shorter than 64 KiB."""
+        """Matches the start of a map whose first field is the string, which is nil or shorter than 64 KiB."""
 
     def fed(self, piece: bytes | memoryview, offset: int) -> None:
         """Reports the bytes that the unpacker has just got, and their offset in the stream."""
@@ -88,7 +88,7 @@ class LongMaps:
         return self._counter.count(fields)
 
     def _text(self) -> Steps[bytes | None]:
-        """Returns the next text; None for nil."""
+        """Returns the next string; None for nil."""
         (first,) = yield from self._raw(1)
         if first == 0xC0:
             return None

@@ -1,4 +1,4 @@
-"""Finds and decodes msgpack values in byte streams, which arrive in pieces of any size."""
+"""Finds and decodes msgpack values in byte streams, which arrive in chunks of any size."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ _LEVELS_MAX = 1024
 
 
 class StreamDecoder:
-    """Decodes the values in a byte stream that arrives in pieces.
+    """Decodes the values in a byte stream that arrives in chunks.
 
     Between values, the owner may take raw bytes (`next_raw`), because in Go's protocols a header may announce
     a blob. `value_bytes_max` limits a value together with the bytes that are fed after it, and
-    `text_bytes_max` each text in it. Keep `items_max` small, because three bytes can announce a list that
-    is allocated at once, at each of 1,024 levels. In `next_map`, `long_list` has its own limits.
+    `text_bytes_max` each string in it. Keep `items_max` small, because three bytes can announce a list that
+    is allocated immediately, at each of 1,024 levels. In `next_map`, `long_list` has its own limits.
     """
 
     __slots__ = (
@@ -132,7 +132,7 @@ class StreamSplitter:
     """Splits a byte stream into msgpack values without decoding them.
 
     It is for typed decoders (`msgspec.msgpack.Decoder`), which need the bytes of exactly one value. Every
-    byte is examined only once, however small the pieces are.
+    byte is examined only once, however small the chunks are.
     """
 
     __slots__ = ("_buffer", "_limit", "_start", "_unpacker")

@@ -25,7 +25,7 @@ SizeOf = Callable[[str], int]
 MESSAGE_BYTES_MAX = 64 * 1024 * 1024
 """A larger message (header and body) ends the stream. KV values have at most 512 KB."""
 HEADER_TEXT_BYTES_MAX = 256 * 1024
-"""The error text is the only part of a header that can be long."""
+"""The error message is the only part of a header that can be long."""
 REQUEST_HEADER_BYTES_MAX = 1024
 """A real header has less than 100 bytes. It is limited because errors repeat the name of the method."""
 _HEADER_FIELDS_MAX = 16
@@ -58,7 +58,7 @@ class Request(msgspec.Struct, frozen=True):
 
 
 class Response(msgspec.Struct, frozen=True):
-    """One answer. If `error` is not empty, ignore the `parts` of its body."""
+    """One response. If `error` is not empty, ignore the `parts` of its body."""
 
     method: str
     seq: int
@@ -72,7 +72,7 @@ def encode_request(method: str, seq: int, body: bytes) -> bytes:
 
 
 def encode_response(method: str, seq: int, body: bytes, error: str = "") -> bytes:
-    """Returns the bytes of an answer."""
+    """Returns the bytes of a response."""
     if error:
         text = error.encode("utf-8", "replace")[:HEADER_TEXT_BYTES_MAX]
         return (
@@ -111,7 +111,7 @@ def _raw(data: bytes) -> bytes:
 
 
 class _Limits(NamedTuple):
-    """The sizes of a message, of its header, of its body by method, and of one text in the body."""
+    """The sizes of a message, of its header, of its body by method, and of one string in the body."""
 
     bytes_max: int
     header_bytes_max: int
@@ -253,7 +253,7 @@ class MessageDecoder(Generic[T]):
         self._build, self._limits = build, limits
         self._splitter = _Splitter(limits)
         self._short: T | None = None
-        """A message that arrived alone and in one piece. It precedes everything in the splitter."""
+        """A message that arrived alone and in one chunk. It precedes everything in the splitter."""
         self.idle = True
         """True between two messages, when no bytes are kept."""
 
@@ -306,8 +306,8 @@ def request_decoder(
 ) -> MessageDecoder[Request]:
     """Returns the decoder for the server's side.
 
-    `bytes_max_of` limits the body depending on its method. `text_bytes_max` limits each text in it, because
-    the unpacker copies an unfinished text whenever its buffer grows.
+    `bytes_max_of` limits the body depending on its method. `text_bytes_max` limits each string in it, because
+    the unpacker copies an unfinished string whenever its buffer grows.
     """
     return MessageDecoder(
         _request, _Limits(bytes_max, REQUEST_HEADER_BYTES_MAX, bytes_max_of, text_bytes_max)

@@ -55,7 +55,7 @@ def profile_steps(
 
 
 class _Tables:
-    """Texts, functions and locations. Each is written once, and then referred to by its number."""
+    """Strings, functions and locations. Each is written once, and then referred to by its number."""
 
     def __init__(self) -> None:
         self.texts: dict[str, int] = {"": 0}

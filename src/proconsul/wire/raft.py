@@ -2,7 +2,7 @@
 
 An older server closes a connection on which a pre-vote arrives.
 
-A request is one type byte and a msgpack map. An answer is a msgpack string (the error, or "") and a msgpack
+A request is one type byte and a msgpack map. A response is a msgpack string (the error, or "") and a msgpack
 map (nil after an error). Go's codec puts the fields of the embedded header into the same map, and sorts them
 by name. After `InstallSnapshot` follow exactly `size` raw bytes. Follows `commands.go`, `net_transport.go`
 and `configuration.go`.
@@ -140,7 +140,7 @@ class RequestVoteRequest(Struct, frozen=True, rename=go_name):
 
 
 class RequestVoteResponse(Struct, frozen=True, rename=go_name):
-    """The answer to `RequestVoteRequest`."""
+    """The response to `RequestVoteRequest`."""
 
     term: int
     granted: bool
@@ -163,7 +163,7 @@ class RequestPreVoteRequest(Struct, frozen=True, rename=go_name):
 
 
 class RequestPreVoteResponse(Struct, frozen=True, rename=go_name):
-    """The answer to `RequestPreVoteRequest`. `address` and `server_id` are the voter's."""
+    """The response to `RequestPreVoteRequest`. `address` and `server_id` are the voter's."""
 
     term: int
     granted: bool
@@ -188,7 +188,7 @@ class InstallSnapshotRequest(Struct, frozen=True, rename=go_name):
 
 
 class InstallSnapshotResponse(Struct, frozen=True, rename=go_name):
-    """The answer to `InstallSnapshotRequest`. hashicorp/raft always sends version 0."""
+    """The response to `InstallSnapshotRequest`. hashicorp/raft always sends version 0."""
 
     term: int
     success: bool
@@ -196,13 +196,13 @@ class InstallSnapshotResponse(Struct, frozen=True, rename=go_name):
 
 
 class TimeoutNowRequest(Struct, frozen=True, rename=go_name):
-    """Tells a server to start an election at once."""
+    """Tells a server to start an election immediately."""
 
     protocol_version: int = PROTOCOL_VERSION
 
 
 class TimeoutNowResponse(Struct, frozen=True, rename=go_name):
-    """The answer to `TimeoutNowRequest`. hashicorp/raft always sends version 0."""
+    """The response to `TimeoutNowRequest`. hashicorp/raft always sends version 0."""
 
     protocol_version: int = 0
 
@@ -247,9 +247,9 @@ def encode_request(request: Request) -> bytes:
     return _TYPE_BYTES[type(request)] + _encode(request)
 
 
-@lru_cache(maxsize=1)  # an idle follower gives the same answer again and again
+@lru_cache(maxsize=1)  # an idle follower gives the same response again and again
 def encode_response(response: Response | None, error: str = "") -> bytes:
-    """Returns the error string and the answer, which is nil if there is none."""
+    """Returns the error string and the response, which is nil if there is none."""
     return pack(error) + (pack(None) if response is None else _encode(response))
 
 
@@ -261,12 +261,12 @@ def decode_request(rpc_type: int, value: Any) -> Request:
 
 
 def decode_response(request: Request, value: Any) -> Response | None:
-    """Converts an unpacked body to the answer to `request`; None if it is nil. Raises `WireError`."""
+    """Converts an unpacked body to the response to `request`; None if it is nil. Raises `WireError`."""
     return None if value is None else _decode(value, _RESPONSES[type(request)])
 
 
 def decode_append_response(value: Any) -> AppendEntriesResponse:
-    """Converts an unpacked body to the answer to an AppendEntries. Raises `WireError`."""
+    """Converts an unpacked body to the response to an AppendEntries. Raises `WireError`."""
     return _decode(value, AppendEntriesResponse)
 
 

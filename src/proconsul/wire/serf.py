@@ -111,7 +111,7 @@ class Query(msgspec.Struct, frozen=True):
 
 
 class QueryResponse(msgspec.Struct, frozen=True):
-    """An answer to the query (`ltime`, `id`). With the ack flag, it only confirms that the query arrived."""
+    """A response to the query (`ltime`, `id`). With the ack flag, it only confirms that the query arrived."""
 
     ltime: int
     id: int
@@ -157,7 +157,7 @@ class WireMember(msgspec.Struct, frozen=True):
 
 
 class KeyResponse(msgspec.Struct, frozen=True):
-    """One node's answer to a key query. Keys are base64."""
+    """One node's response to a key query. Keys are base64."""
 
     result: bool
     message: str = ""

@@ -193,7 +193,7 @@ def decode_key_request(data: bytes) -> bytes:
 
 
 def decode_key_response(data: bytes) -> KeyResponse:
-    """Decodes one node's answer to a key query. Raises `WireError`."""
+    """Decodes one node's response to a key query. Raises `WireError`."""
     if message_type(data) is not MessageType.KEY_RESPONSE:
         raise WireError(f"invalid key query response type {data[0]}")
     fields = _map(data[1:])

@@ -26,7 +26,7 @@ _VALUE_BYTES = 128
 _BATCH_BYTES, _COST_BYTES_MAX = 128_000, 128_000_000
 """The cost of one batch, and the limit for one state, which is enough for 200,000 members."""
 _AHEAD_BYTES = MESSAGE_BYTES_MAX + 16
-"""The unpacker is fed this far ahead, so that it always has the whole next text."""
+"""The unpacker is fed this far ahead, so that it always has the whole next string."""
 _MALFORMED = (msgpack.UnpackException, ValueError, TypeError, OverflowError)
 
 

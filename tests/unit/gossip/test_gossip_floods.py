@@ -29,7 +29,7 @@ def changed(kind: Kind, name: str, version: int = 0) -> MemberEvent:
 
 
 def relayed(events: list[PoolEvent]) -> list[PoolEvent]:
-    """Returns what arrives if the receiver has time for one event in each turn of its loop."""
+    """Returns what arrives if the receiver has time for one event in each loop iteration."""
     heard: list[PoolEvent] = []
 
     async def test() -> None:

@@ -186,7 +186,7 @@ def test_merge_refusal_names_the_reason():
 
         a = await world.pool("a", tags={"dc": "dc1"}, merge=only_dc1)
         b = await world.pool("b", tags={"dc": "dc2"})
-        await b.join([place(a)])  # whoever is asked answers before he refuses, as memberlist does
+        await b.join([place(a)])  # the receiver responds before it refuses, as in memberlist
         with pytest.raises(JoinError, match="wrong datacenter"):
             await a.join([place(b)])
         assert len(a.members()) == 1

@@ -60,7 +60,7 @@ def test_encrypt_is_newer_than_the_file_only_if_it_was_changed_since(tmp_path: P
 
 
 def test_encrypt_counts_as_old_beside_a_file_of_consuls_until_it_is_changed(tmp_path: Path) -> None:
-    """Whoever has a key that was rotated away could otherwise answer a join and bring the key back."""
+    """Anyone with a key that was rotated away could otherwise answer a join and bring the key back."""
     path = tmp_path / "k"
     path.write_text(text(TWO))
     ring = keyring_file.load(path, ONE, "LAN")

@@ -84,7 +84,7 @@ def test_a_stream_has_its_questions_answered_in_order_and_not_without_end() -> N
     serve(handler, client)
 
 
-def test_questions_of_many_streams_share_the_time_of_a_turn() -> None:
+def test_questions_of_many_streams_share_the_time_of_a_loop_iteration() -> None:
     """Each stream had a slice of its own: 256 of them kept the loop for half a second."""
     answered = 0
 

@@ -1,4 +1,5 @@
-"""Received bytes are handled in portions, within the time of a turn, and hosts take turns."""
+"""Received bytes are handled in chunks, within the time of a loop iteration, and hosts are served
+round-robin."""
 
 from __future__ import annotations
 
@@ -64,7 +65,7 @@ def portions(reads: list[bytes]) -> list[bytes]:
 
 
 @given(st.lists(st.integers(0, 300), min_size=1, max_size=8), st.integers(1, 700))
-def test_no_portion_has_bytes_of_two_tls_records(sizes: list[int], read_bytes: int) -> None:
+def test_no_chunk_has_bytes_of_two_tls_records(sizes: list[int], read_bytes: int) -> None:
     records = [b"\x17\x03\x03" + size.to_bytes(2, "big") + bytes(size) for size in sizes]
     data = b"".join(records)
     found = portions([data[at : at + read_bytes] for at in range(0, len(data), read_bytes)])
@@ -73,12 +74,12 @@ def test_no_portion_has_bytes_of_two_tls_records(sizes: list[int], read_bytes: i
     assert set(accumulate(map(len, found))) == ends
 
 
-def test_a_record_of_ssl_2_cannot_hide_thousands_of_records_in_one_portion() -> None:
+def test_a_record_of_ssl_2_cannot_hide_thousands_of_records_in_one_chunk() -> None:
     assert max(map(len, portions([b"\x80\x10\x01\xff\xff" + bytes(70_000)] * 2))) == 512
 
 
 class SlowReceiver:
-    """Takes one byte at a time, and each uses up the time of a turn."""
+    """Takes one byte at a time, and each uses up the time of a loop iteration."""
 
     def __init__(self) -> None:
         self.received: list[bytes | None] = []
@@ -101,11 +102,11 @@ class SlowReceiver:
 
 
 @pytest.mark.parametrize("loop", [asyncio.run, uvloop.run])
-def test_a_turn_handles_one_slow_portion_and_the_end_comes_last(loop: Callable[..., Any]) -> None:
+def test_a_loop_iteration_handles_one_slow_chunk_and_the_end_comes_last(loop: Callable[..., Any]) -> None:
     receiver, counts = SlowReceiver(), [0]
 
     async def handle(stream: TcpStream) -> None:
-        await stream.peek()  # buffered bytes must be delivered in portions, too
+        await stream.peek()  # buffered bytes must be delivered in chunks, too
         stream.attach(receiver)
         await asyncio.Event().wait()
 
@@ -186,7 +187,7 @@ async def detached_stream() -> TcpStream:
     return stream
 
 
-def test_resets_beyond_the_time_of_a_turn_are_reported_in_later_turns() -> None:
+def test_resets_beyond_the_time_of_a_loop_iteration_are_reported_in_later_loop_iterations() -> None:
     lost: list[TcpStream] = []
 
     async def run() -> list[int]:

@@ -48,8 +48,8 @@ async def _outcome(work: Awaitable[TlsStream]) -> TlsStream | TlsError:
 async def later(client: TlsStream | TlsError) -> TlsError:
     """What a client learns of a server that refuses it.
 
-    In TLS 1.3 the handshake has ended for the client when the server judges its certificate: the
-    refusal comes at once or on the first read.
+    In TLS 1.3 the handshake has ended for the client when the server verifies its certificate: the refusal
+    comes immediately or on the first read.
     """
     if isinstance(client, TlsError):
         return client

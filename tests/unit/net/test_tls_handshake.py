@@ -1,4 +1,4 @@
-"""A peer may make a handshake expensive. The event loop continues, and other hosts get their turn."""
+"""A peer may make a handshake expensive. The event loop continues, and other hosts are still served."""
 
 from __future__ import annotations
 

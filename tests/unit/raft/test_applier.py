@@ -32,7 +32,7 @@ class _Fsm:
         raise NotImplementedError
 
 
-def test_an_entry_of_a_later_leader_at_the_same_index_is_no_answer() -> None:
+def test_an_entry_of_a_later_leader_at_the_same_index_is_not_the_result() -> None:
     def failed(error: Exception) -> None:
         raise error
 
@@ -74,10 +74,10 @@ def test_a_snapshot_of_the_quorums_history_takes_back_what_was_not() -> None:
     asyncio.run(scenario())
 
 
-def test_a_commit_waits_for_the_next_turn_once_the_slice_is_used_up(
+def test_a_commit_waits_for_the_next_loop_iteration_once_the_slice_is_used_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(state_machine, "SLICE_S", -1.0)  # one step in each turn of the loop
+    monkeypatch.setattr(state_machine, "SLICE_S", -1.0)  # one step in each loop iteration
 
     async def scenario() -> None:
         applier, log = Applier(_Fsm(), lambda _: None, Metrics()), Log(MemoryLogStore())

@@ -36,7 +36,7 @@ def test_each_future_ends_at_its_own_time_whatever_the_order() -> None:
     asyncio.run(run())
 
 
-def test_what_is_answered_is_forgotten_long_before_its_deadline() -> None:
+def test_a_completed_future_is_forgotten_long_before_its_deadline() -> None:
     async def run() -> None:
         loop = asyncio.get_running_loop()
         deadlines = Deadlines()

@@ -61,7 +61,7 @@ async def _members(path: Path, names: str) -> tuple[list[Member], dict[str, Disk
     return members, disks
 
 
-def test_a_full_disk_refuses_writes_until_there_is_room(tmp_path: Path) -> None:
+def test_a_full_disk_refuses_writes_until_there_is_space(tmp_path: Path) -> None:
     async def run() -> None:
         (member,), disks = await _members(tmp_path, "a")
         node, disk = member.node, disks["a"]
@@ -89,7 +89,7 @@ def test_a_full_disk_refuses_writes_until_there_is_room(tmp_path: Path) -> None:
     asyncio.run(run())
 
 
-def test_a_leader_without_room_lets_another_lead(tmp_path: Path) -> None:
+def test_a_leader_without_space_lets_another_lead(tmp_path: Path) -> None:
     async def run() -> None:
         members, disks = await _members(tmp_path, "abc")
         first = await leader_of(members)
@@ -116,7 +116,7 @@ def test_a_leader_without_room_lets_another_lead(tmp_path: Path) -> None:
     asyncio.run(run())
 
 
-def test_where_nobody_has_room_callers_are_told_so(tmp_path: Path) -> None:
+def test_where_nobody_has_space_callers_are_told_so(tmp_path: Path) -> None:
     """Not that the lead is being handed over, which is tried, but not all the time."""
 
     async def run() -> None:
@@ -143,7 +143,7 @@ def test_where_nobody_has_room_callers_are_told_so(tmp_path: Path) -> None:
     asyncio.run(run())
 
 
-def test_a_follower_without_room_catches_up(tmp_path: Path) -> None:
+def test_a_follower_without_space_catches_up(tmp_path: Path) -> None:
     async def run() -> None:
         members, disks = await _members(tmp_path, "abc")
         leader = await leader_of(members)
@@ -200,7 +200,7 @@ def test_what_arrives_during_a_sync_shares_the_next_one(tmp_path: Path) -> None:
     asyncio.run(run())
 
 
-def test_a_snapshot_without_room_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_a_snapshot_without_space_leaves_nothing_behind(tmp_path: Path) -> None:
     class FullStore(FileSnapshotStore):
         full = True
 

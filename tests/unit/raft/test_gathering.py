@@ -80,7 +80,7 @@ def test_nothing_is_submitted_during_a_restore() -> None:
     virtual_time.run(scenario())
 
 
-def test_a_turn_without_proposals_does_not_split_a_batch() -> None:
+def test_a_loop_iteration_without_proposals_does_not_split_a_batch() -> None:
     async def scenario() -> None:
         leader = Leader()
         for _ in range(4):

@@ -33,7 +33,7 @@ from proconsul.wire.raft import (
 )
 
 
-def test_a_lone_server_leads_at_once_and_keeps_its_state(tmp_path: Path) -> None:
+def test_a_lone_server_leads_immediately_and_keeps_its_state(tmp_path: Path) -> None:
     async def run() -> None:
         (member,) = await cluster(tmp_path, "a", config=Config(3600, 3600, 3600))
         await leader_of([member])
@@ -166,8 +166,8 @@ def test_the_death_of_a_leader_is_noticed_by_its_closed_door(tmp_path: Path) -> 
     asyncio.run(run())
 
 
-def test_proposals_of_several_turns_are_replicated_together(tmp_path: Path) -> None:
-    """As requests come that a busy server answers a few at a time."""
+def test_proposals_of_several_loop_iterations_are_replicated_together(tmp_path: Path) -> None:
+    """A busy server handles only a few requests in each loop iteration."""
 
     async def run() -> None:
         (member,) = await cluster(tmp_path, "a")

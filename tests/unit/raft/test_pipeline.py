@@ -22,7 +22,7 @@ REQUEST = AppendEntriesRequest(1, b"a:1")
 
 
 class Leader:
-    """A running pipeline, the follower's end of its stream, and the answers so far."""
+    """A running pipeline, the follower's end of its stream, and the responses so far."""
 
     def __init__(self) -> None:
         ours, self.follower = memory_pair()
@@ -40,7 +40,7 @@ def answer(last_log: int) -> AppendEntriesResponse:
     return AppendEntriesResponse(1, last_log, success=True)
 
 
-def test_a_whole_answer_is_handled_without_a_turn_of_the_loop() -> None:
+def test_a_whole_response_is_handled_without_a_loop_iteration() -> None:
     async def scenario() -> None:
         leader = Leader()
         await leader.send()
@@ -70,7 +70,7 @@ def test_answers_keep_their_order_however_they_are_cut(size: int, pause_s: float
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_an_answer_without_a_request_ends_the_pipeline(count: int) -> None:
+def test_a_response_without_a_request_ends_the_pipeline(count: int) -> None:
     async def scenario() -> None:
         leader = Leader()
         await leader.send(0)
@@ -80,7 +80,7 @@ def test_an_answer_without_a_request_ends_the_pipeline(count: int) -> None:
     virtual_time.run(scenario())
 
 
-def test_the_time_limit_begins_with_the_request_or_with_the_previous_answer() -> None:
+def test_the_time_limit_begins_with_the_request_or_with_the_previous_response() -> None:
     async def scenario() -> None:
         leader, clock = Leader(), asyncio.get_running_loop().time
         await asyncio.sleep(3.5 * TIMEOUT_S)

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 
 
 class _Handler:
-    """Answers, until it is silenced."""
+    """Responds until it is silenced."""
 
     def __init__(self) -> None:
         self.silent = False
@@ -103,7 +103,7 @@ def test_a_call_that_times_out_takes_no_old_connection_next_time() -> None:
     asyncio.run(run())
 
 
-def test_a_leader_that_takes_no_answer_is_reported_too() -> None:
+def test_a_leader_that_takes_no_response_is_reported_too() -> None:
     class Deaf(MemoryStream):
         @override
         async def write(self, data: bytes) -> None:
@@ -289,7 +289,7 @@ def test_a_request_that_does_not_end_is_given_up(monkeypatch: pytest.MonkeyPatch
 
 
 def test_entries_leave_in_the_same_step_and_once_encoded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not a turn of the event loop later: for a lone writer, each turn counts."""
+    """For a single writer, every additional loop iteration adds latency."""
     encoded: list[Request] = []
 
     def encode(request: Request) -> bytes:
@@ -369,7 +369,7 @@ def test_a_heartbeat_does_not_wait_behind_floods_of_requests_on_other_connection
     assert terms.index(7) < 20
 
 
-def test_no_more_requests_are_handled_once_an_answer_cannot_be_written() -> None:
+def test_no_more_requests_are_handled_once_a_response_cannot_be_written() -> None:
     class Gone(MemoryStream):
         @override
         def write_nowait(self, data: bytes) -> None:
@@ -422,7 +422,7 @@ def test_repeated_requests_are_read_correctly_however_they_are_cut(size: int) ->
     asyncio.run(run())
 
 
-def test_short_requests_are_answered_at_once_but_only_so_many_may_wait() -> None:
+def test_short_requests_are_answered_synchronously_but_only_so_many_may_wait() -> None:
     request = encode_request(
         AppendEntriesRequest(1, b"a:1", entries=(Entry(1, 1, LogType.COMMAND, b"x"),))
     )

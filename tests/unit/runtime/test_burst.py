@@ -1,4 +1,4 @@
-"""A burst lasts while events keep coming, but not for long."""
+"""A batch window stays open while events keep coming, but not for long."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ def test_a_single_event_waits_for_nothing() -> None:
     assert not burst.continues()
 
 
-def test_a_burst_survives_the_turns_in_which_a_paced_task_waits() -> None:
+def test_a_window_stays_open_while_a_throttled_task_waits() -> None:
     burst = Burst(0.01, lambda: 0.0)
     burst.begin()
     for _ in range(2):

@@ -1,4 +1,4 @@
-"""Commands: their output in pieces, their input, their end."""
+"""Commands: their output in chunks, their input, their end."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_a_command_that_is_over_before_its_input_was_written_is_no_fault(
     assert uvloop.run(output("exit 3", b"x")) == (b"", 3)
 
 
-def test_without_input_a_command_reads_its_end_at_once() -> None:
+def test_without_input_a_command_reads_its_end_immediately() -> None:
     assert uvloop.run(output("cat; echo over")) == (b"over\n", 0)
 
 

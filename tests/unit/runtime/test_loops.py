@@ -14,7 +14,7 @@ PATIENCE_S = 10.0
 
 
 def test_a_caller_who_is_cancelled_ends_though_the_work_ended_in_that_moment() -> None:
-    """A leader once went on with its duties after it had lost the leadership: both came together."""
+    """A leader once kept its routines running after it lost leadership, because both events coincided."""
 
     async def run() -> None:
         other, goes_on, has_ended = LoopThread("other"), threading.Event(), threading.Event()

@@ -1,4 +1,4 @@
-"""Tasks that become ready together share the time of a turn."""
+"""Tasks that become ready together share the time of a loop iteration."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ STEPS_MAX = 2 * SLICE_S / STEP_S + 1
 
 
 class Tasks:
-    """Throttled tasks whose steps advance a clock, and note their client and their turn of the loop."""
+    """Throttled tasks whose steps advance a clock, and note their client and their loop iteration."""
 
     def __init__(self) -> None:
         self.now, self.turn = 0.0, 0
@@ -55,7 +55,7 @@ class Tasks:
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_tasks_that_begin_and_end_together_run_a_few_in_each_turn(is_cancelled: bool) -> None:
+def test_tasks_that_begin_and_end_together_run_a_few_in_each_loop_iteration(is_cancelled: bool) -> None:
     async def run() -> None:
         tasks = Tasks()
         started = tasks.start(100)

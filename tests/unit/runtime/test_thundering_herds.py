@@ -1,4 +1,4 @@
-"""The tasks of small writes, DNS questions and cache entries are spread over turns of the event loop."""
+"""The tasks of small writes, DNS questions and cache entries are spread over loop iterations."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ TASKS = 40
 
 
 class Gate:
-    """Holds tasks back, and counts how many of them work in each turn once it is open."""
+    """Holds tasks back, and counts how many of them work in each loop iteration once it is open."""
 
     def __init__(self) -> None:
         self.waiting = 0

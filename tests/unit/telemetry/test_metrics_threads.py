@@ -31,7 +31,7 @@ def test_a_collection_that_is_counted_while_an_interval_ends_does_no_harm() -> N
     assert metrics.counter("collections") > 0
 
 
-def test_an_interval_that_several_threads_end_at_once_is_counted_once() -> None:
+def test_an_interval_that_several_threads_end_concurrently_is_counted_once() -> None:
     ticks = iter(range(10**9))
     metrics = Metrics(lambda: next(ticks) / 100 * INTERVAL_S, threading.RLock())
 

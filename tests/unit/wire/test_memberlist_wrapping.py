@@ -193,7 +193,7 @@ def work(data: bytes) -> tuple[StreamReader, int]:
     return reader, calls
 
 
-def test_a_large_view_is_read_in_portions_while_others_are_served() -> None:
+def test_a_large_view_is_read_in_chunks_while_others_are_served() -> None:
     rows = [
         ml.NodeRow(f"node{i}", b"\x7f\0\0\1", i, random.Random(i).randbytes(300), i,
                    ml.NodeState.ALIVE, b"\1\5\2\2\5\4")

@@ -41,7 +41,7 @@ def test_a_map_with_its_long_list_may_arrive_byte_by_byte(entries: object) -> No
     piece_bytes=st.integers(500, 60_000),
     is_text_first=st.booleans(),
 )
-def test_texts_of_all_lengths_are_decoded_wherever_the_pieces_end(
+def test_strings_of_all_lengths_are_decoded_wherever_the_chunks_end(
     sizes: list[int | None], piece_bytes: int, is_text_first: bool
 ) -> None:
     texts = [None if size is None else (b"0123456789" * size)[:size] for size in sizes]

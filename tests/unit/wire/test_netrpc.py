@@ -47,7 +47,7 @@ def test_request_bytes() -> None:
     )
 
 
-def test_pipelined_requests_in_any_pieces() -> None:
+def test_pipelined_requests_in_any_chunks() -> None:
     requests = [
         Request(f"KVS.Get{i}", i, [b"\xdb" + (i * 1000).to_bytes(4, "big") + b"x" * (i * 1000)])
         for i in range(5)
@@ -65,7 +65,7 @@ def test_pipelined_requests_in_any_pieces() -> None:
 
 
 @pytest.mark.parametrize("received_bytes", [1000, 65536])
-def test_a_long_body_is_never_copied_in_one_piece(received_bytes: int) -> None:
+def test_a_long_body_is_never_copied_in_one_call(received_bytes: int) -> None:
     body = b"\xdd" + (1_000_000).to_bytes(4, "big") + bytes(n % 127 for n in range(1_000_000))
     data = encode_request("ACL.TokenBatchRead", 1, body) + encode_request("Status.Ping", 2, b"\x80")
     decoder, got = request_decoder(), []
@@ -116,7 +116,7 @@ def test_size_is_bounded() -> None:
         decoder.feed(bytes(50_000))
 
 
-def test_streams_that_wait_for_their_answers_take_little_memory() -> None:
+def test_streams_that_wait_for_their_responses_take_little_memory() -> None:
     request = encode_request("Status.Ping", 1, b"\x80")
     tracemalloc.start()
     decoders = [request_decoder() for _ in range(200)]
@@ -145,7 +145,7 @@ def test_streams_that_wait_for_their_answers_take_little_memory() -> None:
 @pytest.mark.parametrize(
     "body", [b"\x80", b"\xc1", b"\xda\x01\x00" + bytes(256), b"\x91" * 5000 + b"\x01"]
 )
-def test_a_message_in_one_piece_is_judged_like_one_in_two(header: object, body: bytes) -> None:
+def test_a_message_in_one_chunk_is_validated_like_one_in_two(header: object, body: bytes) -> None:
     data = msgpack.packb(header) + body
 
     def outcome(*pieces: bytes) -> object:

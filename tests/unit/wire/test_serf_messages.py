@@ -82,7 +82,7 @@ def test_golden_messages_decode_and_encode_to_the_same_bytes(name, value, decode
     assert encoder(value) == GOLDEN[name]
 
 
-def test_golden_answers_about_a_name_that_two_nodes_have():
+def test_golden_responses_about_a_name_that_two_nodes_have():
     assert wire.encode_conflict_response(MEMBER) == GOLDEN["conflict"]
     assert wire.encode_conflict_response(None) == GOLDEN["conflict-unknown"]
 

@@ -46,7 +46,7 @@ def append_entries(state: State, token: object, request: AppendEntriesRequest, n
 
 
 def _append(state: State, request: AppendEntriesRequest) -> tuple[bool, bool]:
-    """Returns (success, True if the leader may retry at once)."""
+    """Returns (success, True if the leader may retry immediately)."""
     log = state.log
     prev = request.prev_log_index
     entries = request.entries or ()

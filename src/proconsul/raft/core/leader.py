@@ -167,14 +167,14 @@ class Leadership:
         self._state.restore(meta)
         return self._append([(LogType.NOOP, b"")], now)
 
-    # -- answers
+    # -- responses
 
     def synced(self, index: int) -> None:
         """Reports that the local log is durable up to `index`."""
         self._replication.commitment.match(self._state.local_id, index)
 
     def response(self, rid: int, response: Response | None, now: float) -> None:
-        """Handles a follower's answer. None is an empty answer, which counts as a failure."""
+        """Handles a follower's response. None is an empty response, which counts as a failure."""
         if response is None:
             self.failed(rid, now)
             return
@@ -216,7 +216,7 @@ class Leadership:
         self._replication.tick(now)
 
     def stepped_down(self) -> None:
-        """Ends everything in progress, because this server is a follower again."""
+        """Aborts everything in progress, because this server is a follower again."""
         self._state.out.events.extend(Verified(token, ok=False) for _, token in self._verifying)
         self._verifying.clear()
         self._end_transfer("")

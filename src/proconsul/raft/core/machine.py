@@ -96,7 +96,7 @@ class Raft:
     # -- life cycle
 
     def start(self, now: float) -> None:
-        """Starts the machine. A single voter elects itself at once, since it need not wait for others."""
+        """Starts the machine. A single voter elects itself immediately, since it need not wait for others."""
         self.state.heard(now)
         self.state.last_contact = None
         self._elect_if_alone(now)
@@ -189,9 +189,9 @@ class Raft:
     def request(
         self, token: object, request: Request, now: float, *, electable: bool = True
     ) -> None:
-        """Handles a request. Its answer is a `Reply` with the same `token`.
+        """Handles a request. Its response is a `Reply` with the same `token`.
 
-        An InstallSnapshot gets an answer here only if it is refused. Otherwise `receiving(token)` returns
+        An InstallSnapshot gets a response here only if it is refused. Otherwise `receiving(token)` returns
         true, and the caller must call `snapshot_installed` or `snapshot_aborted` when its bytes have arrived.
         A candidate that is not `electable` gets no vote.
         """
@@ -334,10 +334,10 @@ class Raft:
         spread = state.config.heartbeat_timeout_s * ORPHANED_FRACTION
         state.election_at = now + spread * (turn + state.rng.uniform(0, 0.3))
 
-    # -- answers, time and durability
+    # -- responses, time and durability
 
     def response(self, rid: int, response: Response | None, now: float) -> None:
-        """Handles the answer to a `Send`. An answer with an impossible term counts as none."""
+        """Handles the response to a `Send`. A response with an impossible term counts as none."""
         if (
             response is not None
             and not isinstance(response, TimeoutNowResponse)
@@ -368,7 +368,7 @@ class Raft:
             self._settle(now)
 
     def snapshot_sent(self, rid: int, term: int, success: bool, index: int, now: float) -> None:
-        """Handles the answer to a snapshot that was sent. It contained everything up to `index`."""
+        """Handles the response to a snapshot that was sent. It contained everything up to `index`."""
         if not self._is_possible(term):
             self.failed(rid, now)
         elif self._leadership is not None:

@@ -4,8 +4,8 @@ An election raises the term, and a later term deposes the leader. A server that 
 not cause that when it returns. Follows `preElectSelf` of hashicorp/raft 1.7 and section 9.6 of Ongaro's
 thesis.
 
-Servers with an older hashicorp/raft, such as those of Consul 1.8, do not know pre-votes. They are asked for a
-sign of life instead (`sign_of_life`), and assumed to agree. `follower.request_pre_vote` answers pre-votes.
+Servers with an older hashicorp/raft, such as those of Consul 1.8, do not know pre-votes. They get a liveness
+probe instead (`sign_of_life`), and assumed to agree. `follower.request_pre_vote` answers pre-votes.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def sign_of_life(request: RequestPreVoteRequest) -> RequestVoteRequest:
     """Returns the request for a server that does not know pre-votes.
 
     It has term 0, which is over for every server that ever had a leader. The request therefore deposes
-    nobody, and the answer never counts as a vote.
+    nobody, and the response never counts as a vote.
     """
     return RequestVoteRequest(0, request.candidate, request.last_log_index, request.last_log_term)
 
@@ -69,7 +69,7 @@ class PreVote:
         self._patient_until = now + REFUSAL_FRACTION * state.config.heartbeat_timeout_s
 
     def response(self, rid: int, response: Response) -> int:
-        """Counts an answer. Returns the voter's term if it is later than our election's, otherwise 0."""
+        """Counts a response. Returns the voter's term if it is later than our election's, otherwise 0."""
         voter = self._voters.get(rid)
         if voter is None:
             return 0
@@ -94,7 +94,7 @@ class PreVote:
         return self._patient_until if self._awaited else None
 
     def tick(self, now: float) -> None:
-        """Stops waiting for refusals if their time is over."""
+        """Stops waiting for refusals once the deadline has passed."""
         if now >= self._patient_until:
             self._awaited.clear()
 

@@ -39,10 +39,10 @@ class Progress(Struct):
     """The follower's log agrees with ours up to this index."""
     flow: Flow = Flow.PROBE
     epoch: int = 0
-    """Answers from an earlier epoch no longer say anything about the follower's log."""
+    """Responses from an earlier epoch no longer say anything about the follower's log."""
     inflight: int = 0
     heartbeats: int = 0
-    """Heartbeats that await an answer."""
+    """Heartbeats that await a response."""
     failures: int = 0
     refusals: int = 0
     """How many appends the follower refused since `match` last grew."""
@@ -57,7 +57,7 @@ class Progress(Struct):
 
     @property
     def is_unreached(self) -> bool:
-        """True if the last request got no answer, and the follower has not accepted an append yet."""
+        """True if the last request got no response, and the follower has not accepted an append yet."""
         return self.failures > 0 and not self.match and not self.refusals
 
     def restart(self, next_index: int) -> None:

@@ -1,4 +1,4 @@
-"""Sends the log to the followers and handles their answers, on a leader.
+"""Sends the log to the followers and handles their responses, on a leader.
 
 Follows `replication.go` of hashicorp/raft 1.1.2, with two differences: the local disk and the followers are
 written at the same time, and a heartbeat to an idle follower carries the commit index.
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 REFUSALS_MAX = 4
 """A follower that refused this many appends gets a snapshot, if there is one that goes beyond its log."""
 HEARTBEATS_MAX = 3
-"""Heartbeats to one follower that await an answer: the timer's, and those for verifications."""
+"""Heartbeats to one follower that await a response: the timer's, and those for verifications."""
 BUSY_ENTRIES_MIN, BUSY_FACTOR = 5, 3
 """After a commit of at least `BUSY_ENTRIES_MIN` entries, the commit timeout is multiplied by `BUSY_FACTOR`.
 The leader is busy, so its next AppendEntries will probably carry the commit index anyway."""
@@ -43,7 +43,7 @@ def next_heartbeats(now: float) -> float:
 
 
 class _Call(Struct, frozen=True):
-    """A request that awaits its answer. `request` is None for a snapshot."""
+    """A request that awaits its response. `request` is None for a snapshot."""
 
     progress: Progress
     epoch: int
@@ -108,10 +108,10 @@ class Replication:
             if progress.commit_sent < state.commit_index and progress.commit_at is None:
                 progress.commit_at = now + delay_s
 
-    # -- answers
+    # -- responses
 
     def response(self, rid: int, response: Response | None, now: float) -> None:
-        """Handles a follower's answer. None is an empty answer, which counts as a failure."""
+        """Handles a follower's response. None is an empty response, which counts as a failure."""
         call = self._calls.get(rid)
         if response is None or call is None:
             self.failed(rid, now)
@@ -221,7 +221,7 @@ class Replication:
             # Removed followers get no heartbeats.
             if progress.heartbeat_at < at and progress.stop_at is None:
                 at = progress.heartbeat_at
-            # Ignore what `tick` cannot act on: while requests await answers, those come first.
+            # Ignore what `tick` cannot act on: while requests await responses, those come first.
             if progress.flow is Flow.PIPELINE:
                 if progress.commit_at is not None and progress.inflight < inflight_max:
                     at = min(at, progress.commit_at)
@@ -286,7 +286,7 @@ class Replication:
         return True
 
     def _send_snapshot(self, progress: Progress) -> None:
-        # Ignore answers to earlier requests, because each of them could start another snapshot
+        # Ignore responses to earlier requests, because each of them could start another snapshot
         progress.restart(progress.next)
         progress.flow = Flow.SNAPSHOT
         progress.commit_at = None

@@ -191,7 +191,7 @@ class State:
     def reply(
         self, token: object, response: Response | None, error: str = "", *, durable: bool = False
     ) -> None:
-        """Queues an answer. With `durable`, it leaves only after all earlier changes are durable."""
+        """Queues a response. With `durable`, it leaves only after all earlier changes are durable."""
         answer = Reply(token, response, error)
         wait = durable and (self.out.writes or self._unsynced)
         (self.out.send_durable if wait else self.out.send).append(answer)

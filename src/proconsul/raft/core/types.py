@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class RaftError(ProconsulError):
-    """Base of Raft's errors. Clients see some of the texts, which are those of hashicorp/raft."""
+    """Base of Raft's errors. Clients see some of the messages, which are those of hashicorp/raft."""
 
 
 class NotLeader(RaftError):
@@ -63,7 +63,7 @@ class ChangePending(ConfigurationError):
 
 
 class Config(Struct, frozen=True):
-    """Time limits and sizes. The defaults are Consul's with `raft_multiplier` 1."""
+    """Timeouts and sizes. The defaults are Consul's with `raft_multiplier` 1."""
 
     heartbeat_timeout_s: float = defaults.RAFT_HEARTBEAT_S
     """A follower that hears nothing for this long (up to twice) becomes a candidate."""
@@ -78,7 +78,7 @@ class Config(Struct, frozen=True):
     append_bytes_max: int = 1 << 20
     """The limit for one AppendEntries, which always contains at least one entry."""
     inflight_max: int = 64
-    """How many AppendEntries to one follower may await their answers."""
+    """How many AppendEntries to one follower may await their responses."""
     snapshot_threshold: int = defaults.RAFT_SNAPSHOT_THRESHOLD
     """A snapshot is taken after this many new entries."""
     snapshot_interval_s: float = defaults.RAFT_SNAPSHOT_INTERVAL_S
@@ -150,7 +150,7 @@ class Send(Struct, frozen=True):
 
 
 class Reply(Struct, frozen=True):
-    """The answer to a request from another server, which was handed in with this token."""
+    """The response to a request from another server, which was handed in with this token."""
 
     token: object
     response: Response | None
@@ -204,13 +204,13 @@ Event = Verified | Transferred | RoleChanged | LeaderChanged | Diverged
 class Output(Struct):
     """The results of one step. Handle them in this order:
 
-    1. `send` may leave at once, at the same time as step 2.
+    1. `send` may leave immediately, at the same time as step 2.
     2. Make these changes durable, in this order and as one unit: `hard_state`, `truncate_from` (delete the
        entries from there on), `append`, `delete_to` (delete the entries up to there). Outputs must become
        durable in order, and several may share one sync.
     3. Then `send_durable` may leave. Call `persisted(seq)`.
 
-    Entries up to `commit_index` may be applied at once, because a quorum has them. The step that ends
+    Entries up to `commit_index` may be applied immediately, because a quorum has them. The step that ends
     leadership may also commit entries of the next leader. Check the term before you report a proposal as
     successful.
     """

@@ -52,7 +52,7 @@ class Api:
         timeout_s: float | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> tuple[int, dict[str, str], bytes]:
-        """Returns status, headers and body. Raises OSError if there is no answer."""
+        """Returns status, headers and body. Raises OSError if there is no response."""
         connection = _Connection(self._connect, timeout_s or self._timeout_s)
         try:
             connection.request(method, path, body, {**self._headers, **(headers or {})})
@@ -68,11 +68,11 @@ class Api:
         return json.loads(self._ok("GET", path, params, None))
 
     def post(self, path: str, value: object, **params: object) -> bytes:
-        """Sends a POST with a JSON body and returns the raw answer. Raises ApiError, OSError."""
+        """Sends a POST with a JSON body and returns the raw response. Raises ApiError, OSError."""
         return self._ok("POST", path, params, json.dumps(value).encode())
 
     def put(self, path: str, value: object = None, **params: object) -> bytes:
-        """Sends a PUT with a JSON body and returns the raw answer. Raises ApiError, OSError."""
+        """Sends a PUT with a JSON body and returns the raw response. Raises ApiError, OSError."""
         body = b"" if value is None else json.dumps(value).encode()
         return self._ok("PUT", path, params, body)
 

@@ -1,8 +1,8 @@
 """A world on the loopback interface, for machines without root. Each host has an address 127.D.H.1.
 
 Nothing isolates the servers. So they advertise to other datacenters an address on which nothing listens,
-127.D.H.2, and direct attempts fail at once. The gateways listen on theirs. To check that no server has
-a direct connection to a server of another datacenter, an observer looks at the servers' sockets.
+127.D.H.2, and direct attempts fail immediately. The gateways listen on theirs. To check that no server has a
+direct connection to a server of another datacenter, an observer looks at the servers' sockets.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _LISTENING, _TIME_WAIT = "0A", "06"
 
 
 class LoopbackNetwork:
-    """A network with one server per datacenter. Several can exist at once, each in its own 127.D.*.*."""
+    """A network with one server per datacenter. Several can exist together, each in its own 127.D.*.*."""
 
     def __init__(self) -> None:
         self._hosts: list[Host] = []
@@ -170,7 +170,7 @@ class _Observer(threading.Thread):
             self.join()
 
     def _judge(self, server: Host, peer: Host | None, address: str, port: int, inode: str) -> None:
-        # Connections to a server always come from 127.0.0.1. So they are judged by the process that
+        # Connections to a server always come from 127.0.0.1. So they are classified by the process that
         # opened them.
         if peer is None or (peer.is_server and peer.dc_number == server.dc_number):
             return

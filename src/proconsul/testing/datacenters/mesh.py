@@ -6,7 +6,7 @@
     web.reaches("db", "db")
     db.kill()
 
-Nothing here waits for a program to be ready, so that several can start at once. They end with the world.
+Nothing here waits for a program to be ready, so that several can start concurrently. They end with the world.
 With ACLs, each service gets a token with only its service identity.
 """
 

@@ -54,7 +54,7 @@ def router_rules(hosts: Sequence[Host], primary_gateways: Sequence[Host], wan_ad
 
 
 def server_rules(server: Host) -> list[str]:
-    """Returns the rules that send a server's packets to the chains that judge and count them."""
+    """Returns the rules that send a server's packets to the chains that filter and count them."""
     return [
         rule
         for address in dict.fromkeys((server.lan, server.wan))

@@ -1,6 +1,6 @@
 """Many simultaneous requests to the agents of a world of namespaces, for measurements under load.
 
-Unlike the rest of this package it is asynchronous, so that a slow answer does not delay the next request.
+Unlike the rest of this package it is asynchronous, so that a slow response does not delay the next request.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class NotSentError(OSError):
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """An agent's answer."""
+    """An agent's response."""
 
     status: int
     headers: dict[str, str]

@@ -26,8 +26,8 @@ class Client:
         """The last value by key that it has read or written. A CAS expects it."""
         self._serial = 0
         self._knowing = knowing
-        """It knows the leaders: it writes to the latest one and reads from any server that believes to
-        lead."""
+        """True if it knows the leaders: it writes to the latest one and reads from any server that considers
+        itself leader."""
         self._timeout_s = 0.3 if knowing else world.rng.choice([0.5, 1.5, 4.0])
         self.stopped = False
         self._next()

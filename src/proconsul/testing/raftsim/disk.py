@@ -39,7 +39,7 @@ class SimDisk:
         self.slowness = 1.0
         """The factor by which writes are slower."""
         self.full = False
-        """True if there is no room for writes. They are repeated."""
+        """True if there is no space for writes. They are repeated."""
         self.failing = False
         """True if the next sync fails. Then the server must halt, as it cannot know what is durable."""
 

@@ -1,6 +1,6 @@
 """Causes faults. Each world draws which kinds of faults it has, and how often.
 
-Few kinds at a time find more errors than all at once ("swarm testing", Groce et al.). The swizzled partition
+Few kinds at a time find more errors than all together ("swarm testing", Groce et al.). The swizzled partition
 comes from FoundationDB: servers are cut off one by one, and reconnected in another order.
 """
 
@@ -311,14 +311,14 @@ class Faults:
             self._reconfigure(leader, change, self._any().name)
 
     def _burst(self) -> None:
-        """Makes many writes at once. The leader may have no followers any more."""
+        """Makes many writes in one batch. The leader may have no followers any more."""
         leader = self._a_leader()
         if leader is not None:
             for i in range(self._world.rng.randint(2, 40)):
                 leader.propose(f"set burst  {i}".encode(), lambda _: None)
 
     def _a_leader(self) -> SimServer | None:
-        """Returns a random server of those that believe to lead."""
+        """Returns a random one of the servers that consider themselves leader."""
         leaders = self._world.leaders()
         return self._world.rng.choice(leaders) if leaders else None
 

@@ -1,4 +1,4 @@
-"""What must never happen. Every change is checked at once, and only the changed part.
+"""What must never happen. Every change is checked immediately, and only the changed part.
 
 These are Ongaro's properties (Raft, figure 3). Log matching is checked entry by entry against one global
 record, which includes each entry's predecessor. By induction, two logs that share an entry share everything
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class Violation(AssertionError):
-    """An invariant does not hold. The text names it."""
+    """An invariant does not hold. The message names it."""
 
 
 def _require(condition: bool, text: str) -> None:
@@ -77,7 +77,7 @@ class Invariants:
         ]
 
     def output(self, server: SimServer, out: Output) -> None:
-        """Checks an output of a machine before it is carried out."""
+        """Checks an output of a machine before it is executed."""
         for event in out.events:
             if isinstance(event, RoleChanged) and event.role is Role.LEADER:
                 self._elected(server, event.term)
@@ -250,15 +250,15 @@ class Invariants:
             _require(hard.term >= request.term, f"{name} leads a term that is not durable")
 
     def answered(self, server: SimServer, request: Request, response: Response) -> None:
-        """Checks that everything that an answer promises is durable before it is sent."""
+        """Checks that everything that a response promises is durable before it is sent."""
         name, disk = server.name, server.disk
         if isinstance(request, RequestVoteRequest):
             if isinstance(response, RequestVoteResponse) and response.granted:
                 self._vote(name, request.term, request.candidate, server)
         elif isinstance(request, AppendEntriesRequest) and not request.is_heartbeat:
             assert isinstance(response, AppendEntriesResponse)
-            # A later leader may have replaced the entries in the same write. The effect is the same as if
-            # the answer had been sent before it
+            # A later leader may have replaced the entries in the same write. The effect is the same as if the
+            # response had been sent before it
             if response.success and disk.hard.term <= response.term:
                 entries = request.entries
                 index = request.prev_log_index + len(entries or ())

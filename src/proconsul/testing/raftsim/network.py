@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class _Call:
-    """One request in progress, and its only answer."""
+    """One request in progress, and its only response."""
 
     __slots__ = ("answered", "image", "life", "request", "send", "source")
 
@@ -38,7 +38,7 @@ class _Call:
 
 
 class Network:
-    """Delivers requests and answers. The world fills `servers`."""
+    """Delivers requests and responses. The world fills `servers`."""
 
     def __init__(self, time: Timeline, rng: Rng, checks: Invariants) -> None:
         self._time, self._rng, self._checks = time, rng, checks
@@ -59,7 +59,7 @@ class Network:
         self._last_arrival: dict[tuple[str, str], float] = {}
 
     def send(self, source: SimServer, items: Iterable[Send | Reply]) -> None:
-        """Sends the requests and answers of a server's machine."""
+        """Sends the requests and responses of a server's machine."""
         for item in items:
             if isinstance(item, Send):
                 self._request(source, item)
@@ -70,7 +70,7 @@ class Network:
     def push_snapshot(self, source: SimServer, target: str) -> None:
         """Sends a leader's snapshot without need, which is allowed at any time.
 
-        Nobody waits for the answer.
+        Nobody waits for the response.
         """
         state, image = source.core.state, source.disk.image
         if image is not None and state.role is Role.LEADER and target != source.name:
@@ -135,7 +135,7 @@ class Network:
             self._time.at(self._time.now + delay, call.life, partial(self._end, call, response))
 
     def answer(self, token: object, response: Response) -> None:
-        """Sends the answer to an InstallSnapshot, which the machine leaves to its driver."""
+        """Sends the response to an InstallSnapshot, which the machine leaves to its driver."""
         assert isinstance(token, _Call)
         self._answer(token, response)
 

@@ -1,7 +1,7 @@
 """One simulated server: the machine, its disk, its clock, and a key-value state machine.
 
-It does the same as `raft`: it carries out outputs in their order, writes all that wait at once,
-applies committed entries, and answers clients.
+It does the same as `raft`: it executes outputs in their order, writes the pending ones in one batch, applies
+committed entries, and answers clients.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """An answer to a client. `ok` is False if the operation certainly did not happen, None if it may have."""
+    """The result for a client. `ok` is False if the operation did not happen, None if it may have."""
 
     ok: bool | None
     result: object = None
@@ -108,7 +108,7 @@ class SimServer:
     # -- outputs
 
     def pump(self) -> None:
-        """Carries out the machine's outputs, then sets its timer."""
+        """Executes the machine's outputs, then sets its timer."""
         world, core = self.world, self.core
         while self.life.alive and (out := core.take_output()) is not None:
             world.checks.output(self, out)
@@ -242,7 +242,7 @@ class SimServer:
         self.world.network.answer(token, InstallSnapshotResponse(core.state.term, ok))
 
     def answered(self, rid: int, response: Response | None, snapshot_index: int | None) -> None:
-        """Receives the answer to a request of this server, or None after a failure."""
+        """Receives the response to a request of this server, or None after a failure."""
         core, now = self.core, self.now()
         if response is None:
             core.failed(rid, now)

@@ -104,7 +104,7 @@ class World:
         self.notes.append(f"{self.time.now:9.4f} {text}")
 
     def leaders(self) -> list[SimServer]:
-        """Returns all servers that believe to lead."""
+        """Returns all servers that consider themselves leader."""
         return [
             server
             for server in self.servers.values()
@@ -189,7 +189,7 @@ def run_seed(
 ) -> Report:
     """Runs a simulation, with all kinds of faults or only those in `focus` (see `faults`).
 
-    `old` names servers without support for pre-votes. By default the seed determines them. The text of a
+    `old` names servers without support for pre-votes. By default the seed determines them. The message of a
     failure contains the seed and the last events.
     """
     world = World(seed, focus=focus, old=old)

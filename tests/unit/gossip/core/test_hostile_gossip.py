@@ -117,7 +117,7 @@ def test_the_filters_of_a_query_share_one_limit() -> None:
     assert not told(started(), query(*["(.?){10}$"] * 64), QueryEvent)
 
 
-def test_an_answer_is_relayed_through_five_members_at_most() -> None:
+def test_a_response_is_relayed_through_five_members_at_most() -> None:
     serf = started()
     tell(serf, *(alive(f"n{number}", number) for number in range(100)))
     assert len(told(serf, query(relay_factor=100), SendPacket)) == 1 + 5

@@ -217,7 +217,7 @@ def test_leave() -> None:
     assert world.outputs["c"].count(LeaveDone()) == 1
 
 
-def test_leave_of_a_lone_node_is_done_at_once() -> None:
+def test_leave_of_a_lone_node_is_done_immediately() -> None:
     machine, _ = _alone()
     machine.leave(101.0)
     assert machine.take_outputs() == [LeaveDone()]
@@ -310,7 +310,7 @@ def test_we_outlive_the_address_that_we_had_before() -> None:
     assert mine.incarnation == 10
 
 
-def test_a_node_that_left_is_reclaimed_at_once() -> None:
+def test_a_node_that_left_is_reclaimed_immediately() -> None:
     machine, _ = _alone()
     left = ml.encode_dead(ml.Dead(5, "x", "x"))
     for message in (_alive(5), left, _alive(1, host=8)):
@@ -460,7 +460,7 @@ def test_config() -> None:
 
 
 def test_a_member_outlives_the_leave_of_an_impostor() -> None:
-    # Without probes, whose answers may happen to carry the rumour to the one concerned
+    # Without probes, whose responses may happen to carry the rumour to the one concerned
     world = _World("abc", probe_interval_s=1000.0)
     config = lan_config("b", ("10.0.0.200", 7946))
     impostor = Memberlist(config, RecordingDelegate(), random.Random(5))
@@ -536,7 +536,7 @@ def test_hostile_streams_share_the_time_that_reading_may_take() -> None:
             longest_s = max(longest_s, time.thread_time() - began)
         return longest_s
 
-    assert_brief(longest_portion, 0.1)  # a portion takes 4 ms
+    assert_brief(longest_portion, 0.1)  # a step takes 4 ms
 
 
 def _strangers(count: int) -> bytes:
@@ -570,7 +570,7 @@ def test_without_encryption_nobody_can_make_up_any_number_of_members(
     assert len(machine.nodes) > 300
 
 
-def test_answers_are_limited_once_many_members_are_known(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_responses_are_limited_once_many_members_are_known(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(membership, "STRANGERS_MAX", 5)
     monkeypatch.setattr(membership, "STRANGERS_PER_S", 0)
     machine, _ = _alone()

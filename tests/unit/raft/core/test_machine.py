@@ -62,7 +62,7 @@ def _replies(outputs: list[Output]) -> list[Reply]:
 
 
 def _pre_votes_answered(raft: Raft, now: float, *, granted: bool) -> None:
-    """The other voters answer the questions that come before an election."""
+    """The other voters respond to the pre-vote requests."""
     asked = [s for o in _outputs(raft) for s in o.send if isinstance(s, Send)]
     assert all(isinstance(send.request, RequestPreVoteRequest) for send in asked)
     for send in asked:

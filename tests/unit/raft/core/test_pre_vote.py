@@ -27,7 +27,7 @@ from proconsul.wire.raft import (
 
 TERM = 4
 UNAWARE = RequestVoteResponse(TERM, granted=False)
-"""What a server that does not know pre-votes answers to `sign_of_life`."""
+"""The response to `sign_of_life` from a server that does not know pre-votes."""
 
 
 def _server(voters: str = "abc", config: Config | None = None) -> Raft:
@@ -61,7 +61,7 @@ def _sends(raft: Raft, now: float = 0.0) -> dict[str, Send]:
 
 
 def _times_out(raft: Raft) -> tuple[float, dict[str, Send]]:
-    """Let time pass until the next round begins; returns when, and its questions."""
+    """Advances time until the next round begins. Returns that time and the round's requests."""
     while True:
         now = raft.get_timer()
         assert now is not None
@@ -160,7 +160,7 @@ def test_a_leadership_transfer_asks_nobody_before() -> None:
     assert all(getattr(s.request, "leadership_transfer", False) for s in _sends(raft).values())
 
 
-def test_without_pre_votes_the_election_begins_at_once() -> None:
+def test_without_pre_votes_the_election_begins_immediately() -> None:
     raft = _server(config=Config(pre_vote=False))
     _, sends = _times_out(raft)
     assert {type(send.request) for send in sends.values()} == {RequestVoteRequest}

@@ -73,7 +73,7 @@ def test_only_what_a_request_vouches_for_is_committed() -> None:
     assert raft.state.commit_index == 3
 
 
-def test_a_refusal_leads_past_a_false_tail_at_once() -> None:
+def test_a_refusal_leads_past_a_false_tail_immediately() -> None:
     raft = _server(1, 1, 2, 2, 2, 3)
     raft.request(0, AppendEntriesRequest(5, b"b", 20, 1), 0.0)
     assert _answer(raft) == AppendEntriesResponse(5, 3, success=False, no_retry_backoff=True)
@@ -120,7 +120,7 @@ def test_a_deposed_leader_knows_the_later_term() -> None:
 
 
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.LEADER])
-def test_no_single_answer_uses_up_the_terms(role: Role) -> None:
+def test_no_single_response_uses_up_the_terms(role: Role) -> None:
     """A server that took the last term that fits into 64 bits could never be elected again."""
     raft, last = _server(1), (1 << 64) - 1
     if role is Role.LEADER:

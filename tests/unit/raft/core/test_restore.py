@@ -160,7 +160,7 @@ def test_not_while_the_members_change() -> None:
         raft.begin_restore(5)
 
 
-def test_answers_that_were_on_their_way_begin_no_further_snapshots() -> None:
+def test_responses_that_were_in_flight_begin_no_further_snapshots() -> None:
     raft = leader()
     for _ in range(5):
         raft.propose([(LogType.COMMAND, b"x")], 0.0)

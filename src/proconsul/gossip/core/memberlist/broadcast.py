@@ -95,7 +95,7 @@ class BroadcastQueue:
         message_bytes_max: int = 1 << 16,
         depth_min: int | None = None,
     ) -> None:
-        """`cluster_size` returns the number of nodes. `message_bytes_max` is the room in a packet.
+        """`cluster_size` returns the number of nodes. `message_bytes_max` is the capacity of a packet.
 
         With `depth_min`, the queue keeps that many messages, or two for each node if that is more. Without
         it, only the names of the messages limit their number.

@@ -34,7 +34,7 @@ class MemberlistConfig(Struct, frozen=True, kw_only=True):
     delegate_version: int = 4
 
     tcp_timeout_s: float = 10.0
-    """Time limit for a push/pull or a user message over a stream, including the dial."""
+    """The timeout for a push/pull or a user message over a stream, including the dial."""
     indirect_checks: int = 3
     retransmit_mult: int = 4
     """A rumour is sent `retransmit_mult * ceil(log10(n + 1))` times."""

@@ -39,7 +39,7 @@ from proconsul.wire.memberlist_packet import unwrap_packet
 
 _SCALE_THRESHOLD = 32
 PINGS_PER_PACKET_MAX = 4
-"""Real members send one. Each ping causes a larger answer, to an address that the sender chooses."""
+"""Real members send one. Each ping causes a larger response, to an address that the sender chooses."""
 _PINGS = (int(Kind.PING), int(Kind.INDIRECT_PING))
 
 
@@ -330,7 +330,7 @@ class Memberlist:
         return self._membership.random_nodes(self.config.gossip_nodes, wanted)
 
     def _inform_left_node(self, node: Node, rumour: bytes) -> None:
-        """Tells a node that it is said to have left, so that it can object at once.
+        """Tells a node that it is said to have left, so that it can object immediately.
 
         Nobody gossips to nodes that left. Without this, it would only hear of it at the next push/pull.
         """

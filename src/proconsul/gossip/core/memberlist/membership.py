@@ -34,7 +34,7 @@ from proconsul.wire.memberlist import (
 NODES_MAX = 200_000
 """Members and recent dead nodes together. Beyond this, new names are ignored."""
 STRANGERS_MAX, STRANGERS_PER_S = 10_000, 100
-"""How many unknown nodes unsolicited messages may introduce: at once, and per second. Once this many nodes
+"""How many unknown nodes unsolicited messages may introduce: in a burst, and per second. Once this many nodes
 are known, the limit also applies to tables that we request."""
 META_BYTES_MAX = 512
 INCARNATION_MAX = 1 << 31
@@ -111,7 +111,7 @@ class Membership:
         return any(not node.gone and node.name != me for node in self._ring)
 
     def _refute(self, me: Node, accused_incarnation: int) -> None:
-        """Answers a rumour with a higher incarnation, and lowers this node's health score."""
+        """Refutes a rumour with a higher incarnation, and lowers this node's health score."""
         self._incarnation = max(self._incarnation, accused_incarnation) + 1
         me.incarnation = self._incarnation
         self.awareness.apply(1)
@@ -192,7 +192,7 @@ class Membership:
             self._delegate.notify_update(node)
 
     def suspect(self, m: Suspect, now: float) -> None:
-        """Handles the message that `m.source` got no answer from `m.node`."""
+        """Handles the message that `m.source` got no response from `m.node`."""
         node = self.nodes.get(m.node)
         if node is None or m.incarnation < node.incarnation:
             return

@@ -34,20 +34,20 @@ from proconsul.wire.memberlist_packet import make_compound
 _NACK_VERSION = 4
 _STREAM_PING_VERSION = 3
 _WAITING_MAX = 4096
-"""Pings that await an answer, our own and those for others. Beyond it, requests of others are dropped."""
+"""Pings that await an ack, our own and those for others. Beyond it, requests of others are dropped."""
 
 StreamPing = Callable[[Node, Ping, float, Callable[[], None]], None]
 
 
 class _Waiting(Protocol):
-    """Waits for the answer with one sequence number."""
+    """Waits for the ack with one sequence number."""
 
     def on_ack(self, payload: bytes, now: float) -> None: ...
     def on_nack(self) -> None: ...
 
 
 class _Relay:
-    """A ping on behalf of a peer that got no answer from the target."""
+    """A ping on behalf of a peer that got no response from the target."""
 
     __slots__ = ("_origin", "_prober", "_request", "_seq_no", "_timer")
 
@@ -115,7 +115,7 @@ class _Probe:
         if node.state is NodeState.ALIVE:
             prober.packets.send(node.name, node.address, ping)
         else:
-            # Send the suspicion along, so that the node can refute it at once.
+            # Send the suspicion along, so that the node can refute it immediately.
             accusation = Suspect(node.incarnation, node.name, config.name)
             message = make_compound([ping, encode_suspect(accusation)])
             prober.packets.send_alone(node.name, node.address, message)
@@ -201,7 +201,7 @@ class Prober:
         self.stream_ping = stream_ping
         self.log = log
         self.on_suspect_answered: Callable[[Node, float], None] = lambda node, now: None
-        """Called when a suspected node answers a probe. The answer does not end the suspicion."""
+        """Called when a suspected node answers a probe. The response does not end the suspicion."""
         self._waiting: dict[int, _Waiting] = {}
         self._seq_no = 0
         self._probing = False
@@ -232,7 +232,7 @@ class Prober:
         return encode_ping(Ping(seq_no, node, packed(host), port, self.config.name))
 
     def forget(self, seq_no: int) -> None:
-        """Stops waiting for this answer."""
+        """Stops waiting for this ack."""
         self._waiting.pop(seq_no, None)
 
     def on_ping(self, m: Ping, source: Address) -> None:
@@ -254,13 +254,13 @@ class Prober:
         relay.start(now)
 
     def on_ack(self, m: Ack, now: float) -> None:
-        """Handles an answer. Late ones are ignored."""
+        """Handles an ack. Late ones are ignored."""
         waiting = self._waiting.get(m.seq_no)
         if waiting is not None:
             waiting.on_ack(m.payload, now)
 
     def on_nack(self, m: Nack) -> None:
-        """Handles a peer's message that its indirect ping got no answer."""
+        """Handles a peer's message that its indirect ping got no ack."""
         waiting = self._waiting.get(m.seq_no)
         if waiting is not None:
             waiting.on_nack()

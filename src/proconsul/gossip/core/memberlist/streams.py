@@ -40,7 +40,7 @@ ACCEPTED_MAX = 128
 _BUFFERED_BYTES_MAX = 64 << 20
 """The limit for all accepted streams together."""
 _PAUSE_S = 0.004
-"""The pause between two portions of reading, which take up to 2 ms each."""
+"""The pause between two read steps, which take up to 2 ms each."""
 _WRITING_PAUSE_S = 0.001
 """The pause between two steps of encoding our table. Many members may wait for it when they join."""
 _NAMES_REQUIRED = "memberlist: node names are required by configuration but one was not provided"
@@ -73,7 +73,7 @@ class _Session:
         self.request = request
         """The message to write once connected; b"" for a push/pull, and None for an accepted stream."""
         self.on_message = on_message
-        """Checks the answer and returns an error text or None. None if no answer is expected."""
+        """Checks the response and returns an error message or None. None if no response is expected."""
         self.done = done
         self.ended = False
         """True if the peer has closed its side."""
@@ -88,7 +88,7 @@ class _Session:
 
 
 class Streams:
-    """Opens, answers and ends streams. Every stream has a deadline."""
+    """Opens, serves and closes streams. Every stream has a deadline."""
 
     def __init__(
         self,
@@ -121,7 +121,7 @@ class Streams:
     # --- requests ------------------------------------------------------------------------------
 
     def push_pull(self, node: str, address: Address, join: bool, now: float, done: Done) -> int:
-        """Exchanges the whole state. `done` gets an error text or None. Returns the sid."""
+        """Exchanges the whole state. `done` gets an error message or None. Returns the sid."""
 
         def refuse(message: StreamMessage) -> str | None:
             if isinstance(message, ErrorReply):
@@ -132,7 +132,7 @@ class Streams:
         return self._open(node, address, deadline, b"", refuse, done, join)
 
     def ping(self, node: Node, ping: Ping, deadline: float, ok: Callable[[], None]) -> None:
-        """Pings over a stream. `ok` is called if the answer arrives before `deadline`."""
+        """Pings over a stream. `ok` is called if the response arrives before `deadline`."""
 
         def answer(message: StreamMessage) -> str | None:
             if not isinstance(message, Ack) or message.seq_no != ping.seq_no:
@@ -162,7 +162,7 @@ class Streams:
         self._accepted[sid] = source[0]
 
     def _make_room(self, host: str) -> bool:
-        """Ends the oldest stream of the host that has the most streams.
+        """Closes the oldest stream of the host that has the most streams.
 
         Returns False instead if `host` already has at least about half as many.
         """
@@ -195,7 +195,7 @@ class Streams:
         self._read(sid, session, lambda: session.reader.feed(data), now)
 
     def _continue_later(self, sid: int, now: float, *, first: bool = False) -> None:
-        """Schedules the next portion of a stream's work: behind all other streams, or `first`."""
+        """Schedules the next step of a stream's work: behind all other streams, or `first`."""
         if first:
             if sid in self._unread:
                 self._unread.remove(sid)
@@ -210,7 +210,7 @@ class Streams:
             self._timers.add(when, self._continue)
 
     def _continue(self, now: float) -> None:
-        """Does the next portion of one stream's work, and leaves time for other work afterwards."""
+        """Does the next step of one stream's work, and leaves time for other work afterwards."""
         self._is_scheduled = False
         sid = self._unread.popleft()
         session = self._sessions.get(sid)
@@ -249,7 +249,7 @@ class Streams:
             join = message.join if session.join is None else session.join
             session.work = self._exchanged(sid, session, message, join)
             others = incoming and bool(self._unread)
-            if incoming:  # even if it ends at once, so that the next one waits
+            if incoming:  # even if it ends immediately, so that the next one waits
                 self._continue_later(sid, now)
             if not others:
                 self._work(sid, session, session.work, now)
@@ -277,7 +277,7 @@ class Streams:
         self._end(sid, "unexpected EOF")
 
     def failed(self, sid: int, reason: str) -> None:
-        """Ends a stream that could not be opened, or broke."""
+        """Closes a stream that could not be opened, or broke."""
         self._end(sid, reason, close=False)
 
     # --- sessions ------------------------------------------------------------------------------
@@ -343,7 +343,7 @@ class Streams:
     # --- messages ------------------------------------------------------------------------------
 
     def _answer(self, sid: int, message: StreamMessage) -> str | None:
-        """Handles a message on an accepted stream. Returns an error text or None."""
+        """Handles a message on an accepted stream. Returns an error message or None."""
         if isinstance(message, UserMessage):
             self._delegate.notify_message(message.data)
             return None
@@ -360,7 +360,7 @@ class Streams:
         session.writing = False
 
     def _exchanged(self, sid: int, session: _Session, message: PushPull, join: bool) -> Steps[None]:
-        """Merges a peer's table and ends the stream. A peer that asked for the exchange first gets ours."""
+        """Merges a peer's table and closes the stream. A peer that asked for the exchange first gets ours."""
         incoming = session.request is None
         session.writing = False
         if incoming:

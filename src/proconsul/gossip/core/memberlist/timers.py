@@ -6,7 +6,7 @@ import heapq
 from collections.abc import Callable
 
 RUN_AT_ONCE = 16
-"""How many timers one step runs. A peer can make thousands of suspicions end at the same time."""
+"""How many timers one step runs. A peer can make thousands of suspicions expire at the same time."""
 _REBUILD_MIN = 1024
 
 

@@ -122,14 +122,14 @@ class CloseStream(msgspec.Struct, frozen=True, gc=False):
 
 
 class JoinDone(msgspec.Struct, frozen=True, gc=False):
-    """A `join` has ended. `error` is None if the states were exchanged and merged."""
+    """A `join` has finished. `error` is None if the states were exchanged and merged."""
 
     sid: int
     error: str | None
 
 
 class LeaveDone(msgspec.Struct, frozen=True, gc=False):
-    """The rumour that this node leaves has spread, or has no other listener, or the time is over."""
+    """The rumour that this node leaves has spread, or has no other listener, or has timed out."""
 
 
 Output = SendPacket | OpenStream | WriteStream | CloseStream | JoinDone | LeaveDone

@@ -122,7 +122,7 @@ class CoordinateClient:
         return self._push(own, force, ORIGIN)
 
     def _push(self, own: Coordinate, force: float, source: Coordinate) -> Coordinate:
-        """Returns `here`, pushed away from `source` by `force` seconds."""
+        """Returns `own`, pushed away from `source` by `force` seconds."""
         unit, magnitude = self._unit_vector(own.vec, source.vec)
         vec = tuple(part + direction * force for part, direction in zip(own.vec, unit, strict=True))
         height = own.height

@@ -49,7 +49,7 @@ class QueryEvent(msgspec.Struct, frozen=True):
 
 
 class QueryReply(msgspec.Struct, frozen=True):
-    """An answer to this node's query `id`. With `ack`, it only confirms that the query arrived."""
+    """A response to this node's query `id`. With `ack`, it only confirms that the query arrived."""
 
     id: int
     sender: str
@@ -58,7 +58,7 @@ class QueryReply(msgspec.Struct, frozen=True):
 
 
 class QueryDone(msgspec.Struct, frozen=True):
-    """The time of the query `id` is over, so no more replies follow."""
+    """The query `id` has timed out, so no more replies follow."""
 
     id: int
 

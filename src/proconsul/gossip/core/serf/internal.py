@@ -1,6 +1,6 @@
 """Answers queries that Serf nodes send each other without involving the application (`internal_query.go`).
 
-Their names begin with `_serf_`: ping (its ack is the answer), conflict, and four for gossip keys.
+Their names begin with `_serf_`: ping (its ack is the response), conflict, and four for gossip keys.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 _FREE_MAX, _LEAD_MAX = 2**62, 2**20
 """Beyond `_FREE_MAX`, one message advances a clock by at most `_LEAD_MAX`. Times have 64 bits, and a forged
-one could otherwise leave no room for later messages."""
+one could otherwise leave no values for later messages."""
 _TIME_MAX = 2**63
 """Higher times are ignored."""
 

@@ -192,7 +192,7 @@ class Serf:
         return query.id, now + query.timeout_ns / 1e9
 
     def respond(self, event: QueryEvent, payload: bytes, now: float) -> None:
-        """Answers a query. Raises `SerfError` if it is too late or the answer is too large."""
+        """Answers a query. Raises `SerfError` if it is too late or the response is too large."""
         self.node.now = now
         self.node.queries.respond(event, payload)
 

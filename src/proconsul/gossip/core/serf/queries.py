@@ -1,4 +1,4 @@
-"""Queries to the cluster and their answers (Serf 0.9.4 `query.go`, and parts of `serf.go`)."""
+"""Queries to the cluster and their responses (Serf 0.9.4 `query.go`, and parts of `serf.go`)."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class QueryParams(Struct, frozen=True, kw_only=True):
 
 
 class _Running(Struct):
-    """One of this node's queries that still accepts answers."""
+    """One of this node's queries that still accepts responses."""
 
     id: int
     ltime: int
@@ -72,7 +72,7 @@ class Queries:
         self.recent: RecentRing[int] = RecentRing(node.config.query_buffer)
         self._running: dict[int, _Running] = {}
 
-    # --- asking ---------------------------------------------------------------------------------
+    # --- sending --------------------------------------------------------------------------------
 
     def default_timeout_s(self) -> float:
         """Returns GossipInterval * QueryTimeoutMult * log10(N + 1), with the logarithm rounded up."""
@@ -83,7 +83,7 @@ class Queries:
         )
 
     def ask(self, name: str, payload: bytes, params: QueryParams) -> wire.Query:
-        """Starts a query, whose answers are emitted until its time is over. Raises `SerfError`."""
+        """Starts a query, whose responses are emitted until it times out. Raises `SerfError`."""
         node, config = self._node, self._config
         if config.protocol_version < 4:
             raise SerfError("queries need serf protocol version 4")
@@ -120,14 +120,14 @@ class Queries:
         return min(running.deadline for running in self._running.values())
 
     def handle_timer(self) -> None:
-        """Closes the queries whose time is over."""
+        """Closes the queries that have timed out."""
         over = [r for r in self._running.values() if r.deadline <= self._node.now]
         for running in over:
             del self._running[running.ltime]
             self._node.emit(QueryDone(running.id))
 
     def hear_response(self, response: wire.QueryResponse) -> None:
-        """Handles an answer, from another node or from this one."""
+        """Handles a response, from another node or from this one."""
         running = self._running.get(response.ltime)
         if running is None or running.id != response.id:
             self._node.log.debug("reply from %s to no running query", response.sender)
@@ -139,7 +139,7 @@ class Queries:
         reply = QueryReply(running.id, response.sender, response.payload, response.ack)
         self._node.emit(reply)
 
-    # --- answering ------------------------------------------------------------------------------
+    # --- responding -----------------------------------------------------------------------------
 
     def hear(self, query: wire.Query) -> bool:
         """Handles a query. Returns True if it must be passed on."""
@@ -164,13 +164,13 @@ class Queries:
         return not query.no_broadcast
 
     def respond(self, event: QueryEvent, payload: bytes) -> None:
-        """Answers a query. Raises `SerfError` if it is too late or the answer is too large."""
+        """Answers a query. Raises `SerfError` if it is too late or the response is too large."""
         if self._node.now > event.deadline:
             raise SerfError("response is past the deadline")
         self._reply(event, 0, payload)
 
     def response_fits(self, event: QueryEvent, payload: bytes) -> bool:
-        """Returns True if the answer is small enough for `respond`."""
+        """Returns True if the response is small enough for `respond`."""
         size = len(wire.encode_query_response(self._response(event, 0, payload)))
         return size <= self._config.query_response_size_limit
 

@@ -19,7 +19,7 @@ class Rejoiner:
         """True until a node of the snapshot has answered, or all have failed."""
 
     def start(self) -> None:
-        """Tries the nodes in the snapshot one after the other, in random order, until one answers."""
+        """Tries the nodes in the snapshot one after the other, in random order, until one responds."""
         own = self._node.config.node_name
         self._untried = [item for item in self._node.snapshot.alive.items() if item[0] != own]
         self._node.rng.shuffle(self._untried)
