@@ -147,16 +147,16 @@ def _memberlist() -> list[Target]:
                weight=0.5),
         Target("memberlist sealed packet", ring.open, sealed),
         Target("memberlist packet", unwrap_packet, [*packets, encode_compress(bytes(60_000))]),
-        Target("memberlist stream", _in_pieces(StreamReader), [*streams, b"\x09\x82\xa4Algo\0\xa3Buf"
+        Target("memberlist stream", _in_chunks(StreamReader), [*streams, b"\x09\x82\xa4Algo\0\xa3Buf"
                + msgpack.raw(bomb)], weight=0.5),
-        Target("sealed memberlist stream", _in_pieces(lambda: StreamReader(Keyring(_KEY))),
+        Target("sealed memberlist stream", _in_chunks(lambda: StreamReader(Keyring(_KEY))),
                [wrap_stream(s, compress=False, keyring=ring, nonce=b"n" * 12) for s in plain_streams]),
         Target("serf machine, packets", _serf_packets(), packets, ()),
         Target("serf machine, streams", _serf_streams(), streams, (), weight=0.5),
     ]  # fmt: skip
 
 
-def _in_pieces(make: Callable[[], Any]) -> Callable[[bytes], None]:
+def _in_chunks(make: Callable[[], Any]) -> Callable[[bytes], None]:
     def run(data: bytes) -> None:
         reader = make()
         step = max(1, len(data) // 3)

@@ -76,11 +76,11 @@ def test_a_snapshot_is_of_one_moment(
         for index, command in enumerate(before, start=2):
             fsm.apply(index, command)
         expected = b"".join(fsm.snapshot())
-        pieces, found = fsm.snapshot(), b""
+        chunks, found = fsm.snapshot(), b""
         for index, (command, drawn) in enumerate(meanwhile, start=100):
             fsm.apply(index, command)
-            found += b"".join(islice(pieces, drawn))
-        assert found + b"".join(pieces) == expected
+            found += b"".join(islice(chunks, drawn))
+        assert found + b"".join(chunks) == expected
         copy = Fsm()
         copy.restore([expected])
         assert b"".join(copy.snapshot()) == expected
@@ -176,9 +176,9 @@ def test_no_command_shows_in_an_older_snapshot(type_: MessageType, request_: obj
     fsm = Fsm()
     for index, (before, request) in enumerate(_BEFORE, start=2):
         fsm.apply(index, encode_command(before, request))
-    expected, pieces = b"".join(fsm.snapshot()), fsm.snapshot()
+    expected, chunks = b"".join(fsm.snapshot()), fsm.snapshot()
     fsm.apply(20, encode_command(type_, request_))
-    assert b"".join(pieces) == expected
+    assert b"".join(chunks) == expected
 
 
 def test_a_snapshot_that_has_begun_a_node_does_not_show_its_later_rows(
@@ -192,7 +192,7 @@ def test_a_snapshot_that_has_begun_a_node_does_not_show_its_later_rows(
     monkeypatch.setattr(snapshot, "_CHUNK_BYTES", 1)
     fsm = Fsm()
     fsm.apply(2, registration("early"))
-    expected, pieces = b"".join(fsm.snapshot()), fsm.snapshot()
-    first = next(pieces)
+    expected, chunks = b"".join(fsm.snapshot()), fsm.snapshot()
+    first = next(chunks)
     fsm.apply(3, registration("late"))
-    assert first + b"".join(pieces) == expected
+    assert first + b"".join(chunks) == expected

@@ -91,14 +91,14 @@ def test_decryption(data: bytes) -> None:
         Keyring(b"k" * 16).open(data)
 
 
-@given(pieces=st.lists(st.binary(max_size=60), max_size=8), kind=st.integers(0, 14))
+@given(chunks=st.lists(st.binary(max_size=60), max_size=8), kind=st.integers(0, 14))
 @_SETTINGS
-def test_stream_garbage(pieces: list[bytes], kind: int) -> None:
+def test_stream_garbage(chunks: list[bytes], kind: int) -> None:
     reader = StreamReader(Keyring(b"k" * 16), require_encryption=False)
     with contextlib.suppress(WireError):
         reader.feed(bytes((kind,)))
-        for piece in pieces:
-            reader.feed(piece)
+        for chunk in chunks:
+            reader.feed(chunk)
 
 
 @given(flip=st.integers(0, 10_000), value=st.integers(0, 255), compress=st.booleans())

@@ -51,14 +51,14 @@ class KeyManager:
     """Changes the keys of one pool, one operation at a time."""
 
     def __init__(self, pool: GossipPool) -> None:
-        self._pool, self._turn = pool, asyncio.Lock()
+        self._pool, self._lock = pool, asyncio.Lock()
 
     async def operate(self, operation: str, key: str, relay_factor: int) -> KeyOutcome:
         """Runs one of `OPERATIONS` on all members. `key` is base64, and empty for `list`."""
-        async with self._turn:
-            return await self._ask(PREFIX + OPERATIONS[operation], key, relay_factor)
+        async with self._lock:
+            return await self._query(PREFIX + OPERATIONS[operation], key, relay_factor)
 
-    async def _ask(self, query: str, key: str, relay_factor: int) -> KeyOutcome:
+    async def _query(self, query: str, key: str, relay_factor: int) -> KeyOutcome:
         outcome = KeyOutcome()
         try:
             raw = gobase64.decode(key)

@@ -44,7 +44,7 @@ from proconsul.gossip.snapshot_file import SnapshotFile
 from proconsul.gossip.targets import (
     JoinError,
     TargetError,
-    is_of_other_keys,
+    is_key_mismatch,
     parse_target,
     resolve,
 )
@@ -56,7 +56,7 @@ from proconsul.telemetry.metrics import Labels, Metrics
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
 
-JOINS_AT_ONCE = 8
+CONCURRENT_JOINS_MAX = 8
 
 
 class QueryResult(Struct):
@@ -92,8 +92,8 @@ class GossipPool:
         `default_port` is for join targets without a port; by default, it is the bound port. An advertised
         port of 0 becomes the bound port. Metrics have the pool's name (`lan`, `wan`) as the label `network`.
         """
-        self._home = EventLoop()
-        self._own = own if own is not None else self._home
+        self._main_loop = EventLoop()
+        self._gossip_loop = own if own is not None else self._main_loop
         self._metrics = metrics if metrics is not None else Metrics()
         self._labels: Labels = (("network", config.log_name.rpartition(".")[2]),)
         self._config, self._transport = config, transport
@@ -107,12 +107,12 @@ class GossipPool:
         self._pump: Pump | None = None
         self._scope = TaskScope(config.log_name)
         self._joins: dict[int, asyncio.Future[str | None]] = {}
-        self._join_slots = asyncio.Semaphore(JOINS_AT_ONCE)
+        self._join_slots = asyncio.Semaphore(CONCURRENT_JOINS_MAX)
         self._leaving: asyncio.Future[None] | None = None
         self._queries: dict[int, tuple[asyncio.Future[None], Callable[[QueryReply], None]]] = {}
         self._keep_keyring, self._newer_key = keep_keyring, newer_key
         self._keys = KeySaver(self._scope, self._respond)
-        self._newer_key_turn = asyncio.Lock()
+        self._newer_key_lock = asyncio.Lock()
         self.left = False
 
     # --- start and stop -----------------------------------------------------------------------
@@ -122,8 +122,8 @@ class GossipPool:
 
         Raises `TransportError`, `ConfigError` or `SerfError`.
         """
-        await self._own.run(self._start())
-        await self._caught_up()
+        await self._gossip_loop.run(self._start())
+        await self._drain_events()
 
     async def _start(self) -> None:
         previous = await self._file.load() if self._file is not None else None
@@ -140,7 +140,7 @@ class GossipPool:
             Serf(config, self._rng, previous),
             self._transport,
             self._scope,
-            self._said,
+            self._on_output,
             self._metrics,
             self._labels,
         )
@@ -157,7 +157,7 @@ class GossipPool:
     async def leave(self) -> None:
         """Announces that this node leaves, and waits for a limited time until that has spread. Idempotent."""
         if not self.left and self._pump is not None and not self._pump.closed:
-            await self._own.run(self._leave())
+            await self._gossip_loop.run(self._leave())
 
     async def _leave(self) -> None:
         if self._leaving is None:
@@ -182,7 +182,7 @@ class GossipPool:
 
     async def shutdown(self) -> None:
         """Stops immediately. Without a previous `leave`, other members report a failure. Idempotent."""
-        await self._own.run(self._shutdown())
+        await self._gossip_loop.run(self._shutdown())
 
     async def _shutdown(self) -> None:
         if self._pump is not None:
@@ -208,8 +208,8 @@ class GossipPool:
         Targets are `host`, `host:port`, `name/host:port` or `[v6]:port`. With `ignore_old`, earlier user
         events are not delivered. Raises `JoinError` if there were targets and none could be joined.
         """
-        joined = await self._own.run(self._join(targets, ignore_old))
-        await self._caught_up()
+        joined = await self._gossip_loop.run(self._join(targets, ignore_old))
+        await self._drain_events()
         return joined
 
     async def _join(self, targets: Sequence[str], ignore_old: bool) -> int:
@@ -223,7 +223,7 @@ class GossipPool:
             except TargetError as wrong:
                 failures.append((text, str(wrong)))
         joined, refusals = await self._join_all(places, ignore_old)
-        if not joined and any(is_of_other_keys(reason) for _, reason in refusals):
+        if not joined and any(is_key_mismatch(reason) for _, reason in refusals):
             joined, refusals = await self._join_by_newer_key(places, ignore_old, refusals)
         await self._keys.saved()
         failures += refusals
@@ -259,7 +259,7 @@ class GossipPool:
         refusals: list[tuple[str, str]],
     ) -> tuple[int, list[tuple[str, str]]]:
         """Tries only the newer key. If it is not accepted either, all keys stay as they were."""
-        async with self._newer_key_turn:
+        async with self._newer_key_lock:
             key, keyring = self._newer_key, self.keyring
             if key is None or keyring is None:
                 return 0, refusals
@@ -296,15 +296,15 @@ class GossipPool:
 
     async def force_leave(self, name: str, *, prune: bool = False) -> None:
         """Marks a failed member as left. `prune` also forgets it. Raises `SerfError`."""
-        await self._ask(lambda serf, now: serf.force_leave(name, now, prune=prune))
+        await self._submit(lambda serf, now: serf.force_leave(name, now, prune=prune))
 
     async def set_tags(self, tags: Mapping[str, str]) -> None:
         """Replaces this node's tags. Raises `SerfError` if they are too long."""
-        await self._ask(lambda serf, now: serf.set_tags(tags, now))
+        await self._submit(lambda serf, now: serf.set_tags(tags, now))
 
     async def user_event(self, name: str, payload: bytes, *, coalesce: bool = False) -> None:
         """Sends an event to all nodes, including this one. Raises `SerfError` if it is too large."""
-        await self._ask(lambda serf, now: serf.user_event(name, payload, now, coalesce=coalesce))
+        await self._submit(lambda serf, now: serf.user_event(name, payload, now, coalesce=coalesce))
 
     async def query(
         self,
@@ -319,7 +319,7 @@ class GossipPool:
 
         It returns earlier once it has `enough` responses.
         """
-        return await self._own.run(self._query(name, payload, params, on_reply, enough))
+        return await self._gossip_loop.run(self._query(name, payload, params, on_reply, enough))
 
     async def _query(
         self,
@@ -338,7 +338,7 @@ class GossipPool:
             else:
                 result.responses[reply.sender] = reply.payload
             if on_reply is not None:
-                self._home.post(on_reply, reply)
+                self._main_loop.post(on_reply, reply)
             if len(result.responses) == enough and not done.done():
                 done.set_result(None)
 
@@ -353,7 +353,7 @@ class GossipPool:
 
     def respond(self, event: QueryEvent, payload: bytes) -> None:
         """Answers a query from `on_event`. Logs a warning if it is too late or the response is too large."""
-        self._own.post(self._respond, event, payload)
+        self._gossip_loop.post(self._respond, event, payload)
 
     def _respond(self, event: QueryEvent, payload: bytes) -> None:
         try:
@@ -362,20 +362,20 @@ class GossipPool:
             self._log.warning("query %s is not answered: %s", event.name, error)
         self._run()
 
-    async def _ask(self, request: Callable[[Serf, float], object]) -> None:
+    async def _submit(self, request: Callable[[Serf, float], object]) -> None:
         """Runs a request on the machine's loop, and executes its outputs."""
 
-        async def asked() -> None:  # noqa: ASYNC124 - what runs on another loop is a coroutine
+        async def execute() -> None:  # noqa: ASYNC124 - what runs on another loop is a coroutine
             request(self._machine(), self._now())
             self._run()
 
-        await self._own.run(asked())
-        await self._caught_up()
+        await self._gossip_loop.run(execute())
+        await self._drain_events()
 
-    async def _caught_up(self) -> None:
+    async def _drain_events(self) -> None:
         """Lets `on_event` get the events of a request before its caller continues."""
         if self._relay is not None:
-            await self._relay.caught_up()
+            await self._relay.drain()
 
     # --- state, which the machine's loop replaces as a whole --------------------------------------
 
@@ -440,7 +440,7 @@ class GossipPool:
     def _now() -> float:
         return asyncio.get_running_loop().time()
 
-    def _said(self, output: SerfOutput | JoinDone | LeaveDone) -> None:
+    def _on_output(self, output: SerfOutput | JoinDone | LeaveDone) -> None:
         match output:
             case JoinDone(sid, error):
                 if (join := self._joins.get(sid)) is not None and not join.done():
@@ -462,7 +462,7 @@ class GossipPool:
             case MemberEvent() | UserEvent() | QueryEvent():
                 if self._keep_keyring is not None and isinstance(output, MemberEvent):
                     self._keep_keys(output)
-                self._tell(output)
+                self._publish(output)
 
     def _keep_keys(self, event: MemberEvent) -> None:
         own, keyring, keep = self._config.node_name, self.keyring, self._keep_keyring
@@ -500,7 +500,7 @@ class GossipPool:
             case QueryEvent():
                 self._metrics.incr("consul.serf.queries", 1, self._labels)
 
-    def _tell(self, event: PoolEvent) -> None:
+    def _publish(self, event: PoolEvent) -> None:
         self._count(event)
         if self._relay is not None:
             self._relay.put(event)

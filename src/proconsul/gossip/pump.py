@@ -43,7 +43,7 @@ of large tables, and a thread that never rests delays every system call of the m
 WAITING_PACKET_BYTES_MAX = 2048
 """Members send at most 1,400 bytes. Larger datagrams are dropped while others are queued."""
 UNREAD_BYTES_MAX = 64 << 20
-"""The limit for the responses on all accepted streams together. A request of 30 bytes gets our whole state."""
+"""The limit for the responses on all accepted streams. A request of 30 bytes gets our whole state."""
 
 
 class Pump:
@@ -90,7 +90,7 @@ class Pump:
             return
         for output in self.serf.take_outputs():
             try:
-                self._do(output)
+                self._execute(output)
             except Exception:
                 log.exception("gossip failed to execute %s", type(output).__name__)
         at = self.serf.get_timer()
@@ -102,9 +102,9 @@ class Pump:
         if timer is not None:
             timer.cancel()
         self._timer_at = at
-        self._timer = self._loop.call_at(at, self._time_is_up)
+        self._timer = self._loop.call_at(at, self._on_timer)
 
-    def _time_is_up(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         if self.closed:
             return
@@ -117,7 +117,7 @@ class Pump:
         self._resting_until = ended + min(ended - began, REST_S_MAX)
         self.run()  # also after an error, because gossip would stop without its timer
 
-    def _do(self, output: Output) -> None:
+    def _execute(self, output: Output) -> None:
         match output:
             case SendPacket(node, address, data):
                 self._metrics.incr("consul.memberlist.udp.sent", len(data), self._labels)
@@ -127,7 +127,7 @@ class Pump:
                     self._metrics.incr("consul.memberlist.tcp.sent", len(data), self._labels)
                     stream.write(data)
                     if (accepted := self._accepted.get(sid)) is not None:
-                        self._count_answer(accepted, data)
+                        self._count_response(accepted, data)
             case CloseStream(sid):
                 if (stream := self._streams.pop(sid, None)) is not None:
                     stream.close()
@@ -137,14 +137,14 @@ class Pump:
             case _:
                 self._on_output(output)
 
-    def _count_answer(self, stream: Stream, answer: bytes) -> None:
+    def _count_response(self, stream: Stream, response: bytes) -> None:
         """Counts a response until its stream ends. Beyond the limit, the slowest streams are closed."""
         unread = self._unread
         unread.release(stream)
-        unread.hold(stream, answer, len(answer))
+        unread.hold(stream, response, len(response))
         for slowest in unread.evict(UNREAD_BYTES_MAX):
             log.warning(
-                "closing the slowest gossip stream, because answers are not read: from=%s",
+                "closing the slowest gossip stream, because responses are not read: from=%s",
                 host_port(slowest.peer.address),
             )
             slowest.abort()
@@ -163,13 +163,13 @@ class Pump:
             return
         previous_client = client.set(source[0])
         try:
-            _ = (start_steps if has_time else queue_steps)(self._handled(data, source))
+            _ = (start_steps if has_time else queue_steps)(self._handle_packet(data, source))
         except BusyError:
             return  # It is lost, as it would be in a full socket buffer.
         finally:
             client.reset(previous_client)
 
-    def _handled(self, data: bytes, source: Address) -> Steps[None]:
+    def _handle_packet(self, data: bytes, source: Address) -> Steps[None]:
         try:
             for _ in self.serf.packet_steps(data, source, self._loop.time()):
                 yield

@@ -36,7 +36,7 @@ class EventRelay:
         self, on_event: Callable[[PoolEvent], None], log: logging.Logger, slice_s: float = SLICE_S
     ) -> None:
         self._on_event, self._log, self._slice_s = on_event, log, slice_s
-        self._home = EventLoop()
+        self._main_loop = EventLoop()
         self._lock = threading.Lock()
         """Protects all fields below."""
         self._waiting: OrderedDict[Hashable, PoolEvent] = OrderedDict()
@@ -52,9 +52,9 @@ class EventRelay:
         if not is_kept:
             self._log.warning("dropping a user event or query, because too many are waiting")
         if not was_scheduled:
-            self._home.post(self._deliver)
+            self._main_loop.post(self._deliver)
 
-    async def caught_up(self) -> None:
+    async def drain(self) -> None:
         """Waits until as many events have been passed on as are waiting now."""
         with self._lock:
             goal = self._taken + len(self._waiting)

@@ -76,7 +76,7 @@ async def resolve(target: Target) -> list[Address]:
     return list(addresses)[:ADDRESSES_MAX]
 
 
-OTHER_KEYS = (
+KEY_MISMATCH_HINT = (
     "The gossip keys here differ from theirs: compare `encrypt` with `keyring -list` at a member, and"
     " finish a rotation in progress with `keyring -use`. Keys in serf/*.keyring in the data directory have"
     " priority over `encrypt`: remove these files if they are old"
@@ -89,12 +89,12 @@ class JoinError(ProconsulError):
     def __init__(self, failures: Sequence[tuple[str, str]]) -> None:
         count = len(failures)
         lines = "".join(f"\n\t* Failed to join {target}: {reason}" for target, reason in failures)
-        if any(is_of_other_keys(reason) for _, reason in failures):
-            lines += f"\n{OTHER_KEYS}"
+        if any(is_key_mismatch(reason) for _, reason in failures):
+            lines += f"\n{KEY_MISMATCH_HINT}"
         super().__init__(f"{count} error{'s' * (count != 1)} occurred:{lines}")
         self.failures = tuple(failures)
 
 
-def is_of_other_keys(reason: str) -> bool:
+def is_key_mismatch(reason: str) -> bool:
     """Returns True if the join failed because one side lacks the other's primary gossip key."""
     return NO_KEY_FITS in reason

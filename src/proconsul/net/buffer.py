@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _MERGE_BELOW = 512
 """Smaller chunks are merged, so that a slow sender does not cost one object per byte."""
 
-_JOINED_AT_ONCE_BYTES = 1 << 20
+_JOIN_ON_THREAD_BYTES = 1 << 20
 """From this size on, `bytes.join` releases the interpreter lock."""
 
 
@@ -46,7 +46,7 @@ def again(error: StreamError) -> StreamError:
 
 async def joined(parts: list[bytes]) -> bytes:
     """Returns the parts as one. A megabyte or more is copied on a thread, without the interpreter lock."""
-    if sum(map(len, parts)) < _JOINED_AT_ONCE_BYTES:
+    if sum(map(len, parts)) < _JOIN_ON_THREAD_BYTES:
         return b"".join(parts)
     return await asyncio.to_thread(b"".join, parts)
 

@@ -85,11 +85,11 @@ class DnsListener:
         self._tcp.append(server)
         return bound
 
-    def answered(self, asker: str) -> None:
+    def answered(self, client_host: str) -> None:
         """Reports that a waiting datagram of this client was answered."""
-        self.waiting[asker] -= 1
-        if not self.waiting[asker]:
-            del self.waiting[asker]
+        self.waiting[client_host] -= 1
+        if not self.waiting[client_host]:
+            del self.waiting[client_host]
 
     async def aclose(self) -> None:
         """Stops listening and cancels everything in progress."""
@@ -183,22 +183,24 @@ class _Datagrams:
                 self._loop.call_soon(self._answer_queued)
 
     def _answer(self, data: bytes, peer: Any, ancillary: list[tuple[int, int, bytes]]) -> None:
-        owner, asker = self._owner, plain_address(peer[0])
-        client.set(asker)
-        outcome = owner.handler(data, asker, False)
+        owner, client_host = self._owner, plain_address(peer[0])
+        client.set(client_host)
+        outcome = owner.handler(data, client_host, False)
         if outcome is None:
             return
         if isinstance(outcome, bytes):
             self._send(outcome, peer, ancillary)
-        elif len(owner.scope) < TASKS_MAX and owner.waiting[asker] < TASKS_PER_CLIENT_MAX:
-            owner.waiting[asker] += 1
-            task = owner.scope.spawn("datagram", throttle(self._later(outcome, peer, ancillary)))
-            task.add_done_callback(lambda _: owner.answered(asker))
+        elif len(owner.scope) < TASKS_MAX and owner.waiting[client_host] < TASKS_PER_CLIENT_MAX:
+            owner.waiting[client_host] += 1
+            task = owner.scope.spawn(
+                "datagram", throttle(self._await_answer(outcome, peer, ancillary))
+            )
+            task.add_done_callback(lambda _: owner.answered(client_host))
         else:
             owner.dropped += 1
             outcome.close()
 
-    async def _later(
+    async def _await_answer(
         self,
         work: Coroutine[Any, Any, bytes | None],
         peer: Any,
@@ -322,12 +324,12 @@ class _Stream(asyncio.BufferedProtocol):
             self._queries += 1
             outcome = self._owner.handler(message, self._client, True)
             if outcome is None or isinstance(outcome, bytes):
-                self._answered(outcome)
+                self._send_answer(outcome)
             else:
                 self._busy = True
                 self._stop_waiting()
                 self._read(more=False)
-                _ = self._owner.scope.spawn("stream", throttle(self._later(outcome)))
+                _ = self._owner.scope.spawn("stream", throttle(self._await_answer(outcome)))
 
     def _read(self, *, more: bool) -> None:
         """Continues or stops reading. Reading stops until all received questions are answered."""
@@ -344,17 +346,17 @@ class _Stream(asyncio.BufferedProtocol):
         self._busy = False
         self._next()
 
-    async def _later(self, work: Coroutine[Any, Any, bytes | None]) -> None:
+    async def _await_answer(self, work: Coroutine[Any, Any, bytes | None]) -> None:
         answer: bytes | None = None
         try:
             answer = await work
         finally:
             self._busy = False
             if self._transport is not None:
-                self._answered(answer)
+                self._send_answer(answer)
                 self._next()
 
-    def _answered(self, answer: bytes | None) -> None:
+    def _send_answer(self, answer: bytes | None) -> None:
         if self._transport is None:
             return
         if answer is not None:

@@ -30,10 +30,10 @@ READ_BYTES, SHORT_READ_BYTES = 256 * 1024, 16 * 1024
 
 
 @runtime_checkable
-class Portioned(Protocol):
+class Chunker(Protocol):
     """A receiver that cannot limit the cost of a whole read, and therefore gets it in chunks."""
 
-    def portion_end(self, data: bytes, start: int) -> int:
+    def chunk_end(self, data: bytes, start: int) -> int:
         """Returns where the chunk that begins at `start` ends. That chunk is the next to be received."""
         ...
 
@@ -53,11 +53,11 @@ class Backlog:
         self._data = self.take(None) + data if self.size else data
         self.size = len(self._data)
 
-    def take(self, cutter: Portioned | None) -> bytes:
-        """Removes and returns the next chunk; all bytes if there is no `cutter`."""
+    def take(self, chunker: Chunker | None) -> bytes:
+        """Removes and returns the next chunk; all bytes if there is no `chunker`."""
         data = self._data
         start = len(data) - self.size
-        end = len(data) if cutter is None else cutter.portion_end(data, start)
+        end = len(data) if chunker is None else chunker.chunk_end(data, start)
         self.size = len(data) - end
         if not self.size:
             self._data = b""
@@ -105,9 +105,9 @@ class Intake:
     def _schedule(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
-            asyncio.get_running_loop().call_soon(self._turn)
+            asyncio.get_running_loop().call_soon(self._run_queued)
 
-    def _turn(self) -> None:
+    def _run_queued(self) -> None:
         self._is_scheduled, self.left_s = False, SLICE_S
         if self._waiting:
             self._schedule()  # first, so that an error in one call does not leave the others waiting

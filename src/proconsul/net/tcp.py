@@ -16,8 +16,8 @@ from proconsul.net.buffer import ReceiveBuffer, StreamError, WaiterSet
 from proconsul.net.intake import (
     SHORT_READ_BYTES,
     Backlog,
+    Chunker,
     Intake,
-    Portioned,
     running_intake,
 )
 from proconsul.net.stream import PeerInfo, Receiver
@@ -54,7 +54,7 @@ class TcpStream(asyncio.BufferedProtocol):
         self._peer = PeerInfo(("", 0))
         self._buffer = ReceiveBuffer(self._consumed)
         self._receiver: Receiver | None = None
-        self._cutter: Portioned | None = None
+        self._chunker: Chunker | None = None
         self._intake: Intake | None = None
         """None while the stream belongs to no event loop."""
         self._context: Context
@@ -148,7 +148,7 @@ class TcpStream(asyncio.BufferedProtocol):
         if self.on_lost is not None:
             self.on_lost()
         # They refer to this stream, and cycles are freed late.
-        self._receiver = self._cutter = self.on_lost = None
+        self._receiver = self._chunker = self.on_lost = None
 
     @override
     def pause_writing(self) -> None:
@@ -198,7 +198,7 @@ class TcpStream(asyncio.BufferedProtocol):
         except OSError as error:
             sock.close()
             raise StreamError(f"connection to {self._name} lost: {error}") from error
-        self._pace()
+        self._apply_backpressure()
 
     # -- Stream
 
@@ -269,7 +269,7 @@ class TcpStream(asyncio.BufferedProtocol):
             self._buffer.hand_over(receiver)
             self._receiver = None
             return
-        self._cutter = receiver if isinstance(receiver, Portioned) else None
+        self._chunker = receiver if isinstance(receiver, Chunker) else None
         self._eof_waits |= self._buffer.ended and not self._closing
         if unread := self._buffer.take_all() + self._backlog.take(None):
             self._backlog.append(unread)
@@ -303,12 +303,12 @@ class TcpStream(asyncio.BufferedProtocol):
     def pause_reading(self) -> None:
         if not self._read_paused:
             self._read_paused = True
-            self._pace()
+            self._apply_backpressure()
 
     def resume_reading(self) -> None:
         if self._read_paused:
             self._read_paused = False
-            self._pace()
+            self._apply_backpressure()
 
     def on_end(self, callback: Callable[[], None] | None) -> None:
         self._buffer.on_end = callback
@@ -329,13 +329,13 @@ class TcpStream(asyncio.BufferedProtocol):
             until = began + intake.left_s
             now = began
             while backlog.size and now < until and not (self._read_paused or self._closing):
-                self._pass_on(backlog.take(self._cutter))
+                self._pass_on(backlog.take(self._chunker))
                 now = intake.clock()
             intake.spend(began, now, size - backlog.size)
             if self._eof_waits and not backlog.size and not self._read_paused:
                 self._pass_on_eof()
         if backlog.size or self._eof_waits or self._is_throttled:
-            self._pace()
+            self._apply_backpressure()
 
     def _pass_on(self, data: bytes) -> None:
         if self._receiver is not None:
@@ -352,7 +352,7 @@ class TcpStream(asyncio.BufferedProtocol):
         else:
             self._buffer.feed_eof()
 
-    def _pace(self) -> None:
+    def _apply_backpressure(self) -> None:
         """Applies backpressure: schedules any backlog, and pauses reading so that no reset overtakes it."""
         transport, intake, size = self._transport, self._intake, self._backlog.size
         if transport is None or intake is None or transport.is_closing():

@@ -34,7 +34,7 @@ READ_HIGH_WATER = 256 * 1024
 READ_LOW_WATER = 64 * 1024
 _HEADER_BYTES = 5
 """A record begins with its type, its version, and its length in two bytes (RFC 8446, section 5.1)."""
-_SSL2_BIT, _BLIND_PORTION_BYTES = 0x80, 512
+_SSL2_BIT, _FIXED_CHUNK_BYTES = 0x80, 512
 """OpenSSL also accepts a first record in the format of SSL 2. After one, chunks have a fixed size."""
 _CUT = "UNEXPECTED_EOF_WHILE_READING"
 
@@ -144,7 +144,7 @@ class TlsStream:
         try:
             self._lower.attach(self)
             async with asyncio.timeout_at(deadline):
-                await self._shake()
+                await self._drive_handshake()
         except TimeoutError:
             self.failure = TlsTimeoutError("TLS handshake timed out")
         # In TLS 1.3, the server may also refuse our certificate after the handshake has ended for us.
@@ -153,14 +153,14 @@ class TlsStream:
 
     # -- Receiver, called by the stream below
 
-    def portion_end(self, data: bytes, start: int) -> int:
+    def chunk_end(self, data: bytes, start: int) -> int:
         """Returns where the present record ends in `data`. OpenSSL would handle all records in one call."""
         if not self._record_left:
             known = len(self._head)
             head = self._head = self._head + data[start : start + _HEADER_BYTES - known]
             # Such a header stays in `_head`, because the ends of records are now unknown.
             if head[0] & _SSL2_BIT:
-                return min(start + _BLIND_PORTION_BYTES, len(data))
+                return min(start + _FIXED_CHUNK_BYTES, len(data))
             if len(head) < _HEADER_BYTES:
                 return len(data)
             self._head, self._record_left = b"", _HEADER_BYTES - known + (head[3] << 8 | head[4])
@@ -288,7 +288,7 @@ class TlsStream:
 
     # -- inner workings
 
-    async def _shake(self) -> None:
+    async def _drive_handshake(self) -> None:
         """Continues the handshake until it has succeeded or `failure` is set."""
         received = self._handshake_input
         assert received is not None
@@ -384,7 +384,7 @@ class TlsStream:
 
     def _eof_in_handshake(self, received: HandshakeInput) -> TlsError:
         is_unanswered = not received.has_received and not self._server_side
-        when = "before any answer to the ClientHello" if is_unanswered else "within the handshake"
+        when = "before any response to the ClientHello" if is_unanswered else "within the handshake"
         detail = "" if received.error is None else f": {received.error}"
         return TlsEofError(f"connection ended {when}{detail}", before_server_hello=is_unanswered)
 

@@ -129,7 +129,7 @@ class TlsContexts:
         if config.verify_outgoing and not config.has_ca:
             raise ConfigError("verify_outgoing set, and no CA certificate provided: set ca_file")
         loaded = _with_files(config)
-        _refuse_ended(loaded, self._loaded.cert_pem)
+        _refuse_expired(loaded, self._loaded.cert_pem)
         probe = _build(loaded, ssl.PROTOCOL_TLS_SERVER, verify=config.has_ca)
         del probe
         self._configured, self.config, self._loaded = configured, config, loaded
@@ -222,7 +222,7 @@ def _authorities(config: TlsConfig) -> list[str]:
 def _authority(path: Path, key: str) -> str:
     pem = _read(path, key)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    _explained(f"{key} {path}", partial(context.load_verify_locations, cadata=pem))
+    _load_or_explain(f"{key} {path}", partial(context.load_verify_locations, cadata=pem))
     return pem
 
 
@@ -230,7 +230,7 @@ def _load_authorities(context: ssl.SSLContext, config: TlsConfig) -> None:
     if not config.ca_pems:
         raise ConfigError("no CA certificate to verify peers with: set ca_file or ca_path")
     for pem in config.ca_pems:
-        _explained("CA certificate", partial(context.load_verify_locations, cadata=pem))
+        _load_or_explain("CA certificate", partial(context.load_verify_locations, cadata=pem))
 
 
 def _with_files(config: TlsConfig) -> TlsConfig:
@@ -246,13 +246,13 @@ def _with_files(config: TlsConfig) -> TlsConfig:
     )
 
 
-def _refuse_ended(config: TlsConfig, in_use: str) -> None:
+def _refuse_expired(config: TlsConfig, in_use: str) -> None:
     """Raises `ConfigError` if an expired certificate would replace one that is still valid."""
     if not in_use or config.cert_pem in ("", in_use):
         return
     now = datetime.now(UTC)
     try:
-        new, old = _end(config.cert_pem), _end(in_use)
+        new, old = _expiry(config.cert_pem), _expiry(in_use)
     except ValueError:
         return  # it cannot be loaded either, and that error names the reason
     if new <= now < old:
@@ -262,7 +262,7 @@ def _refuse_ended(config: TlsConfig, in_use: str) -> None:
         )
 
 
-def _end(pem: str) -> datetime:
+def _expiry(pem: str) -> datetime:
     from cryptography import x509  # loading it takes long
 
     return x509.load_pem_x509_certificate(pem.encode()).not_valid_after_utc
@@ -286,7 +286,7 @@ def load_pair(
     # certificate's file may also contain a key, which must be ignored.
     with memory_file(cert_pem.encode()) as cert, memory_file(key_pem.encode()) as key:
         paths = (f"/proc/self/fd/{cert}", f"/proc/self/fd/{key}")
-        _explained(what, lambda: context.load_cert_chain(*paths))
+        _load_or_explain(what, lambda: context.load_cert_chain(*paths))
 
 
 def _read(path: Path, key: str) -> str:
@@ -307,7 +307,7 @@ _REASONS = {
 """The meaning of OpenSSL's and Python's errors for the operator who created the files."""
 
 
-def _explained(what: str, load: Callable[[], object]) -> None:
+def _load_or_explain(what: str, load: Callable[[], object]) -> None:
     try:
         load()
     except (ssl.SSLError, ValueError) as error:

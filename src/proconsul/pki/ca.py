@@ -70,7 +70,7 @@ def create_root(trust: SigningId, name: str, key: PrivateKey, serial: int, now: 
     own_id = key_id(public)
     subject = common_name(name)
     builder = (
-        _begun(subject, subject, public, serial)
+        _new_builder(subject, subject, public, serial)
         .not_valid_before(now - BACKDATE)
         .not_valid_after(now + timedelta(days=ROOT_DAYS))
         .add_extension(_uri_names([trust.uri]), critical=False)
@@ -107,7 +107,7 @@ def sign_intermediate(
             )
     issuer = load_certificate(authority.certificate_pem)
     builder = (
-        _issued(request.subject, public, issuer, serial, now, valid)
+        _builder_for_issuer(request.subject, public, issuer, serial, now, valid)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_signing_usage(), critical=True)
     )
@@ -132,7 +132,7 @@ def sign_leaf(
     _, public = load_request(request_pem)
     issuer = load_certificate(authority.certificate_pem)
     builder = (
-        _issued(common_name(subject.common_name), public, issuer, serial, now, valid)
+        _builder_for_issuer(common_name(subject.common_name), public, issuer, serial, now, valid)
         .add_extension(_leaf_usage(), critical=True)
         .add_extension(
             x509.ExtendedKeyUsage(
@@ -201,7 +201,7 @@ def chain(leaf_pem: str, own_pem: str, intermediates: list[str]) -> str:
     return "".join(f"{text}\n" for text in texts)
 
 
-def _begun(
+def _new_builder(
     subject: x509.Name, issuer: x509.Name, public: PublicKey, serial: int
 ) -> x509.CertificateBuilder:
     return (
@@ -213,7 +213,7 @@ def _begun(
     )
 
 
-def _issued(
+def _builder_for_issuer(
     subject: x509.Name,
     public: PublicKey,
     issuer: x509.Certificate,
@@ -223,7 +223,7 @@ def _issued(
 ) -> x509.CertificateBuilder:
     not_before = now - BACKDATE
     return (
-        _begun(subject, issuer.subject, public, serial)
+        _new_builder(subject, issuer.subject, public, serial)
         .not_valid_before(not_before)
         .not_valid_after(min(not_before + valid, issuer.not_valid_after_utc))
         .add_extension(x509.SubjectKeyIdentifier(key_id(public)), critical=False)

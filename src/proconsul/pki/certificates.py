@@ -225,7 +225,7 @@ def uris_of(source: x509.Certificate | x509.CertificateSigningRequest) -> list[s
     return names.get_values_for_type(x509.UniformResourceIdentifier)
 
 
-class AskedNames(Struct, frozen=True):
+class RequestedNames(Struct, frozen=True):
     """All names in a signing request. `others` counts names of kinds that no leaf has."""
 
     uris: tuple[str, ...] = ()
@@ -234,12 +234,12 @@ class AskedNames(Struct, frozen=True):
     others: int = 0
 
 
-def asked_names(request: x509.CertificateSigningRequest) -> AskedNames:
+def requested_names(request: x509.CertificateSigningRequest) -> RequestedNames:
     """Returns the names in a request. Raises `SigningRequestError` for networks instead of addresses."""
     try:
         names = request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
-        return AskedNames()
+        return RequestedNames()
     uris = names.get_values_for_type(x509.UniformResourceIdentifier)
     dns, addresses = names.get_values_for_type(x509.DNSName), list[IPv4Address | IPv6Address]()
     for address in names.get_values_for_type(x509.IPAddress):
@@ -247,7 +247,7 @@ def asked_names(request: x509.CertificateSigningRequest) -> AskedNames:
             raise SigningRequestError(f"incoming CSR asks for a whole network: {address}")
         addresses.append(address)
     others = len(list(names)) - len(uris) - len(dns) - len(addresses)
-    return AskedNames(tuple(uris), tuple(dns), tuple(addresses), others)
+    return RequestedNames(tuple(uris), tuple(dns), tuple(addresses), others)
 
 
 def load_request(pem: str) -> tuple[x509.CertificateSigningRequest, PublicKey]:
@@ -312,7 +312,7 @@ def _check_rest_of_chain(root_pem: str) -> None:
 def check_intermediate(
     intermediate_pem: str, root_pem: str, key_pem: str, trust: SigningId, now: datetime
 ) -> CertificateFacts:
-    """Checks the certificate that the primary has signed. Raises `CertificateError` with Consul's messages."""
+    """Checks the certificate that the primary signed. Raises `CertificateError` with Consul's messages."""
     certificate, key = load_certificate(intermediate_pem), load_key(key_pem)
     if public_key_of(certificate) != key.public_key():
         raise CertificateError("intermediate cert is for a different private key")

@@ -1,6 +1,7 @@
 """Looks into DER (X.690) before `cryptography` does, because some inputs hold the GIL for seconds.
 
-It validates nothing. Malformed input gives an arbitrary result here, and `cryptography` refuses it afterwards.
+It validates nothing. Malformed input gives an arbitrary result here, and `cryptography` refuses it
+afterwards.
 """
 
 from __future__ import annotations

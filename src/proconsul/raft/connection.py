@@ -33,12 +33,12 @@ from proconsul.wire.raft import (
     encode_response,
 )
 
-UNANSWERED_MAX = 128
+PENDING_RESPONSES_MAX = 128
 """How many requests of one connection may wait for their responses."""
 _ITEMS_MAX = 32
 """The limit for all maps and lists except the entries. Messages have about ten fields."""
 _READ_BYTES = 256 * 1024
-_TEXT_BYTES_MAX = 2 * _READ_BYTES
+_STRING_BYTES_MAX = 2 * _READ_BYTES
 """The size of the unpacker's buffer. It must hold one read and a configuration, the longest other string."""
 _CHEAP_BYTES_MAX = 256
 """The first request in a read of up to this size, such as a heartbeat, bypasses the scheduler."""
@@ -58,9 +58,9 @@ class Connection:
     def __init__(self, stream: PushStream, inbound: Unfinished | None = None) -> None:
         """`inbound` is None for connections that this server has opened."""
         self.stream, self._inbound = stream, inbound
-        self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, _ITEMS_MAX, _TEXT_BYTES_MAX, _ENTRIES)
+        self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, _ITEMS_MAX, _STRING_BYTES_MAX, _ENTRIES)
         self._last_request: tuple[bytes, Request] | None = None
-        self._last_answer: tuple[bytes, AppendEntriesResponse] | None = None
+        self._last_response: tuple[bytes, AppendEntriesResponse] | None = None
 
     async def _read(self) -> bytes:
         data = await self.stream.read(_READ_BYTES)
@@ -132,9 +132,9 @@ class Connection:
         stream.
         """
         while size:
-            piece = min(size, self._decoder.buffered)
-            if piece:
-                data = self._decoder.next_raw(piece) or b""
+            chunk_bytes = min(size, self._decoder.buffered)
+            if chunk_bytes:
+                data = self._decoder.next_raw(chunk_bytes) or b""
             else:
                 try:
                     async with asyncio.timeout(timeout_s):
@@ -147,7 +147,7 @@ class Connection:
             size -= len(data)
             yield data
 
-    async def answer(self, request: Request) -> Response | None:
+    async def read_response(self, request: Request) -> Response | None:
         """Returns the response to `request`. Raises `RemoteError` if it is an error."""
         error = as_text(await self.value())
         response = decode_response(request, await self.value())
@@ -155,26 +155,26 @@ class Connection:
             raise RemoteError(error)
         return response
 
-    async def until_answer(self, on_answer: Callable[[AppendEntriesResponse], None]) -> None:
+    async def wait_for_response(self, on_response: Callable[[AppendEntriesResponse], None]) -> None:
         """Returns once a response has begun that must be read with `read_response`.
 
-        All requests must be AppendEntries. Responses that arrive alone are passed to `on_answer` in the
+        All requests must be AppendEntries. Responses that arrive alone are passed to `on_response` in the
         meantime. Raises `StreamError` and `WireError`.
         """
         if not self._decoder.buffered:
-            offer = partial(self._offer_answer, on_answer)
+            offer = partial(self._offer_response, on_response)
             if not (data := await self.stream.read_unhandled(offer, _READ_BYTES)):
                 raise EndOfStream(_CLOSED)
             self._decoder.feed(data)
 
-    def _offer_answer(
-        self, on_answer: Callable[[AppendEntriesResponse], None], data: bytes
+    def _offer_response(
+        self, on_response: Callable[[AppendEntriesResponse], None], data: bytes
     ) -> bool:
-        if self._last_answer is None or self._last_answer[0] != data:
+        if self._last_response is None or self._last_response[0] != data:
             if (fields := _single_value(data, _NO_ERROR)) is None:
                 return False
-            self._last_answer = data, decode_append_response(fields)
-        on_answer(self._last_answer[1])
+            self._last_response = data, decode_append_response(fields)
+        on_response(self._last_response[1])
         return True
 
 
@@ -188,7 +188,7 @@ def _single_value(data: bytes, first_byte: bytes) -> object:
         return None
 
 
-class Answers:
+class ResponseWriter:
     """Writes the responses of one connection in the order of its requests, each as soon as it is ready."""
 
     def __init__(self, stream: PushStream) -> None:
@@ -199,21 +199,21 @@ class Answers:
     @property
     def is_full(self) -> bool:
         """True while further requests must wait, because too many responses are unsent."""
-        return len(self._waiting) >= UNANSWERED_MAX or self._stream.write_paused
+        return len(self._waiting) >= PENDING_RESPONSES_MAX or self._stream.write_paused
 
-    def add(self, answer: asyncio.Future[tuple[Response | None, str]]) -> None:
+    def add(self, response: asyncio.Future[tuple[Response | None, str]]) -> None:
         """Takes a future with (response, error message). Raises `StreamError`."""
         if self._is_broken:
-            raise StreamError("cannot write an answer, because the Raft connection is closed")
-        self._waiting.append(answer)
-        if answer.done():
+            raise StreamError("cannot write a response, because the Raft connection is closed")
+        self._waiting.append(response)
+        if response.done():
             self._write_ready()
         else:
-            answer.add_done_callback(self._write_ready)
+            response.add_done_callback(self._write_ready)
 
-    async def until_room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         """Returns when the next request may be handled. Raises `StreamError`."""
-        while len(self._waiting) >= UNANSWERED_MAX:
+        while len(self._waiting) >= PENDING_RESPONSES_MAX:
             await asyncio.wait([self._waiting[0]])
         if self._stream.write_paused:
             await self._stream.drain()

@@ -47,15 +47,15 @@ from proconsul.wire.raft import (
 
 log = logging.getLogger("proconsul.raft")
 
-_FOR_ROOM = "for room"
-ROOM_RETRY_S = 0.5
+_DISK_FULL_TOKEN = "disk full"
+DISK_FULL_RETRY_S = 0.5
 """How often to check whether a full disk has space again."""
-HAND_OVER_PAUSE_S = 5.0
+TRANSFER_PAUSE_S = 5.0
 """The pause after an attempt to transfer leadership. Callers get the full disk as their error in the
 meantime."""
 
 _REPLICATION = "consul.raft.replication"
-LEADER_ASKED_AFTER_S = (0.0, 0.02, 0.1)
+LEADER_PROBE_DELAYS_S = (0.0, 0.02, 0.1)
 """The pauses before each attempt to connect to the host of a leader that may be gone."""
 
 
@@ -78,10 +78,10 @@ class Engine:
         applier: Applier,
         hooks: Hooks,
         metrics: Metrics,
-        home: EventLoop,
+        main_loop: EventLoop,
     ) -> None:
-        """`home` is the event loop of the state machine and of the hooks."""
-        self._home = home
+        """`main_loop` is the event loop of the state machine and of the hooks."""
+        self._main_loop = main_loop
         self.scope, self.transport, self.applier = scope, transport, applier
         self._store, self._hooks, self._metrics = store, hooks, metrics
         self.disk = WorkerPool("raft-disk")
@@ -91,16 +91,16 @@ class Engine:
         self.send_snapshot: Callable[[Send], Coroutine[Any, Any, None]] | None = None
         self._unwritten: list[Output] = []
         self._writing = self._pumping = self._leading = False
-        self._asking: set[str] = set()
+        self._probing: set[str] = set()
         """The addresses of leaders that may be gone."""
         self._timer: asyncio.Handle | None = None
         self._timer_at = 0.0
         self._failure: Exception | None = None
         self.full: DiskFull | None = None
         """The reason why nothing can be written at present."""
-        self.handing_over = False
+        self.is_transferring = False
         """True while another server is asked to lead for that reason."""
-        self._hand_over_at = 0.0
+        self._transfer_at = 0.0
         self._retry: asyncio.TimerHandle | None = None
         self.stopped = False
         """True if it was closed or halted."""
@@ -135,16 +135,16 @@ class Engine:
         self.applier.fail_all(Halted(f"raft halted: {error}"))
         self._leave_leadership()
         if self._hooks.on_failure is not None:
-            self._home.post(self._hooks.on_failure, error)
+            self._main_loop.post(self._hooks.on_failure, error)
 
     def _leave_leadership(self) -> None:
         if self._leading:
             self._leading = False
-            self._tell_leadership()
+            self._notify_leadership()
 
-    def _tell_leadership(self) -> None:
+    def _notify_leadership(self) -> None:
         if self._hooks.on_leadership is not None:
-            self._home.post(self._hooks.on_leadership, self._leading)
+            self._main_loop.post(self._hooks.on_leadership, self._leading)
 
     def running(self) -> Raft:
         """Returns the machine. Raises `Halted`."""
@@ -162,17 +162,17 @@ class Engine:
         self._pumping = True
         try:
             while not self.stopped and (out := core.take_output()) is not None:
-                self._carry_out(out)
+                self._execute(out)
         finally:
             self._pumping = False
         if not self.stopped:
             self._arm_timer(core.get_timer())
 
-    def _carry_out(self, out: Output) -> None:
+    def _execute(self, out: Output) -> None:
         self._dispatch(out.send)
         if not self._store.blocking:
             self._store.write([out])
-            self._written([out])
+            self._on_durable([out])
         elif out.send_durable or out.writes:
             self._unwritten.append(out)
             self._write()
@@ -187,12 +187,12 @@ class Engine:
             return
         batch, self._unwritten = self._unwritten, []
         if not any(out.writes for out in batch):
-            self._written(batch)
+            self._on_durable(batch)
             return
         self._writing = True
-        self.disk.post(partial(self._write_there, batch, EventLoop(), self.now()))
+        self.disk.post(partial(self._write_on_disk_thread, batch, EventLoop(), self.now()))
 
-    def _write_there(self, batch: list[Output], loop: EventLoop, started: float) -> None:
+    def _write_on_disk_thread(self, batch: list[Output], loop: EventLoop, started: float) -> None:
         """Writes on the disk thread. Posting the result directly is faster than a future."""
         error: Exception | None = None
         try:
@@ -209,7 +209,7 @@ class Engine:
             return
         if isinstance(error, DiskFull):
             self._unwritten[:0] = batch
-            self._wait_for_room(error)
+            self._wait_for_disk_space(error)
             return
         if error is not None:
             log.error("raft halted: %s", error)
@@ -218,11 +218,11 @@ class Engine:
         if self.full is not None:
             log.warning("the disk of the raft log has space again: writes are accepted")
             self.full = None
-        self._written(batch)
+        self._on_durable(batch)
         self._write()
         self.pump()
 
-    def _wait_for_room(self, error: DiskFull) -> None:
+    def _wait_for_disk_space(self, error: DiskFull) -> None:
         """Repeats the same batch until the disk has space, and asks another server to lead in the meantime.
 
         Waiting callers get an error which says that the write may still happen.
@@ -230,12 +230,12 @@ class Engine:
         if self.full is None:
             log.error("%s", error)
         self.full = error
-        self.applier.give_up(WriteHeldUp(str(error)))
-        self._retry = asyncio.get_running_loop().call_later(ROOM_RETRY_S, self._retry_write)
-        if self._leading and self.now() >= self._hand_over_at:
+        self.applier.fail_uncommitted(WriteHeldUp(str(error)))
+        self._retry = asyncio.get_running_loop().call_later(DISK_FULL_RETRY_S, self._retry_write)
+        if self._leading and self.now() >= self._transfer_at:
             try:
-                self.running().transfer(_FOR_ROOM, None, self.now())
-                self.handing_over = True
+                self.running().transfer(_DISK_FULL_TOKEN, None, self.now())
+                self.is_transferring = True
             except RaftError as reason:
                 log.debug("leadership stays here: %s", reason)
             self.pump()
@@ -253,7 +253,7 @@ class Engine:
             return False
         return not (isinstance(request, AppendEntriesRequest) and request.is_heartbeat)
 
-    def _written(self, batch: list[Output]) -> None:
+    def _on_durable(self, batch: list[Output]) -> None:
         for out in batch:
             self._dispatch(out.send_durable)
         self.running().persisted(batch[-1].seq, self.now())
@@ -284,10 +284,10 @@ class Engine:
                 if was and role is not Role.LEADER:
                     self.applier.lost_leadership()
                 if was is not self._leading:
-                    self._tell_leadership()
+                    self._notify_leadership()
             case LeaderChanged(leader):
                 if self._hooks.on_leader is not None:
-                    self._home.post(self._hooks.on_leader, *(leader or ("", "")))
+                    self._main_loop.post(self._hooks.on_leader, *(leader or ("", "")))
             case Diverged(index, term):
                 log.warning(
                     "the snapshot that was restored on this server (up to %d, term %d) never reached "
@@ -299,9 +299,9 @@ class Engine:
                 for future in cast("Sequence[asyncio.Future[bool]]", token):
                     settle(future, ok)
             case Transferred(token, error):
-                if token is _FOR_ROOM:
-                    self.handing_over = False
-                    self._hand_over_at = self.now() + HAND_OVER_PAUSE_S if error else 0.0
+                if token is _DISK_FULL_TOKEN:
+                    self.is_transferring = False
+                    self._transfer_at = self.now() + TRANSFER_PAUSE_S if error else 0.0
                 if isinstance(token, asyncio.Future):
                     settle(token, error)
 
@@ -349,7 +349,7 @@ class Engine:
             return done
         entries, follower = len(request.entries or ()), send.server_id
 
-        def answered(response: Response | None) -> None:
+        def on_response(response: Response | None) -> None:
             if response is not None:
                 took_ms, metrics = (self.now() - started) * 1000, self._metrics
                 if request.is_heartbeat:
@@ -360,7 +360,7 @@ class Engine:
                     metrics.incr(f"{_REPLICATION}.appendEntries.logs.{follower}", entries)
             done(response)
 
-        return answered
+        return on_response
 
     async def _call(self, send: Send) -> None:
         assert send.request is not None
@@ -368,7 +368,7 @@ class Engine:
         response: Response | None = None
         try:
             response = await self.transport.call(
-                send.server_id, send.address, send.request, self._patience_s(send.request)
+                send.server_id, send.address, send.request, self._timeout_s(send.request)
             )
         except (ProconsulError, OSError, TimeoutError) as error:
             log.debug(
@@ -377,7 +377,7 @@ class Engine:
             )  # fmt: skip
         done(response)
 
-    def _patience_s(self, request: Request) -> float | None:
+    def _timeout_s(self, request: Request) -> float | None:
         """Returns the timeout for the response in seconds; None for the default.
 
         The responses to these requests are useless once the next election has begun.
@@ -388,20 +388,20 @@ class Engine:
 
     def connection_lost(self, leader: str) -> None:
         """Checks whether the leader's process is gone, because a connection from its address has ended."""
-        if self.stopped or leader in self._asking or self.core is None:
+        if self.stopped or leader in self._probing or self.core is None:
             return
         known = self.core.state.leader
         if known is not None and known[1] == leader:
-            self._asking.add(leader)
-            _ = self.scope.spawn("ask for the leader", self._ask_for(leader))
+            self._probing.add(leader)
+            _ = self.scope.spawn("probe the leader", self._probe_leader(leader))
 
-    async def _ask_for(self, leader: str) -> None:
+    async def _probe_leader(self, leader: str) -> None:
         """Connects to the leader several times.
 
         A crash closes sockets one by one, and a live leader soon calls.
         """
         try:
-            for pause_s in LEADER_ASKED_AFTER_S:
+            for pause_s in LEADER_PROBE_DELAYS_S:
                 await asyncio.sleep(pause_s)
                 gone = await self.transport.refuses(leader)
                 if self.stopped or self.core is None:
@@ -415,7 +415,7 @@ class Engine:
                     self.pump()
                     return
         finally:
-            self._asking.discard(leader)
+            self._probing.discard(leader)
 
     def handle(
         self, request: Request, *, electable: bool = True

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from proconsul.raft.requests import Proposal
-from proconsul.runtime.burst import Burst
+from proconsul.runtime.batch_window import BatchWindow
 
-GATHER_S = 0.03
+COMMIT_DELAY_S = 0.03
 """How long a proposal may wait for others, as long as more of them keep coming."""
 SIBLINGS_MIN, SIBLINGS_S = 5, 0.005
 """A batch waits up to `SIBLINGS_S` while at least `SIBLINGS_MIN` earlier entries are uncommitted and they
@@ -23,7 +23,7 @@ outnumber it. The disks are busy with those entries, so waiting costs little."""
 _POLL_S = 0.001
 
 
-class Gathering:
+class GroupCommit:
     """The proposals that have not been passed to Raft yet."""
 
     def __init__(
@@ -33,15 +33,15 @@ class Gathering:
         self._submit, self._uncommitted = submit, uncommitted
         self._loop = asyncio.get_running_loop()
         self.proposals: list[Proposal] = []
-        self._burst = Burst(GATHER_S, self._loop.time)
+        self._window = BatchWindow(COMMIT_DELAY_S, self._loop.time)
         self._holders = 0
 
     def add(self, proposal: Proposal) -> None:
         """Queues `proposal`. It is submitted later, after all earlier ones."""
         if self.proposals:
-            self._burst.count += 1
+            self._window.count += 1
         else:
-            self._burst.begin()
+            self._window.begin()
             self._loop.call_soon(self._flush)
         self.proposals.append(proposal)
 
@@ -56,10 +56,10 @@ class Gathering:
             self._flush()
 
     def _flush(self) -> None:
-        count, waited_s = len(self.proposals), self._loop.time() - self._burst.began
+        count, waited_s = len(self.proposals), self._loop.time() - self._window.began
         if self._holders or not count:
             return
-        if self._burst.continues():
+        if self._window.continues():
             self._loop.call_soon(self._flush)
         elif waited_s < SIBLINGS_S and self._uncommitted() >= max(SIBLINGS_MIN, count + 1):
             self._loop.call_later(_POLL_S, self._flush)

@@ -32,7 +32,7 @@ _PAGE_BYTES = 4096
 _HEADER = struct.Struct(">QIII")
 _ENTRY = struct.Struct(">QI")
 """Precedes each entry in a record: its index and length."""
-_NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
+_NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
 
 def create(path: Path) -> None:
@@ -118,7 +118,7 @@ class Journal:
                 return False
             os.fdatasync(self._fd)
         except OSError as error:
-            if error.errno in _NO_ROOM:  # some file systems never overwrite blocks in place
+            if error.errno in _NO_SPACE:  # some file systems never overwrite blocks in place
                 return False
             raise
         self._remember(encoded, len(payload))

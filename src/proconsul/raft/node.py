@@ -23,7 +23,7 @@ from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.membership import Change
 from proconsul.raft.core.types import Config, NotLeader, RaftError, Role
 from proconsul.raft.engine import Engine, Hooks
-from proconsul.raft.group_commit import Gathering
+from proconsul.raft.group_commit import GroupCommit
 from proconsul.raft.loading import load
 from proconsul.raft.requests import Deadlines, Proposal, Requests
 from proconsul.raft.snapshots import FileSnapshotStore, Snapshot
@@ -93,21 +93,21 @@ class RaftNode:
         own: EventLoop | None = None,
     ) -> None:
         """`own` is Raft's event loop. The default is the running loop."""
-        home = EventLoop()
+        main_loop = EventLoop()
         self._loop = asyncio.get_running_loop()
         """The loop of the callers. Python needs longer to find it than to read its clock."""
-        self._own = own if own is not None else home
+        self._raft_loop = own if own is not None else main_loop
         self._config, self._store, self._snapshots = config, store, snapshots
         self._rng = random.Random(seed)
         self._metrics = metrics if metrics is not None else Metrics()
-        self._applier = Applier(fsm, self._failed, self._metrics, home)
+        self._applier = Applier(fsm, self._failed, self._metrics, main_loop)
         self._leads = False
         """The last argument of `on_leadership`. `is_leader` must not change earlier."""
         self._on_leadership = on_leadership
         hooks = Hooks(self._leadership_changed, on_leader, on_failure)
         self._may_elect = config.may_elect
         self._engine = Engine(
-            TaskScope("raft"), transport, store, self._applier, hooks, self._metrics, home
+            TaskScope("raft"), transport, store, self._applier, hooks, self._metrics, main_loop
         )
         self._requests = Requests(self._engine, self._metrics)
         self._snapshotter = Snapshotter(self._engine, snapshots, self._rng)
@@ -115,8 +115,8 @@ class RaftNode:
         self._deadlines = Deadlines()
         self._unverified: list[asyncio.Future[bool]] = []
         """Callers of `verify_leader` for whom the quorum has not been asked yet."""
-        submit = partial(self._own.post, self._requests.propose)
-        self._gathering = Gathering(submit, partial(len, self._applier))
+        submit = partial(self._raft_loop.post, self._requests.propose)
+        self._group_commit = GroupCommit(submit, partial(len, self._applier))
         self._closed = False
 
     # -- life cycle
@@ -132,7 +132,7 @@ class RaftNode:
             reader = await asyncio.to_thread(self._snapshots.open, snapshot)
             with reader:
                 self._applier.restore(snapshot, await self._applier.load(reader))
-        await self._own.run(self._begin(raft_log, hard, snapshot.meta if snapshot else None))
+        await self._raft_loop.run(self._begin(raft_log, hard, snapshot.meta if snapshot else None))
 
     async def _begin(self, raft_log: Log, hard: HardState, meta: SnapshotMeta | None) -> None:
         """The part of `start` that runs on Raft's loop."""
@@ -146,7 +146,7 @@ class RaftNode:
         """Stops, finishes the present write, and closes transport and stores. Idempotent."""
         if not self._closed:
             self._closed = True
-            await self._own.run(self._engine.aclose())
+            await self._raft_loop.run(self._engine.aclose())
             await asyncio.to_thread(self._snapshots.close)
 
     def _failed(self, error: Exception) -> None:
@@ -215,7 +215,7 @@ class RaftNode:
 
     def measure(self) -> None:
         """Updates the metrics that describe a state. Call it every few seconds."""
-        self._own.post(self._requests.measure)
+        self._raft_loop.post(self._requests.measure)
 
     def configuration(self) -> tuple[Configuration, int]:
         """Returns the latest members, and the index of their log entry."""
@@ -231,7 +231,7 @@ class RaftNode:
 
         Raises `ConfigurationError` if there is already a state.
         """
-        await self._own.run(self._bootstrap(servers))
+        await self._raft_loop.run(self._bootstrap(servers))
 
     async def _bootstrap(self, servers: Sequence[Server]) -> None:
         self._requests.bootstrap(servers)
@@ -262,7 +262,7 @@ class RaftNode:
     def _verify(self) -> None:
         """Asks the quorum once for all callers of one loop iteration."""
         futures, self._unverified = self._unverified, []
-        self._own.post(self._requests.verify, futures)
+        self._raft_loop.post(self._requests.verify, futures)
 
     async def add_voter(
         self, server_id: str, address: str, deadline: float, prev_index: int = 0
@@ -294,20 +294,20 @@ class RaftNode:
     async def leadership_transfer(self, deadline: float, server_id: str | None = None) -> None:
         """Transfers leadership to a server, by default to the most current one. Raises `RaftError`."""
         future: asyncio.Future[str] = self._future()
-        self._own.post(self._requests.transfer, future, server_id)
+        self._raft_loop.post(self._requests.transfer, future, server_id)
         if error := await self._wait(future, deadline, "leadership transfer"):
             raise RaftError(error)
 
     async def snapshot(self) -> Snapshot | None:
         """Writes a snapshot now and truncates the log. Returns None if there is nothing new."""
-        return await self._own.run(self._snapshotter.take())
+        return await self._raft_loop.run(self._snapshotter.take())
 
     async def open_snapshot(self) -> tuple[Snapshot, BinaryIO]:
         """Returns a snapshot that is not older than this call. Takes a new one if necessary.
 
         Raises `SnapshotError`, also if there is no state yet.
         """
-        return await self._own.run(self._snapshotter.open())
+        return await self._raft_loop.run(self._snapshotter.open())
 
     async def restore(self, index: int, source: BinaryIO, deadline: float) -> None:
         """Replaces the state of all servers by a snapshot, whose last index was `index` in its own cluster.
@@ -316,8 +316,8 @@ class RaftNode:
         that is unknown at the deadline. After any other `RaftError`, nothing has changed.
         """
         future: asyncio.Future[object] = self._future()
-        with self._gathering.held():
-            await self._own.run(self._snapshotter.restore(index, source, future))
+        with self._group_commit.held():
+            await self._raft_loop.run(self._snapshotter.restore(index, source, future))
         try:
             await self._wait(future, deadline, "restore")
         except RaftError as error:
@@ -359,12 +359,12 @@ class RaftNode:
         if not self.is_leader:
             self._engine.running()
             raise NotLeader(self.leader)
-        self._check_room()
-        if len(self._applier) + len(self._gathering.proposals) >= PROPOSALS_MAX:
+        self._check_disk_space()
+        if len(self._applier) + len(self._group_commit.proposals) >= PROPOSALS_MAX:
             raise RaftError("too many raft proposals in progress, try again later")
         future: asyncio.Future[object] = self._loop.create_future()
         started = self._loop.time()
-        self._gathering.add(Proposal(kind, data, future))
+        self._group_commit.add(Proposal(kind, data, future))
         self._metrics.incr(
             "consul.raft.apply" if kind is LogType.COMMAND else "consul.raft.barrier"
         )
@@ -373,15 +373,15 @@ class RaftNode:
         self._metrics.sample("consul.raft.commitTime", (self._loop.time() - started) * 1000)
         return result
 
-    def _check_room(self) -> None:
+    def _check_disk_space(self) -> None:
         """Refuses proposals that cannot be written, unless leadership is being transferred."""
         full = self._engine.full
-        if full is not None and not self._engine.handing_over:
+        if full is not None and not self._engine.is_transferring:
             raise DiskFull(str(full))
 
     async def _change(
         self, change: Change, server_id: str, address: str, deadline: float, prev_index: int
     ) -> int:
-        self._check_room()
+        self._check_disk_space()
         work = self._requests.change(change, server_id, address, deadline, prev_index)
-        return await self._own.run(work)
+        return await self._raft_loop.run(work)

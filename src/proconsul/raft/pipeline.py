@@ -15,7 +15,7 @@ from proconsul.wire.raft import AppendEntriesRequest, Response, encode_request
 
 log = logging.getLogger("proconsul.raft")
 
-_UNASKED = "an answer arrived without a request"
+_UNSOLICITED = "a response arrived without a request"
 
 
 class Encoder:
@@ -79,15 +79,15 @@ class Pipeline:
         try:
             async with TaskScope("raft pipeline") as scope:
                 tasks = (
-                    scope.spawn("writer", self._ended(self._write(connection))),
-                    scope.spawn("reader", self._ended(self._read(connection))),
-                    scope.spawn("time limit", self._ended(self._watch())),
+                    scope.spawn("writer", self._run_until_failure(self._write(connection))),
+                    scope.spawn("reader", self._run_until_failure(self._read(connection))),
+                    scope.spawn("time limit", self._run_until_failure(self._watch())),
                 )
                 await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
             connection.stream.abort()
 
-    async def _ended(self, work: Awaitable[None]) -> None:
+    async def _run_until_failure(self, work: Awaitable[None]) -> None:
         try:
             await work
         except (ProconsulError, OSError, TimeoutError) as error:
@@ -105,19 +105,19 @@ class Pipeline:
 
     async def _read(self, connection: Connection) -> None:
         while True:
-            await connection.until_answer(self._answered)
+            await connection.wait_for_response(self._on_response)
             if not self._sent:
-                raise WireError(_UNASKED)
+                raise WireError(_UNSOLICITED)
             try:
-                response = await connection.answer(self._sent[0][0])
+                response = await connection.read_response(self._sent[0][0])
             except RemoteError as error:
                 log.warning("append entries refused: %s", error)
                 response = None
-            self._answered(response)
+            self._on_response(response)
 
-    def _answered(self, response: Response | None) -> None:
+    def _on_response(self, response: Response | None) -> None:
         if not self._sent:
-            raise WireError(_UNASKED)
+            raise WireError(_UNSOLICITED)
         self._waits_since = self._clock()
         self._sent.popleft()[1](response)
 

@@ -37,7 +37,7 @@ def open_environment(path: Path, map_bytes: int = MAP_BYTES) -> Any:
     )
 
 
-def fill_up(env: Any, path: Path) -> None:
+def pad_truncated_file(env: Any, path: Path) -> None:
     """Extends a file that lost its end, after a full disk or a repair, with zeros.
 
     Reading a mapped page beyond the end of the file would kill the process (SIGBUS), whereas LMDB reports
@@ -71,7 +71,7 @@ def get(txn: Any, table: Any, key: bytes) -> memoryview | None:
     return data[4:]
 
 
-def child_probes(path: Path, writing: int, lock: int) -> NoReturn:
+def check_in_child(path: Path, writing: int, lock: int) -> NoReturn:
     """Checks the log in the child process. Writes a problem to the pipe and exits with an error."""
     code = 1
     try:
@@ -82,7 +82,7 @@ def child_probes(path: Path, writing: int, lock: int) -> NoReturn:
         )  # the messages of LMDB's assertions would not help
         _check_heads(path / "data.mdb")
         env = open_environment(path)
-        fill_up(env, path)
+        pad_truncated_file(env, path)
         logs, conf = (env.open_db(name) for name in (b"logs", b"conf"))
         with env.begin(buffers=True) as txn:
             if txn.get(FORMAT_KEY, db=conf) is not None:

@@ -33,7 +33,7 @@ def last_members(store: Store, snapshots: FileSnapshotStore) -> Configuration:
     """Returns the newest members that this server knows, committed or not."""
     snapshot, _, raft_log = load(store, snapshots)
     found = snapshot.meta.configuration if snapshot is not None else Configuration()
-    for index in _behind(raft_log):
+    for index in _indexes_after_snapshot(raft_log):
         found = of_entry(raft_log.get(index)) or found
     return found
 
@@ -56,7 +56,7 @@ def recover(
         with snapshots.open(snapshot) as reader:
             fsm.restore(reader)()
     index, term = raft_log.snapshot_index, raft_log.snapshot_term
-    for index in _behind(raft_log):
+    for index in _indexes_after_snapshot(raft_log):
         entry = raft_log.get(index)
         term = entry.term
         if entry.type is LogType.COMMAND:
@@ -78,7 +78,7 @@ def recover(
     return index
 
 
-def _behind(raft_log: Log) -> range:
+def _indexes_after_snapshot(raft_log: Log) -> range:
     """Returns the indexes after the snapshot; none if the log contradicts it."""
     if raft_log.last_index and raft_log.discard_needed():
         return range(0)

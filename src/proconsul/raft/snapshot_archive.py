@@ -31,7 +31,7 @@ from proconsul.wire.raft import (
 
 META, STATE, SUMS = "meta.json", "state.bin", "SHA256SUMS"
 
-_UNSOUND = "failed checking integrity of snapshot"
+_INTEGRITY_FAILURE = "failed checking integrity of snapshot"
 _BLOCK = 512
 _COPY_BYTES = 1 << 20
 _SMALL_BYTES_MAX = 128 << 10
@@ -40,7 +40,7 @@ _GZIP_LEVEL = 6
 _SERVERS_MAX = 1024
 _INDEX_END = 1 << 62
 """An index must be lower, because the log continues after it, in 64 bits."""
-_BEHIND_MAX = 64 << 20
+_TRAILING_BYTES_MAX = 64 << 20
 """How many bytes after the end are counted. A few compressed bytes may unpack to any number."""
 
 
@@ -133,7 +133,7 @@ def read_archive(source: BinaryIO, state: BinaryIO | None) -> ArchiveMeta:
         meta = _read(reader, state)
     except _Damage as error:
         raise ArchiveError(f"failed to read snapshot file: {error}") from None
-    if extra := reader.behind():
+    if extra := reader.count_trailing_bytes():
         raise ArchiveError(f"{extra} unread uncompressed bytes remain")
     return meta
 
@@ -175,13 +175,13 @@ class _Reader:
         except (EOFError, gzip.BadGzipFile, zlib.error) as error:
             raise _Damage(f"{what}: {_gzip_error(error)}") from None
 
-    def behind(self) -> int:
+    def count_trailing_bytes(self) -> int:
         """Returns how many bytes follow. This reads to the end, where gzip's checksum is."""
         count = 0
         try:
             while data := self._tar.read(_COPY_BYTES):
                 count += len(data)
-                if count > _BEHIND_MAX:
+                if count > _TRAILING_BYTES_MAX:
                     break
         except (EOFError, gzip.BadGzipFile, zlib.error) as error:
             raise ArchiveError(_gzip_error(error)) from None
@@ -223,7 +223,7 @@ def _read(reader: _Reader, state: BinaryIO | None) -> ArchiveMeta:
     _verify(sums or b"", {name: digests.get(name, empty) for name in (META, STATE)})
     if meta is None or STATE not in digests:
         missing = META if meta is None else STATE
-        raise _Damage(f"{_UNSOUND}: file missing for {go_quote(missing)}")
+        raise _Damage(f"{_INTEGRITY_FAILURE}: file missing for {go_quote(missing)}")
     return meta
 
 
@@ -291,15 +291,15 @@ def _verify(sums: bytes, digests: dict[str, str]) -> None:
     for line in sums.decode("utf-8", "replace").splitlines():
         digest, _, name = line.partition("  ")
         if not name or len(digest) != 64:
-            raise _Damage(f"{_UNSOUND}: input does not match format")
+            raise _Damage(f"{_INTEGRITY_FAILURE}: input does not match format")
         if name not in digests:
-            raise _Damage(f"{_UNSOUND}: list missing hash for {go_quote(name)}")
+            raise _Damage(f"{_INTEGRITY_FAILURE}: list missing hash for {go_quote(name)}")
         if digests[name] != digest.lower():
-            raise _Damage(f"{_UNSOUND}: hash check failed for {go_quote(name)}")
+            raise _Damage(f"{_INTEGRITY_FAILURE}: hash check failed for {go_quote(name)}")
         seen.add(name)
     for name in digests:
         if name not in seen:
-            raise _Damage(f"{_UNSOUND}: file missing for {go_quote(name)}")
+            raise _Damage(f"{_INTEGRITY_FAILURE}: file missing for {go_quote(name)}")
 
 
 def _gzip_error(error: Exception) -> str:

@@ -41,7 +41,7 @@ class SnapshotError(RaftError):
     """A snapshot cannot be written or read. The message names its path."""
 
 
-class NotTakenBack(SnapshotError):
+class RollbackError(SnapshotError):
     """An invalid snapshot could not be deleted, and may still be there at the next start."""
 
 
@@ -97,7 +97,7 @@ class FileSink:
     def commit(self) -> Snapshot:
         """Makes the snapshot durable and visible. After an error, nothing is visible.
 
-        Raises `NotTakenBack` if that cannot be guaranteed.
+        Raises `RollbackError` if that cannot be guaranteed.
         """
         meta = self._meta
         snapshot = Snapshot(meta, self._size, self._final)
@@ -198,13 +198,13 @@ class FileSnapshotStore:
             raise SnapshotError(f"snapshot {snapshot.path} cannot be read: {error}") from error
 
     def delete(self, snapshot: Snapshot) -> None:
-        """Deletes a snapshot completely and durably. Raises `NotTakenBack`."""
+        """Deletes a snapshot completely and durably. Raises `RollbackError`."""
         gone = snapshot.path.with_name(snapshot.path.name + _TMP)
         try:
             snapshot.path.rename(gone)
             sync_directory(self.path)
         except OSError as error:
-            raise NotTakenBack(
+            raise RollbackError(
                 f"snapshot {snapshot.path} is invalid, and cannot be deleted ({error}): delete "
                 "it, then restart"
             ) from error
@@ -218,7 +218,7 @@ class FileSnapshotStore:
 
         If one cannot be deleted, the next call tries again.
         """
-        with contextlib.suppress(OSError, NotTakenBack):
+        with contextlib.suppress(OSError, RollbackError):
             others = [s for s in self.list() if s.path != current.path]
             for old in others[self._retain - 1 :]:
                 self.delete(old)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, BinaryIO, TypeVar
 from proconsul.raft.core.types import LeadershipLost, RaftError, Role, Send, SnapshotMeta
 from proconsul.raft.snapshots import (
     FileSnapshotStore,
-    NotTakenBack,
+    RollbackError,
     Sink,
     Snapshot,
     SnapshotError,
@@ -77,14 +77,14 @@ class Snapshotter:
         engine = self._engine
         if engine.applier.index <= engine.running().state.log.snapshot_index:
             return None
-        state = await engine.applier.frozen()
+        state = await engine.applier.freeze()
         meta = state.meta
         if not engine.running().state.log.contains(meta.index, meta.term):
             return None  # the log has abandoned this state meanwhile
         async with self._sink(meta) as sink:
-            while piece := await engine.applier.read(state):
-                await asyncio.to_thread(sink.write, piece)
-            snapshot = await _to_the_end(sink.commit)
+            while chunk := await engine.applier.read(state):
+                await asyncio.to_thread(sink.write, chunk)
+            snapshot = await _run_shielded(sink.commit)
         engine.running().compact(meta.index, meta.term)
         engine.pump()
         await asyncio.to_thread(self._store.reap, snapshot)
@@ -114,11 +114,11 @@ class Snapshotter:
 
         A worker thread deletes it, because freeing a file of 200 MB takes 100 ms.
         """
-        sink = await _to_the_end(lambda: self._store.create(meta), lambda sink: sink.abort())
+        sink = await _run_shielded(lambda: self._store.create(meta), lambda sink: sink.abort())
         try:
             yield sink
         except BaseException:
-            await _to_the_end(sink.abort)
+            await _run_shielded(sink.abort)
             raise
 
     @asynccontextmanager
@@ -128,13 +128,13 @@ class Snapshotter:
         If it cannot be deleted, this server halts, because it would start from that snapshot.
         """
         try:
-            snapshot = await _to_the_end(sink.commit, self._store.delete)
+            snapshot = await _run_shielded(sink.commit, self._store.delete)
             try:
                 yield snapshot
             except BaseException:
-                await _to_the_end(lambda: self._store.delete(snapshot))
+                await _run_shielded(lambda: self._store.delete(snapshot))
                 raise
-        except NotTakenBack as error:
+        except RollbackError as error:
             self._engine.halt(error)
             raise
 
@@ -159,15 +159,13 @@ class Snapshotter:
                 async with self._sink(meta) as sink:
                     await _fill(sink, _chunks_of(source))
                     async with self._committed(sink) as snapshot:
-                        self._take_over(snapshot, replace, done)
+                        self._activate(snapshot, replace, done)
                 await asyncio.to_thread(self._store.reap, snapshot)
             finally:
                 if not engine.stopped:
                     engine.running().cancel_restore(meta)
 
-    def _take_over(
-        self, snapshot: Snapshot, replace: Replace, done: asyncio.Future[object]
-    ) -> None:
+    def _activate(self, snapshot: Snapshot, replace: Replace, done: asyncio.Future[object]) -> None:
         engine, meta = self._engine, snapshot.meta
         if not engine.running().may_restore(meta):
             raise LeadershipLost
@@ -234,9 +232,9 @@ class Snapshotter:
         task is cancelled.
         """
         engine = self._engine
-        answer = engine.handle(request)
-        if answer.done():
-            return answer.result()
+        refusal = engine.handle(request)
+        if refusal.done():
+            return refusal.result()
         if self._receiving is not None and self._receiving[0] < request.term:
             self._receiving[1].cancel()
         installed: Snapshot | None = None
@@ -283,7 +281,7 @@ class Snapshotter:
         """
         engine = self._engine
         if not engine.running().snapshot_wanted(meta):
-            await _to_the_end(sink.abort)
+            await _run_shielded(sink.abort)
             return None
         with await asyncio.to_thread(sink.open) as reader:
             try:
@@ -301,7 +299,7 @@ class Snapshotter:
                 engine.running().snapshot_installed(meta, engine.now())
                 engine.pump()
         except _Unwanted:
-            await _to_the_end(sink.abort)
+            await _run_shielded(sink.abort)
             return None
         log.info("installed remote snapshot up to index %d", meta.index)
         return snapshot
@@ -338,7 +336,7 @@ async def _fill(sink: Sink, chunks: AsyncIterator[bytes]) -> None:
         await asyncio.to_thread(sink.write, chunk)
 
 
-async def _to_the_end(call: Callable[[], T], undo: Callable[[T], None] | None = None) -> T:
+async def _run_shielded(call: Callable[[], T], undo: Callable[[T], None] | None = None) -> T:
     """Runs `call()` on a thread. If cancelled, waits for its end and reverts it with `undo`.
 
     A thread cannot be stopped, and its effects must not remain after a cancellation.
@@ -353,6 +351,6 @@ async def _to_the_end(call: Callable[[], T], undo: Callable[[T], None] | None = 
     result = future.result()
     if cancelled:
         if undo is not None:
-            await _to_the_end(lambda: undo(result))
+            await _run_shielded(lambda: undo(result))
         raise asyncio.CancelledError
     return result

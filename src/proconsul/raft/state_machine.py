@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.raft")
 
-_PIECE_BYTES = 256 << 10
-"""How much of a snapshot is encoded at once, at most. With small rows, `SLICE_S` ends a piece earlier."""
+_CHUNK_BYTES = 256 << 10
+"""The maximum size of one chunk of a snapshot. With small rows, `SLICE_S` ends a chunk earlier."""
 
 Replace = Callable[[], None]
 """Puts a restored state in place."""
@@ -100,7 +100,7 @@ class StateMachine:
         """The snapshot that readers still see, and the function that shows them the rebuilt state."""
 
     def take(self, work: Sequence[Committed | Restored | Diverged]) -> None:
-        """Applies `work` after earlier work. It begins at once, as far as a slice allows."""
+        """Applies `work` after earlier work. It begins immediately, as far as a slice allows."""
         self._waiting.extend(work)
         if self._failure is not None:
             self.halt(self._failure)
@@ -134,7 +134,7 @@ class StateMachine:
                 waiting.popleft()
                 if self.rebuilding is not None:
                     self._publish_if_rebuilt(*self.rebuilding)
-                # This applies even if nothing waits, because `take` may be called again in this turn.
+                # This applies even if nothing waits, because `take` may be called again in this iteration.
                 if loop.time() > until:
                     self._scheduled = True
                     loop.call_soon(self._run)
@@ -192,14 +192,14 @@ class StateMachine:
         self._metrics.sample("consul.raft.fsm.restore", (clock() - started) * 1000)
         return replace
 
-    async def frozen(self) -> FrozenState:
+    async def freeze(self) -> FrozenState:
         """Returns the present state, to be written as a snapshot."""
         meta = SnapshotMeta(self.index, self.term, self._configuration, self._configuration_index)
         return FrozenState(meta, self._fsm.snapshot())
 
 
 class FrozenState:
-    """A state at one moment, read part by part. Half of the time is left for other work."""
+    """A state at one moment, read in chunks. Half of the time is left for other work."""
 
     def __init__(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
         self.meta = meta
@@ -207,14 +207,14 @@ class FrozenState:
         self._took_s = 0.0
 
     async def read(self) -> bytes:
-        """Returns the next part; b"" at the end."""
+        """Returns the next chunk; b"" at the end."""
         await asyncio.sleep(self._took_s)
         clock = asyncio.get_running_loop().time
         started = clock()
-        piece = bytearray()
+        buffer = bytearray()
         for chunk in self._chunks:
-            piece += chunk
-            if len(piece) >= _PIECE_BYTES or (piece and clock() - started > SLICE_S):
+            buffer += chunk
+            if len(buffer) >= _CHUNK_BYTES or (buffer and clock() - started > SLICE_S):
                 break
         self._took_s = clock() - started
-        return bytes(piece)
+        return bytes(buffer)

@@ -32,10 +32,10 @@ from proconsul.raft.records import (
     MAP_BYTES,
     WITHOUT_JOURNAL,
     DamagedError,
-    child_probes,
-    fill_up,
+    check_in_child,
     get,
     open_environment,
+    pad_truncated_file,
     put,
 )
 from proconsul.raft.snapshots import make_directory, snapshot_directories, sync_directory
@@ -123,7 +123,7 @@ class LmdbStore:
             self._create_or_find()
             self._probe()
             self._env = open_environment(self._path, map_bytes)
-            fill_up(self._env, self._path)
+            pad_truncated_file(self._env, self._path)
             self._logs = self._env.open_db(b"logs")
             self._conf = self._env.open_db(b"conf")
             self._check_format()
@@ -132,7 +132,7 @@ class LmdbStore:
             os.close(self._lock_fd)
             if _is_full(error, self._path):
                 raise StoreError(
-                    f"raft log in {self._path} cannot be opened ({error}): make room on its disk"
+                    f"raft log in {self._path} cannot be opened ({error}): free space on its disk"
                 ) from error
             raise StoreError(
                 f"raft log in {self._path} cannot be opened ({error}): it is damaged or not a raft "
@@ -190,7 +190,7 @@ class LmdbStore:
         reading, writing = os.pipe()
         child = os.fork()
         if child == 0:
-            child_probes(self._path, writing, self._lock_fd)
+            check_in_child(self._path, writing, self._lock_fd)
         os.close(writing)
         with open(reading, "rb") as pipe:
             reason = pipe.read().decode()
@@ -399,5 +399,5 @@ def _is_full(error: Exception, path: Path) -> bool:
         return True
     if os.strerror(errno.EIO) not in str(error):
         return False
-    room = os.statvfs(path)
-    return room.f_bavail * room.f_frsize < _FULL_BYTES
+    disk = os.statvfs(path)
+    return disk.f_bavail * disk.f_frsize < _FULL_BYTES

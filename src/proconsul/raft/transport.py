@@ -13,8 +13,8 @@ from typing import Protocol
 
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.net.unfinished import Unfinished
-from proconsul.raft.connection import Answers, Connection
-from proconsul.raft.core.pre_vote import sign_of_life
+from proconsul.raft.connection import Connection, ResponseWriter
+from proconsul.raft.core.pre_vote import liveness_probe
 from proconsul.raft.pipeline import Encoder, Pipeline
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port
@@ -114,7 +114,7 @@ class Transport:
     async def _pre_vote(
         self, key: tuple[str, str], request: RequestPreVoteRequest, deadline: float
     ) -> Response | None:
-        """Returns the response to a pre-vote, or a `RequestVoteResponse` if the server does not know pre-votes.
+        """Returns the response to a pre-vote, or a `RequestVoteResponse` from a server without pre-votes.
 
         Before version 1.7, hashicorp/raft closes a connection with a pre-vote. The request therefore gets a
         new connection. If that is closed, a second one carries a liveness probe and is kept. As long as it is
@@ -124,7 +124,7 @@ class Transport:
         connection = self._unaware.pop(key, None)
         if connection is not None:
             try:
-                return await self._ask_for_life(key, connection, request)
+                return await self._probe_liveness(key, connection, request)
             except StreamError:
                 log.debug("%s at %s has restarted, or is gone", *key)
         connection = await self._connect(key, deadline)
@@ -132,19 +132,19 @@ class Transport:
             return await self._exchange(key, connection, request)
         except StreamError:
             log.debug("%s at %s closed the connection and may not know pre-votes", *key)
-        return await self._ask_for_life(key, await self._connect(key, deadline), request)
+        return await self._probe_liveness(key, await self._connect(key, deadline), request)
 
-    async def _ask_for_life(
+    async def _probe_liveness(
         self, key: tuple[str, str], connection: Connection, request: RequestPreVoteRequest
     ) -> Response | None:
         """Sends a liveness probe to a server that does not know pre-votes.
 
         Keeps the connection if it answers.
         """
-        question = sign_of_life(request)
+        probe = liveness_probe(request)
         try:
-            await connection.stream.write(encode_request(question))
-            response = await connection.answer(question)
+            await connection.stream.write(encode_request(probe))
+            response = await connection.read_response(probe)
         except BaseException:
             connection.stream.abort()
             raise
@@ -160,7 +160,7 @@ class Transport:
         reusable = False
         try:
             await connection.stream.write(encode_request(request))
-            response = await connection.answer(request)
+            response = await connection.read_response(request)
             reusable = True
         except RemoteError:
             reusable = True
@@ -219,7 +219,7 @@ class Transport:
                 await connection.stream.write(encode_request(request))
                 async for chunk in chunks:
                     await connection.stream.write(chunk)
-                return await connection.answer(request)
+                return await connection.read_response(request)
             finally:
                 connection.stream.abort()
 
@@ -259,18 +259,18 @@ class Transport:
 
 
 async def _read(connection: Connection, handler: Handler, timeout_s: float) -> None:
-    answers, leader = Answers(connection.stream), b""
+    responses, leader = ResponseWriter(connection.stream), b""
 
     def handle(request: Request) -> None:
         nonlocal leader
         if isinstance(request, AppendEntriesRequest):
             leader = request.leader
-        answers.add(handler.handle(request))
+        responses.add(handler.handle(request))
 
     def try_handle(request: Request) -> bool:
-        if has_room := not answers.is_full:
+        if has_capacity := not responses.is_full:
             handle(request)
-        return has_room
+        return has_capacity
 
     try:
         while (request := await connection.request(REQUEST_S, try_handle)) is not None:
@@ -280,12 +280,12 @@ async def _read(connection: Connection, handler: Handler, timeout_s: float) -> N
                 result.set_result(await handler.install(request, chunks))
                 async for _ in chunks:  # reads the rest, which the handler did not need
                     pass
-                answers.add(result)
+                responses.add(result)
             else:
                 handle(request)
             # The request may be large, and this task may not be woken again for hours.
             del request
-            await answers.until_room()
+            await responses.wait_for_capacity()
     except WireError as error:
         log.error(
             "failed to decode incoming command from %s: %s",

@@ -44,23 +44,23 @@ class RunningCommand:
 
         An empty chunk means that nothing came for `silence_s`.
         """
-        gathered = b""
+        buffered = b""
         while True:
             try:
-                async with asyncio.timeout(idle_s if gathered else silence_s):
-                    more = await self.read(size - len(gathered))
+                async with asyncio.timeout(idle_s if buffered else silence_s):
+                    more = await self.read(size - len(buffered))
             except TimeoutError:
-                yield gathered
-                gathered = b""
+                yield buffered
+                buffered = b""
                 continue
-            gathered += more
+            buffered += more
             if not more:
-                if gathered:
-                    yield gathered
+                if buffered:
+                    yield buffered
                 return
-            if len(gathered) >= size:
-                yield gathered
-                gathered = b""
+            if len(buffered) >= size:
+                yield buffered
+                buffered = b""
 
     async def status(self) -> int:
         """Returns the exit status, or -1 if a signal ended the command, as in Go."""
@@ -89,7 +89,7 @@ def shell_command(script: str) -> list[str]:
 
 
 async def start_command(
-    words: Sequence[str],
+    argv: Sequence[str],
     *,
     stdin: bytes = b"",
     environment: Mapping[str, str] | None = None,
@@ -99,7 +99,7 @@ async def start_command(
     try:
         transport, streams = await loop.subprocess_exec(
             lambda: SubprocessStreamProtocol(BUFFER_BYTES, loop),
-            *words,
+            *argv,
             stdin=asyncio.subprocess.PIPE if stdin else asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
@@ -107,7 +107,7 @@ async def start_command(
             start_new_session=True,
         )
     except (OSError, ValueError) as error:
-        raise CommandFailed(f"{words[0] if words else 'nothing'}: {error}") from error
+        raise CommandFailed(f"{argv[0] if argv else 'nothing'}: {error}") from error
     if streams.stdin is not None:
         # The command may end without reading its input, for which uvloop raises RuntimeError
         with contextlib.suppress(OSError, RuntimeError):

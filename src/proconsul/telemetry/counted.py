@@ -26,7 +26,7 @@ class Counted:
         """True while metrics are being recorded. Tasks that a request has started may outlive that."""
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """True if another entry may be added."""
         return self.is_open and len(self.counters) + len(self.timers) < NOTES_MAX
 

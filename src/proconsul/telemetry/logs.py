@@ -31,18 +31,18 @@ TAKEN_CHARS = 32 * 1024
 LINES_MAX = 50
 LINE_CHARS_MAX = 8192
 REPEAT_S = 30.0
-COMPLAINTS_MAX = 1024
-_PASSING = re.compile(
+MESSAGES_MAX = 1024
+_VOLATILE = re.compile(
     r"(?<=[\d\]]):\d{4,5}\b"  # ports of clients
     r"|\b\d+(?:\.\d+)? ?(?:ms|s)\b"
     r"|\b(?:index|term|attempt)[ =]\d+"
 )
 """The parts in which repetitions of the same message differ."""
-_LEFT_OUT = "left_out"
+_SUPPRESSED = "suppressed"
 """Attribute of a record: how many similar ones were not written since the last; None if it is not written."""
 _TEXT, _LINES = "full_text", "monitor_lines"
 """Attributes of a record: its message, and its lines by format. They are made once for all outputs."""
-_PASSING_CHARS_MAX = 1024
+_VOLATILE_CHARS_MAX = 1024
 """The rest of a message is compared as it is, because searching it would take milliseconds."""
 FILE_AGE_S = 24 * 3600.0
 
@@ -90,34 +90,34 @@ def _message(record: logging.LogRecord, escape: Callable[[str], str] = str) -> s
     text = escape(whole[:LINE_CHARS_MAX])
     if max(len(whole), len(text)) > LINE_CHARS_MAX:
         text = f"{text[:LINE_CHARS_MAX]}... ({len(whole)} characters)"
-    left_out = getattr(record, _LEFT_OUT, 0)
-    return f"{text} ({left_out} more like this were not logged)" if left_out else text
+    suppressed = getattr(record, _SUPPRESSED, 0)
+    return f"{text} ({suppressed} more like this were not logged)" if suppressed else text
 
 
 class _Repeats:
     """Counts warnings and errors that repeat a message within `REPEAT_S`."""
 
     def __init__(self) -> None:
-        self._said: dict[object, tuple[float, int]] = {}
+        self._logged: dict[object, tuple[float, int]] = {}
         """When each message was written, and how often it has come since."""
 
     def take(self, record: logging.LogRecord, now: float) -> int | None:
         """Returns how often the message has come since it was written; None if it must not be written yet."""
         error = record.exc_info[1] if record.exc_info else None
         text = _text(record)[:LINE_CHARS_MAX]
-        text = _PASSING.sub("#", text[:_PASSING_CHARS_MAX]) + text[_PASSING_CHARS_MAX:]
+        text = _VOLATILE.sub("#", text[:_VOLATILE_CHARS_MAX]) + text[_VOLATILE_CHARS_MAX:]
         what = hash((record.pathname, record.lineno, text, repr(error)))
-        at, count = self._said.get(what, (-REPEAT_S, 0))
+        at, count = self._logged.get(what, (-REPEAT_S, 0))
         if now - at < REPEAT_S:
-            self._said[what] = (at, count + 1)
+            self._logged[what] = (at, count + 1)
             return None
-        if len(self._said) >= COMPLAINTS_MAX:
-            self._said.clear()  # peers may cause many different messages
-        self._said[what] = (now, 0)
+        if len(self._logged) >= MESSAGES_MAX:
+            self._logged.clear()  # peers may cause many different messages
+        self._logged[what] = (now, 0)
         return count
 
 
-class _Bounds(logging.Filter):
+class _RateLimitFilter(logging.Filter):
     """Lets each place in the code write `LINES_MAX` lines in ten seconds. DEBUG and TRACE have no limit.
 
     A warning or an error is written once in `REPEAT_S`. The next line says how many were omitted.
@@ -135,15 +135,15 @@ class _Bounds(logging.Filter):
     def filter(self, record: logging.LogRecord) -> bool:
         if record.levelno < logging.INFO:
             return True
-        if not hasattr(record, _LEFT_OUT):  # otherwise, another output has already decided
-            setattr(record, _LEFT_OUT, self._left_out(record, time.monotonic()))
-        return getattr(record, _LEFT_OUT) is not None
+        if not hasattr(record, _SUPPRESSED):  # otherwise, another output has already decided
+            setattr(record, _SUPPRESSED, self._suppressed(record, time.monotonic()))
+        return getattr(record, _SUPPRESSED) is not None
 
-    def reader_came(self) -> None:
+    def reset(self) -> None:
         """Forgets earlier messages, because a new output must also get those that the others have written."""
         self._repeats = _Repeats()
 
-    def _left_out(self, record: logging.LogRecord, now: float) -> int | None:
+    def _suppressed(self, record: logging.LogRecord, now: float) -> int | None:
         repeated = self._repeats.take(record, now) if record.levelno >= logging.WARNING else 0
         if repeated is None:
             return None
@@ -216,10 +216,10 @@ def setup(
             root.removeHandler(old)
             old.close()
     _outputs[:] = handlers
-    _bounds.reader_came()
+    _rate_limit.reset()
     for handler in handlers:
         handler.setFormatter(formatter)
-        handler.addFilter(_bounds)
+        handler.addFilter(_rate_limit)
         root.addHandler(handler)
     root.propagate = False
     set_level(level)
@@ -229,7 +229,7 @@ def set_level(level: str) -> None:
     """Changes the level of a running process (`log_level` can be reloaded)."""
     for handler in _outputs:
         handler.setLevel(_LEVELS[level.upper()])
-    _let_through()
+    _update_logger_level()
 
 
 def is_level(text: str) -> bool:
@@ -247,15 +247,15 @@ class Monitor(logging.Handler):
         """`wake` is called, on any thread, when the first new line is there."""
         super().__init__(_LEVELS[level.upper()])
         self.setFormatter(JsonFormatter() if as_json else TextFormatter())
-        self.addFilter(_bounds)
+        self.addFilter(_rate_limit)
         self._lines: deque[str] = deque()
         self._wake = wake
         self.dropped = 0
         """The number of lines that the reader lost."""
         _monitors.append(self)
-        _bounds.reader_came()
+        _rate_limit.reset()
         logging.getLogger("proconsul").addHandler(self)
-        _let_through()
+        _update_logger_level()
 
     @override
     def emit(self, record: logging.LogRecord) -> None:
@@ -287,16 +287,16 @@ class Monitor(logging.Handler):
         if self in _monitors:
             _monitors.remove(self)
             logging.getLogger("proconsul").removeHandler(self)
-            _let_through()
+            _update_logger_level()
         super().close()
 
 
-_bounds = _Bounds()
+_rate_limit = _RateLimitFilter()
 _outputs: list[logging.Handler] = []
 _monitors: list[Monitor] = []
 
 
-def _let_through() -> None:
+def _update_logger_level() -> None:
     """Sets the logger to the lowest level of all outputs. Each of them filters by its own level, too."""
     levels = [handler.level for handler in (*_outputs, *_monitors)]
     logging.getLogger("proconsul").setLevel(min(levels, default=logging.INFO))

@@ -153,8 +153,8 @@ class Metrics:
 
     def incr(self, name: str, value: float = 1, labels: Labels = ()) -> None:
         """Adds `value` to a counter."""
-        if (notes := counted.current()) is not None and notes.has_room:
-            notes.counters.append((self._count, name, value, labels))
+        if (recording := counted.current()) is not None and recording.has_capacity:
+            recording.counters.append((self._count, name, value, labels))
         # The usual case is written out here and in `sample`, because each write records seven values.
         key, interval = (name, labels) if labels else name, self._current
         series = interval.counters.get(key)
@@ -166,8 +166,8 @@ class Metrics:
 
     def sample(self, name: str, value: float, labels: Labels = ()) -> None:
         """Records one value. Consul's timers are in milliseconds."""
-        if (notes := counted.current()) is not None and notes.has_room:
-            notes.timers.append((self._record, name, labels))
+        if (recording := counted.current()) is not None and recording.has_capacity:
+            recording.timers.append((self._record, name, labels))
         key, interval = (name, labels) if labels else name, self._current
         series = interval.samples.get(key)
         if series is None or not interval.start <= self._wall() < self._ends:
@@ -215,10 +215,10 @@ class Metrics:
         stamp = datetime.fromtimestamp(interval.start, UTC)
         return {
             "Timestamp": stamp.strftime("%Y-%m-%d %H:%M:%S +0000 UTC"),
-            "Gauges": (yield from self._shown(interval.gauges, _gauged, is_gauge=True)),
+            "Gauges": (yield from self._render(interval.gauges, _gauge_row, is_gauge=True)),
             "Points": [],
-            "Counters": (yield from self._shown(interval.counters, _sampled)),
-            "Samples": (yield from self._shown(interval.samples, _sampled)),
+            "Counters": (yield from self._render(interval.counters, _sample_row)),
+            "Samples": (yield from self._render(interval.samples, _sample_row)),
         }
 
     def prometheus(self) -> str:
@@ -239,13 +239,13 @@ class Metrics:
             return f"{head}{flat}{_braces(labels)} {_number(shown)}\n"
 
         newest = self._newest
-        gauges = yield from self._shown(newest.gauges, partial(lines, "gauge"), is_gauge=True)
-        counters = yield from self._shown(newest.counters, partial(lines, "counter"))
+        gauges = yield from self._render(newest.gauges, partial(lines, "gauge"), is_gauge=True)
+        counters = yield from self._render(newest.counters, partial(lines, "counter"))
         return (
-            gauges + counters + (yield from self._shown(newest.samples, partial(lines, "summary")))
+            gauges + counters + (yield from self._render(newest.samples, partial(lines, "summary")))
         )
 
-    def _shown(
+    def _render(
         self,
         series: dict[_Key, Any],
         show: Callable[[str, Labels, Any], T],
@@ -269,15 +269,17 @@ class Metrics:
 
     def _counter(self, key: _Key) -> Series:
         counters = self._interval().counters
-        return counters.get(key) or self._added(counters, self._newest.counters, key, Aggregate())
+        return counters.get(key) or self._add_series(
+            counters, self._newest.counters, key, Aggregate()
+        )
 
     def _timer(self, key: _Key) -> Series:
         samples = self._interval().samples
-        return samples.get(key) or self._added(
+        return samples.get(key) or self._add_series(
             samples, self._newest.samples, key, Aggregate(keep_recent=True)
         )
 
-    def _added(
+    def _add_series(
         self,
         current: dict[_Key, Series],
         newest: dict[_Key, Series],
@@ -326,11 +328,11 @@ def _quantiles(flat: str, labels: Labels, newest: Aggregate) -> str:
     return f"{''.join(lines)}{flat}_sum{shown} {_number(total)}\n{flat}_count{shown} {count}\n"
 
 
-def _gauged(name: str, labels: Labels, value: float) -> dict[str, Any]:
+def _gauge_row(name: str, labels: Labels, value: float) -> dict[str, Any]:
     return {"Name": name, "Value": _number(value), "Labels": dict(labels)}
 
 
-def _sampled(name: str, labels: Labels, series: Series) -> dict[str, Any]:
+def _sample_row(name: str, labels: Labels, series: Series) -> dict[str, Any]:
     total = series.aggregate()
     return {
         "Name": name,

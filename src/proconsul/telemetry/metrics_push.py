@@ -105,7 +105,7 @@ class MetricsPush:
 
     async def _send(self, found: Iterator[bytes]) -> None:
         loop = asyncio.get_running_loop()
-        with await self._connected() as connection:
+        with await self._connect() as connection:
             for packet in found:
                 if self._stream:
                     await loop.sock_sendall(connection, packet)
@@ -113,7 +113,7 @@ class MetricsPush:
                     connection.send(packet)
                 await asyncio.sleep(0)  # lets other tasks run
 
-    async def _connected(self) -> socket.socket:
+    async def _connect(self) -> socket.socket:
         """Opens a new connection each time, because addresses may change and receivers may restart."""
         loop = asyncio.get_running_loop()
         kind = socket.SOCK_STREAM if self._stream else socket.SOCK_DGRAM

@@ -41,14 +41,14 @@ class RuntimeMetrics:
 
     async def run(self) -> None:
         """Measures every `INTERVAL_S`, and returns freed memory to the system."""
-        gc.callbacks.append(self._collected)
+        gc.callbacks.append(self._on_collection)
         try:
             while True:
                 self._measure()
                 await asyncio.sleep(INTERVAL_S)
                 _ = await self._trimmer.trim_if_needed()
         finally:
-            gc.callbacks.remove(self._collected)
+            gc.callbacks.remove(self._on_collection)
 
     def _measure(self) -> None:
         gauge = self._metrics.gauge
@@ -61,7 +61,7 @@ class RuntimeMetrics:
             gauge("consul.runtime.sys_bytes", resident)
             gauge("consul.runtime.alloc_bytes", own)
 
-    def _collected(self, phase: str, _info: dict[str, int]) -> None:
+    def _on_collection(self, phase: str, _info: dict[str, int]) -> None:
         if phase == "start":
             self._began_ns = time.perf_counter_ns()
             return

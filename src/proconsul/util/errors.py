@@ -22,4 +22,4 @@ class RemoteError(ProconsulError):
 
 
 class ConfigError(ProconsulError):
-    """A setting is unknown, malformed or contradictory. The message names the key, the file and what to do."""
+    """A setting is unknown, invalid or contradictory. The message names the key, the file and what to do."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 LINES = 10
 PERIOD_S = 10.0
-SAY_AGAIN_S = 30.0
-COMPLAINTS_MAX = 256
+REPEAT_AFTER_S = 30.0
+MESSAGES_MAX = 256
 
 
 class Throttle:
@@ -15,7 +15,7 @@ class Throttle:
         self._lines_max = lines
         self._began = -PERIOD_S
         self._lines = 0
-        self._left_out = 0
+        self._suppressed = 0
 
     def take(self, now: float) -> int | None:
         """Returns how many lines were omitted since the last one; None if this one must be omitted, too.
@@ -25,26 +25,26 @@ class Throttle:
         if now - self._began >= PERIOD_S:
             self._began, self._lines = now, 0
         if self._lines >= self._lines_max:
-            self._left_out += 1
+            self._suppressed += 1
             return None
         self._lines += 1
-        left_out, self._left_out = self._left_out, 0
-        return left_out
+        suppressed, self._suppressed = self._suppressed, 0
+        return suppressed
 
 
 class News:
-    """Allows the same message only once in `SAY_AGAIN_S`, because loops retry much more often."""
+    """Allows the same message only once in `REPEAT_AFTER_S`, because loops retry much more often."""
 
     def __init__(self) -> None:
-        self._said: dict[str, float] = {}
+        self._logged: dict[str, float] = {}
 
     def is_news(self, what: str, now: float) -> bool:
         """Returns True if `what` has not been logged for a while, and records it as logged now."""
-        if now - self._said.get(what, -SAY_AGAIN_S) < SAY_AGAIN_S:
+        if now - self._logged.get(what, -REPEAT_AFTER_S) < REPEAT_AFTER_S:
             return False
-        if len(self._said) >= COMPLAINTS_MAX:
-            self._said.clear()  # clients may choose names in the messages
-        self._said[what] = now
+        if len(self._logged) >= MESSAGES_MAX:
+            self._logged.clear()  # clients may choose names in the messages
+        self._logged[what] = now
         return True
 
 

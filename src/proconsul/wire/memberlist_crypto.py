@@ -24,7 +24,7 @@ _TAG_BYTES = 16
 _BLOCK_BYTES = 16
 _VERSION_MAX = 1
 _KEYS_MAX = 64
-_AT_ONCE_BYTES = 32 << 10
+_SINGLE_STEP_BYTES = 32 << 10
 """Up to this size, all keys are tried in one step."""
 NO_KEY_FITS = "No installed keys could decrypt the message"
 """The error of a member with other keys. The message is memberlist's."""
@@ -127,11 +127,11 @@ class Keyring:
 
         If there are several chunks, each must be longer than the nonce, the padding and the tag together.
         """
-        if len(sealed) == 1 and len(sealed[0]) <= _AT_ONCE_BYTES:
+        if len(sealed) == 1 and len(sealed[0]) <= _SINGLE_STEP_BYTES:
             return [self.open(sealed[0], header)]
         version = _version_of(sealed[0])
         for key in self.keys:
-            if (plain := (yield from _decrypted(key, sealed, header))) is not None:
+            if (plain := (yield from _decrypt(key, sealed, header))) is not None:
                 if version == 0:
                     plain[-1] = _unpad(plain[-1])
                 return plain
@@ -156,7 +156,7 @@ def _version_of(sealed: bytes) -> int:
     return version
 
 
-def _decrypted(key: bytes, sealed: Sequence[bytes], header: bytes) -> Steps[list[bytes] | None]:
+def _decrypt(key: bytes, sealed: Sequence[bytes], header: bytes) -> Steps[list[bytes] | None]:
     """Returns the plaintext once all of it is authenticated; None if the key does not fit."""
     from cryptography.exceptions import InvalidTag
     from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
@@ -164,11 +164,11 @@ def _decrypted(key: bytes, sealed: Sequence[bytes], header: bytes) -> Steps[list
     nonce, tag = sealed[0][1 : 1 + NONCE_BYTES], sealed[-1][-_TAG_BYTES:]
     decryptor = Cipher(algorithms.AES(key), modes.GCM(nonce, tag)).decryptor()
     decryptor.authenticate_additional_data(header)
-    pieces, plain = list(sealed), list[bytes]()
-    pieces[0] = pieces[0][1 + NONCE_BYTES :]
-    pieces[-1] = pieces[-1][:-_TAG_BYTES]
-    for piece in pieces:
-        plain.append(decryptor.update(piece))
+    chunks, plain = list(sealed), list[bytes]()
+    chunks[0] = chunks[0][1 + NONCE_BYTES :]
+    chunks[-1] = chunks[-1][:-_TAG_BYTES]
+    for chunk in chunks:
+        plain.append(decryptor.update(chunk))
         yield
     try:
         decryptor.finalize()  # It returns no bytes in this mode.

@@ -94,7 +94,7 @@ def unwrap_packet(packet: bytes) -> list[tuple[int, bytes]]:
             raise WireError("invalid checksum for UDP packet")
         packet = packet[5:]
     messages: list[tuple[int, bytes]] = []
-    _unwrap(packet, messages, _Room(), _NESTING_MAX)
+    _unwrap(packet, messages, _Budget(), _NESTING_MAX)
     if len(messages) > MESSAGES_MAX:
         raise WireError(f"packet with more than {MESSAGES_MAX} messages")
     for kind, body in messages:
@@ -103,14 +103,14 @@ def unwrap_packet(packet: bytes) -> list[tuple[int, bytes]]:
     return messages
 
 
-class _Room(Struct, gc=False):
+class _Budget(Struct, gc=False):
     """The remaining limits while one datagram is unwrapped."""
 
     plain_bytes: int = PLAIN_PACKET_BYTES_MAX
     wrappers: int = _WRAPPERS_MAX
 
 
-def _unwrap(data: bytes, messages: list[tuple[int, bytes]], room: _Room, depth: int) -> None:
+def _unwrap(data: bytes, messages: list[tuple[int, bytes]], budget: _Budget, depth: int) -> None:
     """Appends the messages in `data`."""
     if not data:
         raise WireError("empty message")
@@ -118,17 +118,17 @@ def _unwrap(data: bytes, messages: list[tuple[int, bytes]], room: _Room, depth: 
     if kind not in _NESTS:
         messages.append((kind, data[1:]))
         return
-    room.wrappers -= 1
-    if depth == 0 or room.wrappers < 0:
+    budget.wrappers -= 1
+    if depth == 0 or budget.wrappers < 0:
         raise WireError("packet nests too deeply")
     if kind == Kind.COMPRESS:
-        plain = decompress_fields(fields_of(data[1:]), room.plain_bytes)
-        room.plain_bytes -= len(plain)
-        _unwrap(plain, messages, room, depth - 1)
+        plain = decompress_fields(fields_of(data[1:]), budget.plain_bytes)
+        budget.plain_bytes -= len(plain)
+        _unwrap(plain, messages, budget, depth - 1)
         return
     for part in split_compound(data[1:])[0]:
         # Nearly all parts are plain messages, and there are many of them.
         if part and part[0] not in _NESTS:
             messages.append((part[0], part[1:]))
         else:
-            _unwrap(part, messages, room, depth - 1)
+            _unwrap(part, messages, budget, depth - 1)

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 
 import msgspec
 
+from proconsul.util.chunk_buffer import ChunkBuffer
 from proconsul.util.errors import WireError
-from proconsul.util.pieces import Pieces
 from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire import lzw
 from proconsul.wire.memberlist import (
@@ -41,11 +41,11 @@ PLAIN_BYTES_MAX = Cost.TABLE.value
 """The limit for the same after decompression."""
 NODES_MAX = 100_000
 _HEADER_BYTES = 5
-_PORTION_BYTES, _PACKED_PORTION_BYTES = 8192, 512
+_CHUNK_BYTES, _PACKED_CHUNK_BYTES = 8192, 512
 """How much is passed to the decoder in one call, and to LZW, which may expand it thousands of times."""
 _STEP_BYTES, _PACKED_FACTOR = 32 << 10, 8
 """How much is read in one step, and how many times a compressed byte counts."""
-_SEALED_PIECE_BYTES = 256 << 10
+_SEALED_CHUNK_BYTES = 256 << 10
 """How much is decrypted in one step. The last chunk may be almost twice as large."""
 _VALUE_BYTES_MAX = 64 << 10
 """The limit for a header or a row."""
@@ -99,7 +99,7 @@ def encode_error(text: str) -> bytes:
     return b"\x0d" + pack({"Error": text})
 
 
-def compressed(message: bytes) -> Steps[bytes]:
+def compress_message(message: bytes) -> Steps[bytes]:
     """Returns `message` as an LZW compress message, in steps."""
     return COMPRESSED_HEAD + raw((yield from lzw.compress_steps(message)))
 
@@ -114,7 +114,7 @@ def wrap_stream(
 ) -> bytes:
     """Returns `message` as it is written to a stream."""
     if compress:
-        message = run_to_completion(compressed(message))
+        message = run_to_completion(compress_message(message))
     if keyring is None:
         return message
     size = sealed_bytes(encryption_version, len(message))
@@ -130,15 +130,30 @@ class StreamReader:
     """
 
     __slots__ = (
-        "_buffer", "_decoded", "_decoder", "_expanded", "_keyring", "_kind", "_left", "_lzw", "_pieces",
-        "_plain", "_received", "_require_encryption", "_rows", "_step_bytes", "_steps", "_whole", "busy",
+        "_buffer",
+        "_chunks",
+        "_decoded",
+        "_decoder",
+        "_expanded",
+        "_keyring",
+        "_kind",
+        "_left",
+        "_lzw",
+        "_plain",
+        "_received",
+        "_require_encryption",
+        "_rows",
+        "_step_bytes",
+        "_steps",
+        "_whole",
+        "busy",
     )  # fmt: skip
 
     def __init__(self, keyring: Keyring | None = None, require_encryption: bool = True) -> None:
         self._keyring = keyring
         self._require_encryption = require_encryption and keyring is not None
         self._buffer = bytearray()
-        self._pieces: deque[bytes] = deque()
+        self._chunks: deque[bytes] = deque()
         """Received bytes after those in `_buffer`. One growing buffer would be copied again and again."""
         self._whole = False
         """True if no more bytes are expected."""
@@ -164,7 +179,7 @@ class StreamReader:
         if self._received > STATE_BYTES_MAX + 64:
             raise WireError(f"Remote node state is larger than limit ({STATE_BYTES_MAX})")
         if not self._whole:
-            self._pieces.append(data)
+            self._chunks.append(data)
         return None if self.busy else self.work()
 
     def work(self) -> StreamMessage | None:
@@ -180,8 +195,8 @@ class StreamReader:
     def _need(self, size: int) -> Steps[None]:
         """Waits until `size` bytes are there."""
         while len(self._buffer) < size:
-            if self._pieces:
-                self._buffer += self._pieces.popleft()
+            if self._chunks:
+                self._buffer += self._chunks.popleft()
             elif self._whole:
                 raise WireError("truncated message")
             else:
@@ -232,12 +247,12 @@ class StreamReader:
         del self._buffer[:_HEADER_BYTES]
         sealed: list[bytes] = []
         while size or not sealed:
-            piece = size if size < 2 * _SEALED_PIECE_BYTES else _SEALED_PIECE_BYTES
-            yield from self._need(piece)
-            sealed.append(bytes(self._buffer[:piece]))
-            del self._buffer[:piece]
-            size -= piece
-        self._pieces = deque((yield from self._keyring.open_steps(sealed, header)))
+            chunk_bytes = size if size < 2 * _SEALED_CHUNK_BYTES else _SEALED_CHUNK_BYTES
+            yield from self._need(chunk_bytes)
+            sealed.append(bytes(self._buffer[:chunk_bytes]))
+            del self._buffer[:chunk_bytes]
+            size -= chunk_bytes
+        self._chunks = deque((yield from self._keyring.open_steps(sealed, header)))
         self._buffer.clear()
         del sealed
         self._whole = True
@@ -269,33 +284,33 @@ class StreamReader:
         if not self._plain:
             yield from self._need(1)
             self._plain = memoryview(self._take())
-        portion, self._plain = self._plain[:_PORTION_BYTES], self._plain[_PORTION_BYTES:]
-        self._step_bytes += len(portion)
-        if self._kind < 0 and portion:
-            self._kind, portion = portion[0], portion[1:]
-        self._decoded += len(portion)
+        chunk, self._plain = self._plain[:_CHUNK_BYTES], self._plain[_CHUNK_BYTES:]
+        self._step_bytes += len(chunk)
+        if self._kind < 0 and chunk:
+            self._kind, chunk = chunk[0], chunk[1:]
+        self._decoded += len(chunk)
         if self._kind in COSTS:  # All other kinds are refused with memberlist's own error.
             check_cost(self._kind, self._decoded)
-        self._decoder.feed(portion)
+        self._decoder.feed(chunk)
 
     def _take(self) -> bytes:
         """Removes a chunk from the buffer, and returns it without compression."""
-        size = _PORTION_BYTES if self._lzw is None else _PACKED_PORTION_BYTES
-        portion = bytes(self._buffer[:size])
+        size = _CHUNK_BYTES if self._lzw is None else _PACKED_CHUNK_BYTES
+        chunk = bytes(self._buffer[:size])
         del self._buffer[:size]
         if self._lzw is None:
-            return portion
-        self._step_bytes += _PACKED_FACTOR * len(portion)
-        return self._decompressed(self._lzw, portion[: self._left])
+            return chunk
+        self._step_bytes += _PACKED_FACTOR * len(chunk)
+        return self._decompress(self._lzw, chunk[: self._left])
 
-    def _decompressed(self, stream: lzw.Decompressor, data: bytes) -> bytes:
+    def _decompress(self, stream: lzw.Decompressor, data: bytes) -> bytes:
         self._left -= len(data)
         plausible = _SMALL_BYTES + _RATIO_MAX * self._received
         plain = stream.feed(data, min(PLAIN_BYTES_MAX, plausible) - self._expanded)
         self._expanded += len(plain)
         if stream.ended:
             self._buffer.clear()
-            self._pieces.clear()
+            self._chunks.clear()
             self._whole = True
         elif not self._left:
             raise WireError("lzw: truncated")
@@ -309,10 +324,10 @@ class StreamReader:
             yield from self._refill()
 
     def _raw(self, size: int) -> Steps[bytes]:
-        blob, decoder = Pieces(), self._decoder
+        blob, decoder = ChunkBuffer(), self._decoder
         while size := size - blob.add(decoder.next_raw(min(size, decoder.buffered)) or b""):
             yield from self._refill()
-        return blob.joined()
+        return blob.to_bytes()
 
     def _push_pull(self, head: dict[bytes, object]) -> Steps[PushPull]:
         nodes = as_uint(head.get(b"Nodes"), 32)

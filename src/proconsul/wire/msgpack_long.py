@@ -15,7 +15,7 @@ from typing import Any
 import msgpack
 from msgspec import Struct
 
-from proconsul.util.pieces import Pieces
+from proconsul.util.chunk_buffer import ChunkBuffer
 from proconsul.util.steps import Steps
 from proconsul.wire.msgpack import FIXED_TEXTS, LENGTH_BYTES, ItemCounter, pack
 
@@ -36,20 +36,20 @@ class LongList(Struct, frozen=True):
 class LongMaps:
     """Reads maps with a `LongList` from an unpacker. Its steps yield whenever more bytes are needed."""
 
-    __slots__ = ("_counter", "_long", "_piece", "_piece_at", "_short_item", "_unpacker")
+    __slots__ = ("_chunk", "_chunk_at", "_counter", "_long", "_short_item", "_unpacker")
 
     def __init__(self, unpacker: msgpack.Unpacker, counter: ItemCounter, long: LongList) -> None:
         self._unpacker, self._counter, self._long = unpacker, counter, long
-        self._piece: bytes | memoryview = b""
-        self._piece_at = 0
+        self._chunk: bytes | memoryview = b""
+        self._chunk_at = 0
         self._short_item = re.compile(
             rb"[\x81-\x8f]%b[\xa0-\xc0\xc4\xc5\xd9\xda]" % re.escape(pack(long.text_key))
         )
         """Matches the start of a map whose first field is the string, which is nil or shorter than 64 KiB."""
 
-    def fed(self, piece: bytes | memoryview, offset: int) -> None:
+    def fed(self, chunk: bytes | memoryview, offset: int) -> None:
         """Reports the bytes that the unpacker has just got, and their offset in the stream."""
-        self._piece, self._piece_at = piece, offset
+        self._chunk, self._chunk_at = chunk, offset
 
     def read(self) -> Steps[dict[Any, Any]]:
         """Returns the next map. Raises ValueError beyond a limit, and the errors of the unpacker."""
@@ -72,8 +72,8 @@ class LongMaps:
         """Returns the next `count` items. Most are short, and the unpacker decodes those much faster."""
         unpacker, items = self._unpacker, list[Any]()
         for _ in range(count):
-            at = unpacker.tell() - self._piece_at
-            is_short = at >= 0 and self._short_item.match(self._piece, at)
+            at = unpacker.tell() - self._chunk_at
+            is_short = at >= 0 and self._short_item.match(self._chunk, at)
             items.append((yield from _arrived(unpacker.unpack) if is_short else self._any_item()))
         return items
 
@@ -103,10 +103,10 @@ class LongMaps:
         return (yield from self._raw(size))
 
     def _raw(self, size: int) -> Steps[bytes]:
-        text = Pieces()
+        text = ChunkBuffer()
         while size := size - text.add(self._unpacker.read_bytes(size)):
             yield
-        return text.joined()
+        return text.to_bytes()
 
 
 def _checked(field_count: int, limit: int) -> int:

@@ -38,7 +38,7 @@ def relayed(events: list[PoolEvent]) -> list[PoolEvent]:
             events_relay.put(event)
         await asyncio.sleep(0)
         assert len(heard) == 2
-        await events_relay.caught_up()
+        await events_relay.drain()
 
     asyncio.run(test())
     return heard
@@ -148,7 +148,7 @@ def test_peers_that_do_not_read_our_state_lose_their_streams_beyond_a_limit(
         assert pump is not None
         for ltime in range(1, 112):  # the state now has a megabyte
             event = wire.UserEventMessage(ltime, "e", random.Random(ltime).randbytes(9000))
-            pump.serf.node.hear_user_event(event)
+            pump.serf.node.handle_user_event(event)
         peers, served = [], []
         for _ in range(10):
             peer, ours = memory_pair()

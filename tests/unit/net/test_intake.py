@@ -1,5 +1,4 @@
-"""Received bytes are handled in chunks, within the time of a loop iteration, and hosts are served
-round-robin."""
+"""Received bytes are handled in chunks, within a time slice, and hosts are served round-robin."""
 
 from __future__ import annotations
 
@@ -49,7 +48,7 @@ def test_a_host_that_begins_to_wait_overtakes_those_that_send_all_the_time() -> 
     assert order.index("honest") <= 1
 
 
-def portions(reads: list[bytes]) -> list[bytes]:
+def chunks(reads: list[bytes]) -> list[bytes]:
     """Returns what a TLS stream gets if each read is handled before the next one comes."""
 
     async def run() -> list[bytes]:  # noqa: ASYNC124 - streams need a running loop
@@ -68,14 +67,14 @@ def portions(reads: list[bytes]) -> list[bytes]:
 def test_no_chunk_has_bytes_of_two_tls_records(sizes: list[int], read_bytes: int) -> None:
     records = [b"\x17\x03\x03" + size.to_bytes(2, "big") + bytes(size) for size in sizes]
     data = b"".join(records)
-    found = portions([data[at : at + read_bytes] for at in range(0, len(data), read_bytes)])
+    found = chunks([data[at : at + read_bytes] for at in range(0, len(data), read_bytes)])
     assert b"".join(found) == data
     ends = set(accumulate(map(len, records))) | set(range(read_bytes, len(data), read_bytes))
     assert set(accumulate(map(len, found))) == ends
 
 
 def test_a_record_of_ssl_2_cannot_hide_thousands_of_records_in_one_chunk() -> None:
-    assert max(map(len, portions([b"\x80\x10\x01\xff\xff" + bytes(70_000)] * 2))) == 512
+    assert max(map(len, chunks([b"\x80\x10\x01\xff\xff" + bytes(70_000)] * 2))) == 512
 
 
 class SlowReceiver:
@@ -86,7 +85,7 @@ class SlowReceiver:
         self.clients: set[object] = set()
         self.now = 0.0
 
-    def portion_end(self, _data: bytes, start: int) -> int:
+    def chunk_end(self, _data: bytes, start: int) -> int:
         return start + 1
 
     def data_received(self, data: bytes) -> None:
@@ -102,7 +101,9 @@ class SlowReceiver:
 
 
 @pytest.mark.parametrize("loop", [asyncio.run, uvloop.run])
-def test_a_loop_iteration_handles_one_slow_chunk_and_the_end_comes_last(loop: Callable[..., Any]) -> None:
+def test_a_loop_iteration_handles_one_slow_chunk_and_the_end_comes_last(
+    loop: Callable[..., Any],
+) -> None:
     receiver, counts = SlowReceiver(), [0]
 
     async def handle(stream: TcpStream) -> None:

@@ -21,7 +21,7 @@ from proconsul.net.tls_handshake import (
 from proconsul.testing.certs import TestAuthority, costly_hello
 from proconsul.testing.waiting import until
 
-PATIENCE_S = 10
+TIMEOUT_S = 10
 
 
 class SlowServer:
@@ -37,7 +37,7 @@ class SlowServer:
 
     def _block(self, *_: object) -> None:
         self.entered.set()
-        self.blocked_the_loop |= not self.released.wait(PATIENCE_S)
+        self.blocked_the_loop |= not self.released.wait(TIMEOUT_S)
 
 
 def test_the_loop_continues_while_openssl_computes(tmp_path: Path) -> None:
@@ -47,7 +47,7 @@ def test_the_loop_continues_while_openssl_computes(tmp_path: Path) -> None:
 
     async def run() -> bytes:
         near, far = memory_pair()
-        deadline = asyncio.get_running_loop().time() + 3 * PATIENCE_S
+        deadline = asyncio.get_running_loop().time() + 3 * TIMEOUT_S
         accepting = asyncio.create_task(server_handshake(far, server.context, deadline=deadline))
         dialling = asyncio.create_task(client_handshake(near, context, deadline=deadline))
         await until(server.entered.is_set)
@@ -68,7 +68,7 @@ def test_reading_pauses_while_openssl_computes(
     async def run() -> None:
         near, far = memory_pair()
         monkeypatch.setattr(far, "pause_reading", lambda: pauses.append(None))
-        deadline = asyncio.get_running_loop().time() + 3 * PATIENCE_S
+        deadline = asyncio.get_running_loop().time() + 3 * TIMEOUT_S
         accepting = asyncio.create_task(server_handshake(far, server.context, deadline=deadline))
         near.write_nowait(costly_hello())
         await until(server.entered.is_set)

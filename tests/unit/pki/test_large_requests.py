@@ -13,7 +13,6 @@ from proconsul.domain.spiffe import NAMES_MAX
 from proconsul.pki.certificates import (
     CertificateError,
     SigningRequestError,
-    asked_names,
     check_root,
     common_name,
     facts_of,
@@ -21,6 +20,7 @@ from proconsul.pki.certificates import (
     load_key,
     load_request,
     pem_of,
+    requested_names,
 )
 from proconsul.testing.certs import diffie_hellman_pem
 
@@ -32,7 +32,7 @@ def _request(names: int) -> str:
 
 
 def test_a_request_with_thousands_of_names_is_refused_unread() -> None:
-    assert len(asked_names(load_request(_request(NAMES_MAX))[0]).dns) == NAMES_MAX
+    assert len(requested_names(load_request(_request(NAMES_MAX))[0]).dns) == NAMES_MAX
     with pytest.raises(SigningRequestError, match="more than 2048 names or fields"):
         load_request(_request(5000))
 

@@ -128,10 +128,10 @@ def test_where_nobody_has_space_callers_are_told_so(tmp_path: Path) -> None:
         engine = leader.node._engine
         with pytest.raises(RaftError):
             await leader.node.apply(b"perhaps", soon())
-        await until(lambda: not engine.handing_over)
+        await until(lambda: not engine.is_transferring)
         tried = disks[leader.name].tried
         while disks[leader.name].tried < tried + 3:
-            assert not engine.handing_over
+            assert not engine.is_transferring
             with pytest.raises(DiskFull, match="its disk is full"):
                 await leader.node.apply(b"x", soon())
             await asyncio.sleep(0.05)

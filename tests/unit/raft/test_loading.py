@@ -15,7 +15,7 @@ from proconsul.raft.loading import load
 from proconsul.raft.recovery import last_members
 from proconsul.raft.snapshots import (
     FileSnapshotStore,
-    NotTakenBack,
+    RollbackError,
     Snapshot,
     SnapshotError,
 )
@@ -145,7 +145,7 @@ def test_a_snapshot_goes_as_a_whole_or_says_so(
     assert names(store) == []
     monkeypatch.undo()
     assert list(FileSnapshotStore(tmp_path).path.iterdir()) == []
-    with pytest.raises(NotTakenBack, match="is invalid"):
+    with pytest.raises(RollbackError, match="is invalid"):
         store.delete(snapshot)
 
 

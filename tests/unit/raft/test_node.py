@@ -174,14 +174,14 @@ def test_proposals_of_several_loop_iterations_are_replicated_together(tmp_path: 
         await leader_of([member])
         proposed: list[asyncio.Task[object]] = []
 
-        def next_turn(turn: int) -> None:
+        def next_iteration(iteration: int) -> None:
             for number in range(2):
-                work = member.node.apply(b"%d-%d" % (turn, number), soon())
+                work = member.node.apply(b"%d-%d" % (iteration, number), soon())
                 proposed.append(asyncio.ensure_future(work))
-            if turn < 5:
-                asyncio.get_running_loop().call_soon(next_turn, turn + 1)
+            if iteration < 5:
+                asyncio.get_running_loop().call_soon(next_iteration, iteration + 1)
 
-        next_turn(1)
+        next_iteration(1)
         await until(lambda: len(proposed) == 10)
         await asyncio.gather(*proposed)
         gauges = {gauge["Name"]: gauge["Value"] for gauge in member.metrics.summary()["Gauges"]}
@@ -341,9 +341,9 @@ def test_a_snapshot_that_the_state_machine_refuses_changes_nothing(tmp_path: Pat
 def test_a_heartbeat_is_waited_for_no_longer_than_an_election(tmp_path: Path) -> None:
     async def run() -> None:
         (member,) = await cluster(tmp_path, "a")
-        patience = member.node._engine._patience_s
-        assert patience(AppendEntriesRequest(1, b"a:1")) == FAST.heartbeat_timeout_s
-        assert patience(RequestVoteRequest(1, b"a:1", 0, 0)) is None
+        timeout = member.node._engine._timeout_s
+        assert timeout(AppendEntriesRequest(1, b"a:1")) == FAST.heartbeat_timeout_s
+        assert timeout(RequestVoteRequest(1, b"a:1", 0, 0)) is None
         await member.stop()
 
     asyncio.run(run())

@@ -1,4 +1,4 @@
-"""A pipeline passes on answers in order, however they arrive, and gives up on a silent follower."""
+"""A pipeline passes on responses in order, however they arrive, and gives up on a silent follower."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ class Leader:
 
     def __init__(self) -> None:
         ours, self.follower = memory_pair()
-        self.answers: list[Response | None] = []
+        self.responses: list[Response | None] = []
         self._pipeline = Pipeline(TIMEOUT_S, Encoder())
         self.running = asyncio.create_task(self._pipeline.run(Connection(ours)))
 
     async def send(self, count: int = 1) -> None:
         for _ in range(count):
-            self._pipeline.put(REQUEST, self.answers.append)
+            self._pipeline.put(REQUEST, self.responses.append)
         await asyncio.sleep(0.001)
 
 
-def answer(last_log: int) -> AppendEntriesResponse:
+def response(last_log: int) -> AppendEntriesResponse:
     return AppendEntriesResponse(1, last_log, success=True)
 
 
@@ -44,27 +44,27 @@ def test_a_whole_response_is_handled_without_a_loop_iteration() -> None:
     async def scenario() -> None:
         leader = Leader()
         await leader.send()
-        leader.follower.write_nowait(encode_response(answer(7)))
-        assert leader.answers == [answer(7)]
+        leader.follower.write_nowait(encode_response(response(7)))
+        assert leader.responses == [response(7)]
 
     virtual_time.run(scenario())
 
 
-@pytest.mark.parametrize("size", [1, 10, len(encode_response(answer(1))), 100, 1000])
+@pytest.mark.parametrize("size", [1, 10, len(encode_response(response(1))), 100, 1000])
 @pytest.mark.parametrize("pause_s", [None, 0.001])
-def test_answers_keep_their_order_however_they_are_cut(size: int, pause_s: float | None) -> None:
-    answers = [answer(1), answer(1), answer(2), None, answer(3)]
-    data = b"".join(encode_response(each, "" if each else "the disk is full") for each in answers)
+def test_responses_keep_their_order_however_they_are_cut(size: int, pause_s: float | None) -> None:
+    responses = [response(1), response(1), response(2), None, response(3)]
+    data = b"".join(encode_response(each, "" if each else "the disk is full") for each in responses)
 
     async def scenario() -> None:
         leader = Leader()
-        await leader.send(len(answers))
+        await leader.send(len(responses))
         for at in range(0, len(data), size):
             leader.follower.write_nowait(data[at : at + size])
             if pause_s is not None:
                 await asyncio.sleep(pause_s)
         await asyncio.sleep(0.001)
-        assert leader.answers == answers
+        assert leader.responses == responses
 
     virtual_time.run(scenario())
 
@@ -74,7 +74,7 @@ def test_a_response_without_a_request_ends_the_pipeline(count: int) -> None:
     async def scenario() -> None:
         leader = Leader()
         await leader.send(0)
-        leader.follower.write_nowait(encode_response(answer(1)) * count)
+        leader.follower.write_nowait(encode_response(response(1)) * count)
         await asyncio.wait_for(leader.running, 1)
 
     virtual_time.run(scenario())
@@ -86,9 +86,9 @@ def test_the_time_limit_begins_with_the_request_or_with_the_previous_response() 
         await asyncio.sleep(3.5 * TIMEOUT_S)
         await leader.send(2)
         await asyncio.sleep(0.9 * TIMEOUT_S)
-        leader.follower.write_nowait(encode_response(answer(1)))
-        answered_at = clock()
+        leader.follower.write_nowait(encode_response(response(1)))
+        responded_at = clock()
         await asyncio.wait_for(leader.running, 2 * TIMEOUT_S)
-        assert clock() - answered_at == pytest.approx(TIMEOUT_S, abs=0.01)
+        assert clock() - responded_at == pytest.approx(TIMEOUT_S, abs=0.01)
 
     virtual_time.run(scenario())

@@ -21,7 +21,7 @@ from proconsul.raft.node import NodeConfig, RaftNode, RestoreUndecided
 from proconsul.raft.snapshots import (
     FileSink,
     FileSnapshotStore,
-    NotTakenBack,
+    RollbackError,
     SnapshotError,
 )
 from proconsul.raft.store import LmdbStore
@@ -271,7 +271,7 @@ def test_a_restore_that_lost_leadership_and_cannot_be_taken_back_halts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def stuck(snapshot: object) -> None:
-        raise NotTakenBack("it cannot be deleted")
+        raise RollbackError("it cannot be deleted")
 
     async def run() -> None:
         node, _ = await _alone(tmp_path)
@@ -281,7 +281,7 @@ def test_a_restore_that_lost_leadership_and_cannot_be_taken_back_halts(
             await until(reached.is_set)
             monkeypatch.setattr(node._engine.running(), "may_restore", lambda _meta: False)
             go.set()
-            with pytest.raises(NotTakenBack):
+            with pytest.raises(RollbackError):
                 await restoring
         with pytest.raises(Halted, match="it cannot be deleted"):
             await node.barrier(soon())

@@ -16,7 +16,7 @@ from proconsul.net.buffer import StreamError
 from proconsul.net.stream import MemoryStream, PeerInfo, PushStream, memory_pair
 from proconsul.net.unfinished import Unfinished
 from proconsul.raft import pipeline, transport
-from proconsul.raft.connection import UNANSWERED_MAX, Connection
+from proconsul.raft.connection import PENDING_RESPONSES_MAX, Connection
 from proconsul.raft.engine import Engine, Hooks
 from proconsul.raft.transport import Transport
 from proconsul.runtime.loops import EventLoop
@@ -181,7 +181,7 @@ class _Voter(_Handler):
 def test_a_server_without_pre_votes_is_found_out_once_until_it_restarts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    question = RequestPreVoteRequest(5, b"a:1", b"a", 1, 1)
+    request = RequestPreVoteRequest(5, b"a:1", b"a", 1, 1)
     unaware = [True]
 
     def decode(kind: int, value: object) -> Request:
@@ -201,13 +201,13 @@ def test_a_server_without_pre_votes_is_found_out_once_until_it_restarts(
 
         client = Transport(dial)
         for _ in range(3):
-            answer = await client.call("b", "b:1", question, 5.0)
-            assert answer == RequestVoteResponse(4, granted=False)
+            response = await client.call("b", "b:1", request, 5.0)
+            assert response == RequestVoteResponse(4, granted=False)
         assert len(streams) == 2, "one that was closed on it, one that is kept"
         unaware[0] = False
         streams[-1].abort()
-        answer = await client.call("b", "b:1", question, 5.0)
-        assert answer == RequestPreVoteResponse(5, granted=True)
+        response = await client.call("b", "b:1", request, 5.0)
+        assert response == RequestPreVoteResponse(5, granted=True)
         await client.aclose()
         async with asyncio.timeout_at(soon()):
             await asyncio.gather(*serving)
@@ -263,8 +263,8 @@ def test_what_is_not_wanted_of_a_snapshot_is_no_request() -> None:
         await leader.write(encode_request(heartbeat))
         async with asyncio.timeout_at(soon()):
             with pytest.raises(RemoteError, match="the disk is full"):
-                await connection.answer(snapshot)
-            assert await connection.answer(heartbeat) is not None
+                await connection.read_response(snapshot)
+            assert await connection.read_response(heartbeat) is not None
             leader.abort()
             await serving
 
@@ -305,12 +305,12 @@ def test_entries_leave_in_the_same_step_and_once_encoded(monkeypatch: pytest.Mon
             ours, far[address] = memory_pair()
             return ours
 
-        leader, answers = Transport(dial), []
+        leader, responses = Transport(dial), []
         async with TaskScope("test") as scope:
             for number in (1, 2):
                 request = AppendEntriesRequest(1, b"a:1", number)
                 for name in "bc":
-                    leader.append(scope, name, f"{name}:1", request, answers.append)
+                    leader.append(scope, name, f"{name}:1", request, responses.append)
                 if number == 1:  # these wait for their connections
                     await until(lambda: len(far) == 2 and all(s.backlog() for s in far.values()))
                     for stream in far.values():
@@ -319,7 +319,7 @@ def test_entries_leave_in_the_same_step_and_once_encoded(monkeypatch: pytest.Mon
             for stream in far.values():
                 assert stream.backlog() == len(encode_request(request))
                 stream.abort()
-            await until(lambda: answers == [None] * 4)
+            await until(lambda: responses == [None] * 4)
             await scope.aclose()
 
     asyncio.run(run())
@@ -435,10 +435,10 @@ def test_short_requests_are_answered_synchronously_but_only_so_many_may_wait() -
         leader.write_nowait(request)
         assert leader.backlog() > 0
         handler.silent = True
-        for _ in range(2 * UNANSWERED_MAX):
+        for _ in range(2 * PENDING_RESPONSES_MAX):
             leader.write_nowait(request)
             await asyncio.sleep(0)
-        assert counted.handle.call_count == 2 + UNANSWERED_MAX
+        assert counted.handle.call_count == 2 + PENDING_RESPONSES_MAX
         serving.cancel()
 
     asyncio.run(run())

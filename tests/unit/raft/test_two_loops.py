@@ -17,14 +17,14 @@ from proconsul.raft.errors import Halted
 from proconsul.runtime.loops import LoopThread
 from proconsul.testing.waiting import until
 
-PATIENT = Config(2.5, 2.5, 2.5, 0.01, trailing_logs=20)
+LONG_TIMEOUTS = Config(2.5, 2.5, 2.5, 0.01, trailing_logs=20)
 """No election comes of a busy machine."""
 
 
 @asynccontextmanager
 async def members_apart(path: Path, names: str) -> AsyncIterator[list[Member]]:
     own = LoopThread("raft")
-    members = await cluster(path, names, own=own, config=PATIENT)
+    members = await cluster(path, names, own=own, config=LONG_TIMEOUTS)
     try:
         yield members
     finally:

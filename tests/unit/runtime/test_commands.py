@@ -17,8 +17,8 @@ from proconsul.runtime.subprocesses import CommandFailed, shell_command, start_c
 async def output(script: str, stdin: bytes = b"", **environment: str) -> tuple[bytes, int]:
     command = await start_command(shell_command(script), stdin=stdin, environment=environment)
     async with asyncio.timeout(20), command:
-        pieces = [piece async for piece in command.output(4096, 20.0, 20.0)]
-        return b"".join(pieces), await command.status()
+        chunks = [chunk async for chunk in command.output(4096, 20.0, 20.0)]
+        return b"".join(chunks), await command.status()
 
 
 def test_input_environment_and_status() -> None:

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from proconsul.runtime.loops import EventLoop, LoopThread
 
-PATIENCE_S = 10.0
+TIMEOUT_S = 10.0
 
 
 def test_a_caller_who_is_cancelled_ends_though_the_work_ended_in_that_moment() -> None:
@@ -20,16 +20,16 @@ def test_a_caller_who_is_cancelled_ends_though_the_work_ended_in_that_moment() -
         other, goes_on, has_ended = LoopThread("other"), threading.Event(), threading.Event()
 
         async def work() -> None:  # noqa: ASYNC124 - what runs on another loop is a coroutine
-            goes_on.wait(PATIENCE_S)
+            goes_on.wait(TIMEOUT_S)
             asyncio.get_running_loop().call_soon(has_ended.set)
             raise ValueError("the change was refused")
 
         caller = asyncio.get_running_loop().create_task(other.run(work()))
         await asyncio.sleep(0)
         goes_on.set()
-        assert has_ended.wait(PATIENCE_S)  # this loop has not heard of it yet
+        assert has_ended.wait(TIMEOUT_S)  # this loop has not heard of it yet
         caller.cancel()
-        await asyncio.wait([caller], timeout=PATIENCE_S)
+        await asyncio.wait([caller], timeout=TIMEOUT_S)
         assert caller.cancelled()
         await other.stop()
 
@@ -46,7 +46,7 @@ def test_a_caller_who_is_cancelled_does_not_wait_for_a_loop_that_has_ended() -> 
         await asyncio.sleep(0)
         ended.close()
         caller.cancel()
-        await asyncio.wait([caller], timeout=PATIENCE_S)
+        await asyncio.wait([caller], timeout=TIMEOUT_S)
         assert caller.cancelled()
 
     asyncio.run(run())

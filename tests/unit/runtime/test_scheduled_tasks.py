@@ -22,24 +22,24 @@ class Tasks:
     """Throttled tasks whose steps advance a clock, and note their client and their loop iteration."""
 
     def __init__(self) -> None:
-        self.now, self.turn = 0.0, 0
+        self.now, self.iteration = 0.0, 0
         running_scheduler().clock = lambda: self.now
         self.gate = asyncio.Event()
         self.steps: list[tuple[str, int]] = []
-        self._count_turn()
+        self._count_iteration()
 
-    def _count_turn(self) -> None:
-        self.turn += 1
-        asyncio.get_running_loop().call_soon(self._count_turn)
+    def _count_iteration(self) -> None:
+        self.iteration += 1
+        asyncio.get_running_loop().call_soon(self._count_iteration)
 
     async def _work(self, name: str, step_s: float) -> str:
         self.now += step_s
-        self.steps.append((name, self.turn))
+        self.steps.append((name, self.iteration))
         try:
             await self.gate.wait()
         finally:
             self.now += step_s
-            self.steps.append((name, self.turn))
+            self.steps.append((name, self.iteration))
         return name
 
     def start(self, count: int, name: str = "a", step_s: float = STEP_S) -> list[asyncio.Task[str]]:
@@ -50,12 +50,14 @@ class Tasks:
         while len(self.steps) < count:  # noqa: ASYNC110 - it counts turns
             await asyncio.sleep(0)
 
-    def most_in_a_turn(self) -> int:
-        return max(Counter(turn for _, turn in self.steps).values())
+    def most_per_iteration(self) -> int:
+        return max(Counter(iteration for _, iteration in self.steps).values())
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_tasks_that_begin_and_end_together_run_a_few_in_each_loop_iteration(is_cancelled: bool) -> None:
+def test_tasks_that_begin_and_end_together_run_a_few_in_each_loop_iteration(
+    is_cancelled: bool,
+) -> None:
     async def run() -> None:
         tasks = Tasks()
         started = tasks.start(100)
@@ -66,7 +68,7 @@ def test_tasks_that_begin_and_end_together_run_a_few_in_each_loop_iteration(is_c
         await asyncio.wait(started)
         assert {task.cancelled() for task in started} == {is_cancelled}
         assert len(tasks.steps) == 200
-        assert tasks.most_in_a_turn() <= STEPS_MAX
+        assert tasks.most_per_iteration() <= STEPS_MAX
 
     asyncio.run(run())
 
@@ -87,7 +89,7 @@ def test_short_steps_do_not_wait() -> None:
         tasks = Tasks()
         tasks.gate.set()
         await asyncio.wait(tasks.start(50, step_s=0.00001))
-        assert tasks.most_in_a_turn() == 100
+        assert tasks.most_per_iteration() == 100
 
     asyncio.run(run())
 
@@ -104,19 +106,19 @@ def test_a_client_with_one_task_overtakes_a_client_with_a_hundred() -> None:
     asyncio.run(run())
 
 
-@pytest.mark.parametrize("turns_before", [0, 1, 2, 5])
-def test_a_task_that_is_cancelled_before_it_began_still_cleans_up(turns_before: int) -> None:
+@pytest.mark.parametrize("iterations_before", [0, 1, 2, 5])
+def test_a_task_that_is_cancelled_before_it_began_still_cleans_up(iterations_before: int) -> None:
     async def run() -> None:
         tasks = Tasks()
         started = tasks.start(50)
-        for _ in range(turns_before):
+        for _ in range(iterations_before):
             await asyncio.sleep(0)
         for task in started:
             task.cancel()
         await asyncio.wait(started)
         assert all(task.cancelled() and task.cancelling() == 1 for task in started)
         assert len(tasks.steps) == 100
-        assert tasks.most_in_a_turn() <= 2 * STEPS_MAX
+        assert tasks.most_per_iteration() <= 2 * STEPS_MAX
 
     asyncio.run(run())
 

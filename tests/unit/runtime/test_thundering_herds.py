@@ -34,7 +34,7 @@ class Gate:
     def __init__(self) -> None:
         self.waiting = 0
         self._open = asyncio.Event()
-        self._turn = 0
+        self._iteration = 0
         self._worked = Counter[int]()
 
     async def work(self) -> None:
@@ -42,15 +42,15 @@ class Gate:
         self.waiting += 1
         await self._open.wait()
         time.sleep(0.001)  # noqa: ASYNC251 - stands for computation
-        self._worked[self._turn] += 1
+        self._worked[self._iteration] += 1
 
-    async def most_in_a_turn(self) -> int:
+    async def most_per_iteration(self) -> int:
         """Opens the gate when all tasks wait."""
         await until(lambda: self.waiting == TASKS)
         self._open.set()
         async with asyncio.timeout(30):
             while self._worked.total() < TASKS:
-                self._turn += 1
+                self._iteration += 1
                 await asyncio.sleep(0)
         return max(self._worked.values())
 
@@ -66,7 +66,7 @@ def test_small_writes_continue_a_few_at_a_time() -> None:
         for connection in connections:
             connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
             connection.data_received(b"PUT / HTTP/1.1\r\nContent-Length: 1\r\n\r\nx")
-        most = await gate.most_in_a_turn()
+        most = await gate.most_per_iteration()
         for connection in connections:
             connection.connection_lost(None)
         await server.aclose(0)
@@ -86,7 +86,7 @@ def test_dns_questions_continue_a_few_at_a_time(kind: socket.SocketKind) -> None
             for asker in askers:
                 asker.connect(("127.0.0.1", port))
                 asker.send(b"\x00\x0c" + bytes(12))
-            return await gate.most_in_a_turn()
+            return await gate.most_per_iteration()
         finally:
             await listener.aclose()
             for asker in askers:
@@ -113,6 +113,6 @@ def test_cache_entries_are_refreshed_a_few_at_a_time() -> None:
             cache = Cache(rpc, scope, random.Random(1), Metrics(), CacheOptions(), rights)
             for number in range(TASKS):
                 await cache.get(HEALTH_SERVICES, ServiceSpecificRequest(service_name=f"s{number}"))
-            return await gate.most_in_a_turn()
+            return await gate.most_per_iteration()
 
     assert asyncio.run(scenario()) <= 10

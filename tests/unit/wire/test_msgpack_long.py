@@ -21,10 +21,10 @@ def new_decoder() -> StreamDecoder:
     return StreamDecoder(items_max=4, text_bytes_max=128 << 10, long_list=ENTRIES)
 
 
-def decoded(data: bytes, piece_bytes: int) -> list[object]:
+def decoded(data: bytes, chunk_bytes: int) -> list[object]:
     decoder, values = new_decoder(), []
-    for at in range(0, len(data), piece_bytes):
-        decoder.feed(data[at : at + piece_bytes])
+    for at in range(0, len(data), chunk_bytes):
+        decoder.feed(data[at : at + chunk_bytes])
         while decoder.buffered and (result := decoder.next_map())[0]:
             values.append(result[1])
     return values
@@ -38,18 +38,18 @@ def test_a_map_with_its_long_list_may_arrive_byte_by_byte(entries: object) -> No
 
 @given(
     sizes=st.lists(st.sampled_from([None, 0, 31, 32, 65_535, 65_536, 1 << 20]), max_size=4),
-    piece_bytes=st.integers(500, 60_000),
+    chunk_bytes=st.integers(500, 60_000),
     is_text_first=st.booleans(),
 )
 def test_strings_of_all_lengths_are_decoded_wherever_the_chunks_end(
-    sizes: list[int | None], piece_bytes: int, is_text_first: bool
+    sizes: list[int | None], chunk_bytes: int, is_text_first: bool
 ) -> None:
     texts = [None if size is None else (b"0123456789" * size)[:size] for size in sizes]
     entries = [
         {b"Data": t, b"Term": 7} if is_text_first else {b"Term": 7, b"Data": t} for t in texts
     ]
     value = {b"Entries": entries, b"Term": 7}
-    assert decoded(msgpack.pack(value) * 2, piece_bytes) == [value, value]
+    assert decoded(msgpack.pack(value) * 2, chunk_bytes) == [value, value]
 
 
 @pytest.mark.parametrize(

@@ -148,10 +148,10 @@ def test_streams_that_wait_for_their_responses_take_little_memory() -> None:
 def test_a_message_in_one_chunk_is_validated_like_one_in_two(header: object, body: bytes) -> None:
     data = msgpack.packb(header) + body
 
-    def outcome(*pieces: bytes) -> object:
+    def outcome(*chunks: bytes) -> object:
         decoder = request_decoder(bytes_max_of=lambda _: 6000 if len(body) > 300 else 100)
-        for piece in pieces:
-            decoder.feed(piece)
+        for chunk in chunks:
+            decoder.feed(chunk)
         try:
             return decoder.next(), decoder.idle
         except WireError as error:

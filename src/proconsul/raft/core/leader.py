@@ -113,11 +113,11 @@ class Leadership:
         state = self._state
         self._check_open()
         others = self._replication.progress.values()
-        able = [p for p in others if has_vote(state.members.latest, p.server.id)]
-        able = [p for p in able if server_id is None or p.server.id == server_id]
-        if not able:
+        candidates = [p for p in others if has_vote(state.members.latest, p.server.id)]
+        candidates = [p for p in candidates if server_id is None or p.server.id == server_id]
+        if not candidates:
             raise ConfigurationError("cannot find peer")
-        target = max(able, key=lambda progress: progress.match)
+        target = max(candidates, key=lambda progress: progress.match)
         deadline = now + state.config.election_timeout_s
         self._transfer = _Transfer(token, target.server.id, deadline)
         self._advance_transfer()

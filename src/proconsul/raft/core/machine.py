@@ -330,9 +330,9 @@ class Raft:
         # Candidates start one after the other, by id. Two at the same time would both lose, and wait a
         # timeout
         left = sorted(s.id for s in voters(state.members.latest) if s.address != address)
-        turn = left.index(state.local_id) if state.local_id in left else len(left)
+        rank = left.index(state.local_id) if state.local_id in left else len(left)
         spread = state.config.heartbeat_timeout_s * ORPHANED_FRACTION
-        state.election_at = now + spread * (turn + state.rng.uniform(0, 0.3))
+        state.election_at = now + spread * (rank + state.rng.uniform(0, 0.3))
 
     # -- responses, time and durability
 
@@ -413,7 +413,7 @@ class Raft:
                 self.state.set_leader(None)
                 self._pre_vote = None
             elif self.state.config.pre_vote:
-                self._ask_before_election(now, late_s=now - at)
+                self._start_pre_vote(now, late_s=now - at)
             else:
                 self._campaign(now, transfer=self._orphaned)
         self._settle(now)
@@ -459,13 +459,15 @@ class Raft:
             state.out.events.append(RoleChanged(Role.CANDIDATE, state.term))
         state.set_role(Role.CANDIDATE)
 
-    def _ask_before_election(self, now: float, late_s: float) -> None:
+    def _start_pre_vote(self, now: float, late_s: float) -> None:
         """Begins a round of pre-votes. `_settle` begins the election if they are won."""
         state, last = self.state, self._pre_vote
         timeout = state.config.election_timeout_s
         state.election_at = now + state.rng.uniform(timeout, 2 * timeout)
         self._enter_candidacy()
-        if (last is not None and not last.answered) or late_s > state.config.heartbeat_timeout_s:
+        if (
+            last is not None and not last.majority_responded
+        ) or late_s > state.config.heartbeat_timeout_s:
             self._rounds_to_be_found = ROUNDS_TO_BE_FOUND  # cut off, or this process was suspended
         elif self._rounds_to_be_found:
             self._rounds_to_be_found -= 1

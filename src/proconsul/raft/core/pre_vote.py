@@ -5,7 +5,7 @@ not cause that when it returns. Follows `preElectSelf` of hashicorp/raft 1.7 and
 thesis.
 
 Servers with an older hashicorp/raft, such as those of Consul 1.8, do not know pre-votes. They get a liveness
-probe instead (`sign_of_life`), and assumed to agree. `follower.request_pre_vote` answers pre-votes.
+probe instead (`liveness_probe`), and assumed to agree. `follower.request_pre_vote` answers pre-votes.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ REFUSAL_FRACTION = 0.1
 """A fraction of the heartbeat timeout. Refusals may arrive within this time, before agreement is assumed."""
 
 
-def sign_of_life(request: RequestPreVoteRequest) -> RequestVoteRequest:
+def liveness_probe(request: RequestPreVoteRequest) -> RequestVoteRequest:
     """Returns the request for a server that does not know pre-votes.
 
     It has term 0, which is over for every server that ever had a leader. The request therefore deposes
@@ -53,7 +53,7 @@ class PreVote:
         self.term = state.term + 1
         self._voters: dict[int, str] = {}
         """The voter that got each request."""
-        self._willing = {state.local_id}
+        self._granting = {state.local_id}
         self._unaware: set[str] = set()
         """Servers that answered, but do not know pre-votes."""
         self._refusing: set[str] = set()
@@ -66,7 +66,7 @@ class PreVote:
                 self._voters[state.send(server, request, Channel.DIRECT)] = server.id
         self._awaited = set(self._voters.values())
         """Voters that may still refuse."""
-        self._patient_until = now + REFUSAL_FRACTION * state.config.heartbeat_timeout_s
+        self._refusal_deadline = now + REFUSAL_FRACTION * state.config.heartbeat_timeout_s
 
     def response(self, rid: int, response: Response) -> int:
         """Counts a response. Returns the voter's term if it is later than our election's, otherwise 0."""
@@ -76,7 +76,7 @@ class PreVote:
         self._awaited.discard(voter)
         match response:
             case RequestPreVoteResponse(granted=True):
-                self._willing.add(voter)
+                self._granting.add(voter)
             case RequestPreVoteResponse():
                 self._refusing.add(voter)
             case RequestVoteResponse():
@@ -91,26 +91,26 @@ class PreVote:
 
     def deadline(self) -> float | None:
         """Returns when `tick` must be called; None if it need not be."""
-        return self._patient_until if self._awaited else None
+        return self._refusal_deadline if self._awaited else None
 
     def tick(self, now: float) -> None:
         """Stops waiting for refusals once the deadline has passed."""
-        if now >= self._patient_until:
+        if now >= self._refusal_deadline:
             self._awaited.clear()
 
     @property
-    def answered(self) -> bool:
+    def majority_responded(self) -> bool:
         """True if a majority has answered, including this server."""
-        return self._is_majority(self._willing | self._unaware | self._refusing)
+        return self._is_majority(self._granting | self._unaware | self._refusing)
 
     @property
     def won(self) -> bool:
         """True if an election may begin."""
-        if self._is_majority(self._willing) or (self.leader_gone and self.answered):
+        if self._is_majority(self._granting) or (self.leader_gone and self.majority_responded):
             return True
         if not self._presuming or self._refusing or self._awaited:
             return False
-        return self._is_majority(self._willing | self._unaware)
+        return self._is_majority(self._granting | self._unaware)
 
     def _is_majority(self, servers: set[str]) -> bool:
         latest = self._state.members.latest

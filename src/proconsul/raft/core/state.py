@@ -192,9 +192,9 @@ class State:
         self, token: object, response: Response | None, error: str = "", *, durable: bool = False
     ) -> None:
         """Queues a response. With `durable`, it leaves only after all earlier changes are durable."""
-        answer = Reply(token, response, error)
+        reply = Reply(token, response, error)
         wait = durable and (self.out.writes or self._unsynced)
-        (self.out.send_durable if wait else self.out.send).append(answer)
+        (self.out.send_durable if wait else self.out.send).append(reply)
 
     def take_output(self) -> Output | None:
         """Returns this step's output; None if there is nothing to do."""

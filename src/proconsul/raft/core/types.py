@@ -59,7 +59,7 @@ class ChangePending(ConfigurationError):
     """The last change of members, or the leader's first entry, is not committed yet. Try again."""
 
     def __init__(self) -> None:
-        super().__init__("a configuration change is under way")
+        super().__init__("a configuration change is in progress")
 
 
 class Config(Struct, frozen=True):

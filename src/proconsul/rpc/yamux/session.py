@@ -29,7 +29,7 @@ from proconsul.rpc.yamux.core import (
     YamuxConfig,
 )
 from proconsul.rpc.yamux.stream import YamuxStream
-from proconsul.runtime.burst import Burst
+from proconsul.runtime.batch_window import BatchWindow
 from proconsul.runtime.scheduler import running_scheduler
 from proconsul.util.address import host_port
 
@@ -88,7 +88,7 @@ class YamuxSession:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self._flush_scheduled = self._is_corked = False
-        self._corked = Burst(CORKED_S, self._loop.time)
+        self._corked = BatchWindow(CORKED_S, self._loop.time)
         """Counts the corked messages since the last flush. It is valid only while `_is_corked` is True."""
         self._queued = 0
         """The bytes that waited for the connection at the last flush, and the data that were sent since."""

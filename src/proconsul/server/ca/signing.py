@@ -23,7 +23,7 @@ from proconsul.server.ca.provider import CaError
 
 if TYPE_CHECKING:
     from proconsul.pki.ca import Subject
-    from proconsul.pki.certificates import AskedNames
+    from proconsul.pki.certificates import RequestedNames
 
 SECOND_NS = 1_000_000_000
 
@@ -41,14 +41,14 @@ class LeafSigner:
         found, _ = await self._read(request_pem)
         return found
 
-    async def _read(self, request_pem: str) -> tuple[ServiceId | AgentId, AskedNames]:
+    async def _read(self, request_pem: str) -> tuple[ServiceId | AgentId, RequestedNames]:
         """Returns the identity and the names that a request asks for. Raises `CaError`."""
 
-        def read() -> AskedNames:
+        def read() -> RequestedNames:
             # X.509 costs memory and time. It is imported only when something is signed, in a thread.
-            from proconsul.pki.certificates import asked_names, load_request
+            from proconsul.pki.certificates import load_request, requested_names
 
-            return asked_names(load_request(request_pem)[0])
+            return requested_names(load_request(request_pem)[0])
 
         names = await compute(read)
         if len(names.uris) != 1:
@@ -140,7 +140,7 @@ def _plain_host(host: str) -> str:
     return host.partition(":")[0].lower().removesuffix(".")
 
 
-def _subject(identity: ServiceId | AgentId, names: AskedNames) -> Subject:
+def _subject(identity: ServiceId | AgentId, names: RequestedNames) -> Subject:
     from proconsul.pki.ca import Subject
 
     return Subject(identity.common_name, identity.uri, names.dns, names.addresses)

@@ -60,8 +60,8 @@ class Traffic:
             async with asyncio.timeout_at(deadline):
                 await loop.sock_sendall(sock, head.encode() + body)
                 data = b""
-                while piece := await loop.sock_recv(sock, 65536):
-                    data += piece
+                while chunk := await loop.sock_recv(sock, 65536):
+                    data += chunk
                     if len(data) > ANSWER_BYTES_MAX:
                         raise OSError(f"{host.name}: the answer to {path} is too large")
         return _parsed(host, data)

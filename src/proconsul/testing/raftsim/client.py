@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from proconsul.testing.linearizability import Kind, Operation
-from proconsul.testing.raftsim.server import Answer, SimServer
+from proconsul.testing.raftsim.server import ClientResult, SimServer
 
 if TYPE_CHECKING:
     from proconsul.testing.raftsim.world import World
@@ -67,7 +67,7 @@ class Client:
             self._target = self._world.rng.choice(list(servers))
         return servers[self._target]
 
-    def turn_to(self, leader: str) -> None:
+    def redirect(self, leader: str) -> None:
         """Uses this server from now on, or a random one if the name is empty."""
         self._target = leader
 
@@ -139,37 +139,37 @@ class _Attempt:
 
     def _arrive(self, server: SimServer, number: int) -> None:
         time = self._client.world.time
-        answer = partial(self._answer, server, number)
+        on_result = partial(self._respond, server, number)
         if not server.life.alive:
-            answer(Answer(False))  # connection refused
+            on_result(ClientResult(False))  # connection refused
         elif server.life.paused_until > time.now:
             arrive = partial(self._arrive, server, number)
             time.at(server.life.paused_until, server.life, arrive)
         elif self._kind is Kind.READ:
-            server.read(self._key, answer)
+            server.read(self._key, on_result)
         else:
-            server.propose(self._data, answer)
+            server.propose(self._data, on_result)
 
-    def _answer(self, server: SimServer, number: int, answer: Answer) -> None:
+    def _respond(self, server: SimServer, number: int, outcome: ClientResult) -> None:
         world = self._client.world
         for delay in world.network.transit_s(server.name, self._client.name)[:1]:
-            world.time.after(delay, partial(self._returned, number, answer))
+            world.time.after(delay, partial(self._returned, number, outcome))
 
-    def _returned(self, number: int, answer: Answer) -> None:
+    def _returned(self, number: int, outcome: ClientResult) -> None:
         if self._ended or number != self._tries:
             return
         self._open = False
-        if answer.ok is False:
-            self._client.turn_to(answer.leader)
+        if outcome.ok is False:
+            self._client.redirect(outcome.leader)
             self._client.world.time.after(RETRY_S, self.send)
-        elif answer.ok is None:
+        elif outcome.ok is None:
             self._end(None, known=False, keep=True)
         else:
-            self._end(answer.result, known=True, keep=True)
+            self._end(outcome.result, known=True, keep=True)
 
     def _timed_out(self) -> None:
         if not self._ended:
-            self._client.turn_to("")
+            self._client.redirect("")
             self._end(None, known=False, keep=self._open)
 
     def _end(self, result: object, *, known: bool, keep: bool) -> None:

@@ -34,7 +34,7 @@ class Faults:
             "usurp": self._usurp,
             "one way": self._one_way,
             "swizzle": self._swizzle,
-            "weather": self._weather,
+            "weather": self._degrade_network,
             "mute candidates": self._mute_candidates,
             "slow link": self._slow_link,
             "slow leader": self._slow_leader,
@@ -46,11 +46,11 @@ class Faults:
             "needless snapshot": self._needless_snapshot,
             "restore": self._restore,
         }
-        leader_routines: list[Callable[[], None]] = [self._snapshot, self._transfer]
+        operator_actions: list[Callable[[], None]] = [self._snapshot, self._transfer]
         if world.membership:
-            leader_routines += [self._change, self._change, self._remove_leader]
+            operator_actions += [self._change, self._change, self._remove_leader]
         names = focus or rng.sample(list(kinds), rng.randint(2, 7))
-        self._kinds = [kinds[name] for name in names] + leader_routines
+        self._kinds = [kinds[name] for name in names] + operator_actions
         self._muting = False
         self._gap_s = rng.choice([0.15, 0.4, 1.0])
         self.stopped = stopped
@@ -209,7 +209,7 @@ class Faults:
             cut = partial(self._cut, self._around({name}), total, f"swizzled: {name}")
             self._later(i * step, cut)
 
-    def _weather(self) -> None:
+    def _degrade_network(self) -> None:
         network, rng = self._world.network, self._world.rng
         network.loss = rng.choice([0.0, 0.02, 0.1, 0.3])
         network.duplication = rng.choice([0.0, 0.05, 0.3])
@@ -267,10 +267,10 @@ class Faults:
         server.disk.full = True
         self._world.note(f"{server.name}: disk full")
 
-        def room() -> None:
+        def free_disk() -> None:
             server.disk.full = False
 
-        self._later(self._lasting_s(), room)
+        self._later(self._lasting_s(), free_disk)
 
     # -- actions of operators
 

@@ -249,7 +249,7 @@ class Invariants:
             _require(leader == name, f"{name} sends entries of term {request.term}, not its own")
             _require(hard.term >= request.term, f"{name} leads a term that is not durable")
 
-    def answered(self, server: SimServer, request: Request, response: Response) -> None:
+    def responded(self, server: SimServer, request: Request, response: Response) -> None:
         """Checks that everything that a response promises is durable before it is sent."""
         name, disk = server.name, server.disk
         if isinstance(request, RequestVoteRequest):

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from proconsul.raft.core.pre_vote import sign_of_life
+from proconsul.raft.core.pre_vote import liveness_probe
 from proconsul.raft.core.types import Channel, Reply, Role, Send
 from proconsul.testing.raftsim.clock import Life, Timeline
 from proconsul.wire.raft import (
@@ -27,14 +27,14 @@ if TYPE_CHECKING:
 class _Call:
     """One request in progress, and its only response."""
 
-    __slots__ = ("answered", "image", "life", "request", "send", "source")
+    __slots__ = ("image", "life", "request", "responded", "send", "source")
 
     def __init__(
         self, source: SimServer, send: Send, request: Request, image: Image | None
     ) -> None:
         self.source, self.life = source, source.life
         self.send, self.request, self.image = send, request, image
-        self.answered = False
+        self.responded = False
 
 
 class Network:
@@ -65,7 +65,7 @@ class Network:
                 self._request(source, item)
             else:
                 assert isinstance(item.token, _Call)
-                self._answer(item.token, item.response)
+                self._respond(item.token, item.response)
 
     def push_snapshot(self, source: SimServer, target: str) -> None:
         """Sends a leader's snapshot without need, which is allowed at any time.
@@ -101,7 +101,7 @@ class Network:
             request = _install(source, image)
         assert request is not None
         if isinstance(request, RequestPreVoteRequest) and send.server_id in self.old:
-            request = sign_of_life(request)
+            request = liveness_probe(request)
         self._checks.requested(source, request)
         call = _Call(source, send, request, image)
         self._time.at(
@@ -127,24 +127,24 @@ class Network:
         else:
             action()
 
-    def _answer(self, call: _Call, response: Response | None) -> None:
+    def _respond(self, call: _Call, response: Response | None) -> None:
         target = self.servers[call.send.server_id]
         if response is not None:
-            self._checks.answered(target, call.request, response)
+            self._checks.responded(target, call.request, response)
         for delay in self.transit_s(call.send.server_id, call.source.name):
             self._time.at(self._time.now + delay, call.life, partial(self._end, call, response))
 
-    def answer(self, token: object, response: Response) -> None:
+    def respond(self, token: object, response: Response) -> None:
         """Sends the response to an InstallSnapshot, which the machine leaves to its driver."""
         assert isinstance(token, _Call)
-        self._answer(token, response)
+        self._respond(token, response)
 
     def _end(self, call: _Call, response: Response | None) -> None:
-        if call.answered:
+        if call.responded:
             return
-        call.answered = True
+        call.responded = True
         snapshot_index = call.image.meta.index if call.image is not None else None
-        call.source.answered(call.send.rid, response, snapshot_index)
+        call.source.on_response(call.send.rid, response, snapshot_index)
 
 
 def _install(source: SimServer, image: Image) -> InstallSnapshotRequest:

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ClientResult:
     """The result for a client. `ok` is False if the operation did not happen, None if it may have."""
 
     ok: bool | None
@@ -50,8 +50,8 @@ class Answer:
     """The server to try instead."""
 
 
-Answerer = Callable[[Answer], None]
-UNKNOWN = Answer(None)
+OnResult = Callable[[ClientResult], None]
+UNKNOWN = ClientResult(None)
 _NOTHING = SnapshotMeta(0, 0, Configuration(), 0)
 
 
@@ -80,7 +80,7 @@ class SimServer:
         self._unwritten: list[Output] = []
         self._writing: list[Output] = []
         self._armed: float | None = None
-        self._waiting: dict[int, tuple[int, bytes, Answerer]] = {}
+        self._waiting: dict[int, tuple[int, bytes, OnResult]] = {}
         """Index -> (term, data, client) for entries whose clients wait for the commit."""
         self._taking = False
         self.read_only = False
@@ -153,8 +153,8 @@ class SimServer:
         if event.role is Role.CANDIDATE:
             self.world.faults.on_candidate(self)
         waiting, self._waiting = self._waiting, {}
-        for _, _, answer in waiting.values():
-            answer(UNKNOWN)
+        for _, _, on_result in waiting.values():
+            on_result(UNKNOWN)
 
     def _write(self) -> None:
         """Writes all waiting outputs as one batch, unless the disk is busy."""
@@ -179,11 +179,11 @@ class SimServer:
         else:
             self.read_only = False
             disk.write(self._writing)
-            if not self._unlucky("after a sync"):
+            if not self._maybe_crash("after a sync"):
                 self._written()
                 self.pump()
 
-    def _unlucky(self, when: str) -> bool:
+    def _maybe_crash(self, when: str) -> bool:
         """Sometimes crashes at a critical moment. Returns True if it did."""
         if self.world.rng.random() >= self.world.unlucky:
             return False
@@ -233,15 +233,15 @@ class SimServer:
             ok = False
         else:
             self.disk.image = image
-            if self._unlucky("with a new snapshot"):
+            if self._maybe_crash("with a new snapshot"):
                 return
             self._restore(image, image.meta)
             self.world.checks.restored(self, image)
             core.snapshot_installed(image.meta, self.now())
         self.pump()
-        self.world.network.answer(token, InstallSnapshotResponse(core.state.term, ok))
+        self.world.network.respond(token, InstallSnapshotResponse(core.state.term, ok))
 
-    def answered(self, rid: int, response: Response | None, snapshot_index: int | None) -> None:
+    def on_response(self, rid: int, response: Response | None, snapshot_index: int | None) -> None:
         """Receives the response to a request of this server, or None after a failure."""
         core, now = self.core, self.now()
         if response is None:
@@ -269,12 +269,12 @@ class SimServer:
             result = self._applied(entry)
             waiter = self._waiting.pop(entry.index, None)
             if waiter is not None:
-                term, data, answer = waiter
+                term, data, on_result = waiter
                 if term != entry.term:
-                    answer(UNKNOWN)  # this step also ended the leadership
+                    on_result(UNKNOWN)  # this step also ended the leadership
                     continue
                 self.world.checks.acknowledged(self, entry, data)
-                answer(Answer(True, result))
+                on_result(ClientResult(True, result))
 
     def _applied(self, entry: Entry) -> object:
         self.applied_index, self._applied_term = entry.index, entry.term
@@ -340,39 +340,39 @@ class SimServer:
             return
         self.disk.image = Image(meta, dict(self.values), hash((self.digest, meta.index, meta.term)))
         self.world.checks.restored_outside(self, self.disk.image)
-        if self._unlucky("with a snapshot from outside"):
+        if self._maybe_crash("with a snapshot from outside"):
             return
         self._restore(self.disk.image, meta)
         waiting, self._waiting = self._waiting, {}
-        for _, _, answer in waiting.values():
-            answer(UNKNOWN)
+        for _, _, on_result in waiting.values():
+            on_result(UNKNOWN)
         self.core.restored(meta, self.now())
         self.pump()
 
     # -- clients
 
-    def propose(self, data: bytes, answer: Answerer) -> None:
-        """Proposes a command. `answer` is called once, unless the server crashes before."""
+    def propose(self, data: bytes, on_result: OnResult) -> None:
+        """Proposes a command. `on_result` is called once, unless the server crashes before."""
         if self.read_only:
-            answer(Answer(False))
+            on_result(ClientResult(False))
             return
         try:
             index = self.core.propose([(LogType.COMMAND, data)], self.now())
         except RaftError:
-            answer(Answer(False, leader=self._leader()))
+            on_result(ClientResult(False, leader=self._leader()))
             return
-        self._waiting[index] = (self.core.state.log.term(index), data, answer)
+        self._waiting[index] = (self.core.state.log.term(index), data, on_result)
         self.pump()
 
-    def read(self, key: str, answer: Answerer) -> None:
+    def read(self, key: str, on_result: OnResult) -> None:
         """Makes a `consistent` read: a quorum confirms it, after a first commit in this term."""
         state = self.core.state
 
         def verified(ok: object) -> None:
-            answer(Answer(True, self.values.get(key)) if ok else Answer(False))
+            on_result(ClientResult(True, self.values.get(key)) if ok else ClientResult(False))
 
         if state.role is not Role.LEADER or state.log.term(state.commit_index) != state.term:
-            answer(Answer(False, leader=self._leader()))
+            on_result(ClientResult(False, leader=self._leader()))
             return
         self.core.verify(verified, self.now())
         self.pump()

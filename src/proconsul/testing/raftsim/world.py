@@ -15,7 +15,7 @@ from proconsul.testing.raftsim.clock import Timeline
 from proconsul.testing.raftsim.faults import Faults
 from proconsul.testing.raftsim.invariants import Invariants
 from proconsul.testing.raftsim.network import Network
-from proconsul.testing.raftsim.server import Answer, SimServer
+from proconsul.testing.raftsim.server import ClientResult, SimServer
 from proconsul.wire.raft import Configuration, Server, Suffrage
 
 NOTES_MAX = 80
@@ -141,11 +141,11 @@ class World:
     def _heal(self) -> float:
         """Waits until a write is accepted and all members have all entries."""
         until = self.time.now + HEALED_S_MAX
-        accepted: list[Answer] = []
-        while not self._is_well(accepted):
+        accepted: list[ClientResult] = []
+        while not self._has_recovered(accepted):
             assert self.time.now < until, "not well again after the faults ended"
             leader = self.leader()
-            if leader is not None and not any(answer.ok for answer in accepted):
+            if leader is not None and not any(outcome.ok for outcome in accepted):
                 leader.propose(b"set final  1", accepted.append)
             self.time.run(0.5)
         return self.time.now
@@ -155,18 +155,18 @@ class World:
         leader, called = self.leader(), self.time.now
         assert leader is not None
 
-        def seen(key: str, answer: Answer) -> None:
-            if answer.ok:
-                value = answer.result.decode() if isinstance(answer.result, bytes) else None
+        def seen(key: str, outcome: ClientResult) -> None:
+            if outcome.ok:
+                value = outcome.result.decode() if isinstance(outcome.result, bytes) else None
                 times = called, self.time.now
                 self.history.append(Operation("end", key, Kind.READ, None, value, *times))
 
         for key in sorted({operation.key for operation in self.history}):
             leader.read(key, partial(seen, key))
 
-    def _is_well(self, accepted: list[Answer]) -> bool:
+    def _has_recovered(self, accepted: list[ClientResult]) -> bool:
         leader = self.leader()
-        if leader is None or not any(answer.ok for answer in accepted):
+        if leader is None or not any(outcome.ok for outcome in accepted):
             return False
         members = leader.core.state.members
         return members.latest_index == members.committed_index and all(

@@ -116,7 +116,7 @@ def test_one_leaf_for_all_who_ask() -> None:
 
 @pytest.mark.parametrize(
     "work",
-    ["proconsul.agent.mesh.leaf.signing_request", "proconsul.pki.certificates.asked_names"],
+    ["proconsul.agent.mesh.leaf.signing_request", "proconsul.pki.certificates.requested_names"],
 )
 def test_many_new_leaves_keep_only_one_thread_busy_with_their_requests(
     monkeypatch: pytest.MonkeyPatch, work: str

@@ -16,7 +16,7 @@ from proconsul.gossip.core.memberlist import (
 )
 from proconsul.gossip.core.memberlist.machine import PINGS_PER_PACKET_MAX
 from proconsul.gossip.core.memberlist.streams import ACCEPTED_MAX
-from proconsul.gossip.core.memberlist.timers import RUN_AT_ONCE, TimerHeap
+from proconsul.gossip.core.memberlist.timers import TIMERS_PER_STEP, TimerHeap
 from proconsul.gossip.core.serf import MemberStatus, QueryEvent, Serf, SerfConfig, UserEvent
 from proconsul.gossip.core.serf.delegate import SerfDelegate
 from proconsul.gossip.core.serf.lamport import RING_BYTES_MAX, RecentRing
@@ -200,10 +200,10 @@ def test_the_length_of_a_name_is_counted_in_bytes() -> None:
 
 def test_timers_that_are_due_together_run_a_few_at_a_time() -> None:
     timers, ran = TimerHeap(), list[float]()
-    for _ in range(RUN_AT_ONCE + 1):
+    for _ in range(TIMERS_PER_STEP + 1):
         timers.add(1.0, ran.append)
     timers.run(2.0)
-    assert (len(ran), timers.next_at()) == (RUN_AT_ONCE, 1.0)
+    assert (len(ran), timers.next_at()) == (TIMERS_PER_STEP, 1.0)
 
 
 def test_cancelled_timers_do_not_pile_up() -> None:

@@ -386,9 +386,9 @@ def test_indirect_ping_is_relayed(answered: bool) -> None:
     if answered:
         machine.handle_packet(ml.encode_ack(ml.Ack(ping.seq_no)), _SOURCE, 101.1)
     machine.handle_timer(101.6)
-    (answer,) = _packets(machine)
-    assert (answer.node, answer.address) == ("asker", ("10.0.0.8", 2000))
-    kinds = [kind for kind, _ in unwrap_packet(answer.data)]
+    (response,) = _packets(machine)
+    assert (response.node, response.address) == ("asker", ("10.0.0.8", 2000))
+    kinds = [kind for kind, _ in unwrap_packet(response.data)]
     assert (ml.Kind.ACK in kinds, ml.Kind.NACK in kinds) == (answered, not answered)
     assert machine.get_timer() is None
 
@@ -521,7 +521,7 @@ def test_hostile_streams_share_the_time_that_reading_may_take() -> None:
     noise = random.Random(1).randbytes(1 << 20)
     bomb = wrap_stream(encode_push_pull(False, [], noise), compress=True)
 
-    def longest_portion() -> float:
+    def longest_step() -> float:
         machine, _ = _alone()
         longest_s = 0.0
         for sid in range(1, 20, 2):
@@ -536,7 +536,7 @@ def test_hostile_streams_share_the_time_that_reading_may_take() -> None:
             longest_s = max(longest_s, time.thread_time() - began)
         return longest_s
 
-    assert_brief(longest_portion, 0.1)  # a step takes 4 ms
+    assert_brief(longest_step, 0.1)  # a step takes 4 ms
 
 
 def _strangers(count: int) -> bytes:
@@ -557,7 +557,7 @@ def _run(machine: Memberlist, until: float = 102.0) -> None:
 def test_without_encryption_nobody_can_make_up_any_number_of_members(
     encrypted: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(membership, "STRANGERS_MAX", 300)
+    monkeypatch.setattr(membership, "UNKNOWN_NODES_MAX", 300)
     ring = Keyring(b"k" * 16)
     machine, _ = _alone(**({"keyring": ring} if encrypted else {}))
     data = wrap_stream(
@@ -571,8 +571,8 @@ def test_without_encryption_nobody_can_make_up_any_number_of_members(
 
 
 def test_responses_are_limited_once_many_members_are_known(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(membership, "STRANGERS_MAX", 5)
-    monkeypatch.setattr(membership, "STRANGERS_PER_S", 0)
+    monkeypatch.setattr(membership, "UNKNOWN_NODES_MAX", 5)
+    monkeypatch.setattr(membership, "UNKNOWN_NODES_PER_S", 0)
     machine, _ = _alone()
     for count in (10, 100):
         sid = machine.join("x1", ("10.0.0.9", 7946), 101.0)
@@ -583,7 +583,7 @@ def test_responses_are_limited_once_many_members_are_known(monkeypatch: pytest.M
 
 
 def test_whom_we_ask_may_tell_us_of_everybody(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(membership, "STRANGERS_MAX", 5)
+    monkeypatch.setattr(membership, "UNKNOWN_NODES_MAX", 5)
     machine, _ = _alone()
     machine.join("x1", ("10.0.0.9", 7946), 101.0)
     (opened,) = (o for o in machine.take_outputs() if isinstance(o, OpenStream))

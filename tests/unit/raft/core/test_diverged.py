@@ -120,15 +120,15 @@ def _leader(config: Config | None = None) -> Raft:
     return raft
 
 
-def _ask(leader: Raft, follower: Raft, until: float) -> list[str]:
+def _request(leader: Raft, follower: Raft, until: float) -> list[str]:
     """What passes between them until that time: "snapshot", "taken" or "refused" appends."""
     passed, now = [], 0.0
     while True:
         for send in _sent(_outputs(leader, now)):
             if send.server_id == "c" and isinstance(send.request, AppendEntriesRequest):
                 last = send.request.prev_log_index + len(send.request.entries or ())
-                answer = AppendEntriesResponse(3, last, success=True)
-                leader.response(send.rid, answer, now)
+                response = AppendEntriesResponse(3, last, success=True)
+                leader.response(send.rid, response, now)
             elif send.server_id == "a" and send.channel is Channel.SNAPSHOT:
                 log = leader.state.log
                 meta = SnapshotMeta(log.snapshot_index, log.snapshot_term, THREE, 1)
@@ -155,7 +155,7 @@ def _ask(leader: Raft, follower: Raft, until: float) -> list[str]:
 
 def test_it_catches_up_with_a_leader_that_has_no_snapshot() -> None:
     leader, follower = _leader(), _server("a", MemoryLogStore(), OUTSIDE)
-    assert "snapshot" not in _ask(leader, follower, 1.0)
+    assert "snapshot" not in _request(leader, follower, 1.0)
     assert follower.state.commit_index == leader.state.log.last_index
 
 
@@ -175,6 +175,6 @@ def test_until_it_has_caught_up_it_votes_as_before_and_does_not_campaign() -> No
 def test_snapshots_that_do_not_help_are_not_sent_over_and_over() -> None:
     leader, follower = _leader(Config(trailing_logs=50)), _server("a", MemoryLogStore(), OUTSIDE)
     leader.compact(50, 2)
-    passed = _ask(leader, follower, 60.0)
+    passed = _request(leader, follower, 60.0)
     assert passed.count("snapshot") <= 2
     assert passed.count("refused") < 60

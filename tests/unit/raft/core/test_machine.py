@@ -61,7 +61,7 @@ def _replies(outputs: list[Output]) -> list[Reply]:
     return [r for o in outputs for r in (*o.send, *o.send_durable) if isinstance(r, Reply)]
 
 
-def _pre_votes_answered(raft: Raft, now: float, *, granted: bool) -> None:
+def _respond_to_pre_votes(raft: Raft, now: float, *, granted: bool) -> None:
     """The other voters respond to the pre-vote requests."""
     asked = [s for o in _outputs(raft) for s in o.send if isinstance(s, Send)]
     assert all(isinstance(send.request, RequestPreVoteRequest) for send in asked)
@@ -158,7 +158,7 @@ def test_a_dead_leader_is_succeeded_before_its_silence_is_noticed() -> None:
     assert at is not None
     assert 0.6 <= at <= 0.7
     raft.handle_timer(at)
-    _pre_votes_answered(raft, at, granted=False)  # they still believe in "b"
+    _respond_to_pre_votes(raft, at, granted=False)  # they still believe in "b"
     sends = [s for o in _outputs(raft) for s in o.send_durable if isinstance(s, Send)]
     requests = [send.request for send in sends]
     assert [request.leadership_transfer for request in requests] == [True, True]  # type: ignore[union-attr]
@@ -185,7 +185,7 @@ def test_an_election_after_others_does_not_claim_that_the_leader_is_gone(heard: 
     at = raft.get_timer()
     assert at is not None
     raft.handle_timer(at)
-    _pre_votes_answered(raft, at, granted=True)
+    _respond_to_pre_votes(raft, at, granted=True)
     asked = [s.request for o in _outputs(raft) for s in o.send_durable if isinstance(s, Send)]
     assert asked
     assert not any(getattr(request, "leadership_transfer", True) for request in asked)
@@ -201,7 +201,7 @@ def test_a_leader_that_is_heard_after_all_is_followed() -> None:
     assert at is not None
     assert at >= 1.6
     raft.handle_timer(at)
-    _pre_votes_answered(raft, at, granted=True)
+    _respond_to_pre_votes(raft, at, granted=True)
     sends = [s for o in _outputs(raft) for s in o.send_durable if isinstance(s, Send)]
     assert sends
     assert not any(s.request.leadership_transfer for s in sends)  # type: ignore[union-attr]

@@ -8,7 +8,7 @@ import pytest
 
 from proconsul.raft.core.log import Log, MemoryLogStore
 from proconsul.raft.core.machine import ROUNDS_TO_BE_FOUND, Raft
-from proconsul.raft.core.pre_vote import sign_of_life
+from proconsul.raft.core.pre_vote import liveness_probe
 from proconsul.raft.core.types import Config, HardState, Output, Reply, Role, RoleChanged, Send
 from proconsul.wire.raft import (
     AppendEntriesRequest,
@@ -27,7 +27,7 @@ from proconsul.wire.raft import (
 
 TERM = 4
 UNAWARE = RequestVoteResponse(TERM, granted=False)
-"""The response to `sign_of_life` from a server that does not know pre-votes."""
+"""The response to `liveness_probe` from a server that does not know pre-votes."""
 
 
 def _server(voters: str = "abc", config: Config | None = None) -> Raft:
@@ -70,7 +70,7 @@ def _times_out(raft: Raft) -> tuple[float, dict[str, Send]]:
             return now, sends
 
 
-def _answer(raft: Raft, request: RequestPreVoteRequest, now: float) -> RequestPreVoteResponse:
+def _respond(raft: Raft, request: RequestPreVoteRequest, now: float) -> RequestPreVoteResponse:
     raft.request(1, request, now)
     outputs = _outputs(raft, now)
     assert not any(out.writes for out in outputs), "a pre-vote changes nothing"
@@ -131,7 +131,7 @@ def test_a_server_is_elected_by_one_that_came_back_with_nothing_on_its_disk() ->
     _outputs(fresh)
     request = sends["c"].request
     assert isinstance(request, RequestPreVoteRequest)
-    raft.response(sends["c"].rid, _answer(fresh, request, now), now)
+    raft.response(sends["c"].rid, _respond(fresh, request, now), now)
     assert raft.state.term == TERM + 1
 
 
@@ -247,8 +247,8 @@ def test_a_process_that_stood_still_gives_a_leader_the_same_time() -> None:
 
 def test_a_sign_of_life_deposes_nobody() -> None:
     raft = _server()
-    question = sign_of_life(RequestPreVoteRequest(TERM + 1, b"c:1", b"c", 9, 9))
-    raft.request(1, question, 5.0)
+    request = liveness_probe(RequestPreVoteRequest(TERM + 1, b"c:1", b"c", 9, 9))
+    raft.request(1, request, 5.0)
     (reply,) = [i for out in _outputs(raft) for i in out.send if isinstance(i, Reply)]
     assert reply.response == UNAWARE
     assert raft.state.term == TERM
@@ -261,10 +261,10 @@ def test_a_voter_refuses_while_it_hears_from_its_leader() -> None:
     raft = _server()
     request = RequestPreVoteRequest(TERM + 1, b"c:1", b"c", 9, 9)
     lease_s = raft.state.config.leader_lease_s
-    assert _answer(raft, request, lease_s - 0.01) == RequestPreVoteResponse(
+    assert _respond(raft, request, lease_s - 0.01) == RequestPreVoteResponse(
         TERM, granted=False, address=b"a:1", server_id=b"a"
     )
-    assert _answer(raft, request, lease_s + 0.01).granted
+    assert _respond(raft, request, lease_s + 0.01).granted
 
 
 @pytest.mark.parametrize(
@@ -282,7 +282,7 @@ def test_a_voter_looks_at_term_and_log(
 ) -> None:
     raft = _server()
     request = RequestPreVoteRequest(term, b"c:1", b"c", last_index, last_term)
-    assert _answer(raft, request, 5.0).granted is granted
+    assert _respond(raft, request, 5.0).granted is granted
 
 
 def test_a_vote_already_given_does_not_count() -> None:
@@ -290,7 +290,7 @@ def test_a_vote_already_given_does_not_count() -> None:
     raft.request(1, RequestVoteRequest(TERM + 1, b"b:1", 2, TERM), 5.0)
     _outputs(raft)
     assert raft.state.hard.candidate == b"b:1"
-    assert _answer(raft, RequestPreVoteRequest(TERM + 1, b"c:1", b"c", 2, TERM), 5.0).granted
+    assert _respond(raft, RequestPreVoteRequest(TERM + 1, b"c:1", b"c", 2, TERM), 5.0).granted
 
 
 def _asked_by_unelectable(raft: Raft, now: float) -> list[object]:

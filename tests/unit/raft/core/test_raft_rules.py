@@ -50,7 +50,7 @@ def _outputs(raft: Raft, now: float = 0.0) -> list[Output]:
     return outputs
 
 
-def _answer(raft: Raft) -> AppendEntriesResponse:
+def _respond(raft: Raft) -> AppendEntriesResponse:
     replies = [r for o in _outputs(raft) for r in (*o.send, *o.send_durable)]
     (reply,) = [r for r in replies if isinstance(r, Reply)]
     assert isinstance(reply.response, AppendEntriesResponse)
@@ -68,7 +68,7 @@ def _elected(raft: Raft, now: float) -> None:
 def test_only_what_a_request_vouches_for_is_committed() -> None:
     raft = _server(1, 1, 1, 1)
     raft.request(0, AppendEntriesRequest(2, b"b", 2, 1, tuple(_entries(3, 1)), 5), 0.0)
-    assert _answer(raft).success
+    assert _respond(raft).success
     assert raft.state.log.last_index == 5
     assert raft.state.commit_index == 3
 
@@ -76,11 +76,11 @@ def test_only_what_a_request_vouches_for_is_committed() -> None:
 def test_a_refusal_leads_past_a_false_tail_immediately() -> None:
     raft = _server(1, 1, 2, 2, 2, 3)
     raft.request(0, AppendEntriesRequest(5, b"b", 20, 1), 0.0)
-    assert _answer(raft) == AppendEntriesResponse(5, 3, success=False, no_retry_backoff=True)
+    assert _respond(raft) == AppendEntriesResponse(5, 3, success=False, no_retry_backoff=True)
     raft.request(1, AppendEntriesRequest(5, b"b", 20, 4), 0.0)
-    assert _answer(raft).last_log == 7
+    assert _respond(raft).last_log == 7
     raft.request(2, AppendEntriesRequest(5, b"b", 5, 1), 0.0)
-    assert _answer(raft).last_log == 3
+    assert _respond(raft).last_log == 3
 
 
 def test_a_snapshot_keeps_confirmed_entries_behind_it() -> None:
@@ -102,9 +102,9 @@ def test_a_snapshot_that_only_this_server_has_is_not_built_upon() -> None:
     raft.state.restore(SnapshotMeta(9, 1, THREE, 1))
     _outputs(raft)
     raft.request(0, AppendEntriesRequest(2, b"b", 9, 2, tuple(_entries(10, 2)), 10), 0.0)
-    assert _answer(raft) == AppendEntriesResponse(2, 8, success=False, no_retry_backoff=True)
+    assert _respond(raft) == AppendEntriesResponse(2, 8, success=False, no_retry_backoff=True)
     raft.request(0, AppendEntriesRequest(2, b"b", 8, 2, tuple(_entries(9, 2, 2)), 10), 0.0)
-    assert _answer(raft) == AppendEntriesResponse(2, 0, success=False, no_retry_backoff=True)
+    assert _respond(raft) == AppendEntriesResponse(2, 0, success=False, no_retry_backoff=True)
     assert (raft.state.log.last_index, raft.state.commit_index) == (0, 0)
     assert raft.snapshot_wanted(SnapshotMeta(10, 2, THREE, 1))
 
@@ -134,10 +134,10 @@ def test_no_single_response_uses_up_the_terms(role: Role) -> None:
     assert sends
     for send in sends:
         if isinstance(send.request, AppendEntriesRequest):
-            answer: Response = AppendEntriesResponse(last, 0, success=False)
+            response: Response = AppendEntriesResponse(last, 0, success=False)
         else:
-            answer = RequestPreVoteResponse(last, granted=False)
-        raft.response(send.rid, answer, 1.0)
+            response = RequestPreVoteResponse(last, granted=False)
+        raft.response(send.rid, response, 1.0)
     _outputs(raft, 1.0)
     assert raft.state.term == term
 

@@ -48,7 +48,7 @@ def sends(found: list[Output]) -> list[Send]:
     return [s for o in found for s in (*o.send, *o.send_durable) if isinstance(s, Send)]
 
 
-def answer(raft: Raft, found: list[Output], *names: str) -> None:
+def respond(raft: Raft, found: list[Output], *names: str) -> None:
     """Followers take whatever entries they were sent."""
     for send in sends(found):
         request = send.request
@@ -73,7 +73,7 @@ def leader(config: Config | None = None) -> Raft:
         raft.response(send.rid, RequestVoteResponse(raft.state.term, granted=True), timer)
     assert raft.state.role is Role.LEADER
     for _ in range(4):
-        answer(raft, outputs(raft), "b", "c")
+        respond(raft, outputs(raft), "b", "c")
     assert raft.state.commit_index == raft.state.log.last_index == 2
     return raft
 
@@ -113,7 +113,7 @@ def test_followers_are_sent_the_snapshot_and_then_the_noop() -> None:
         snapshots = [s for s in sends(found) if s.channel is Channel.SNAPSHOT]
         if snapshots:
             break
-        answer(raft, found, "b", "c")
+        respond(raft, found, "b", "c")
         raft.handle_timer(raft.get_timer() or 0.0)
         found = outputs(raft)
     assert snapshots
@@ -123,7 +123,7 @@ def test_followers_are_sent_the_snapshot_and_then_the_noop() -> None:
     entries = [e for s in appends for e in s.request.entries or ()]  # type: ignore[union-attr]
     assert [(e.index, e.type) for e in entries] == [(102, LogType.NOOP)]
     assert raft.state.commit_index == 101
-    answer(raft, found, snapshots[0].server_id)
+    respond(raft, found, snapshots[0].server_id)
     assert raft.state.commit_index == 102
 
 
@@ -149,7 +149,7 @@ def test_not_before_an_entry_of_the_term_is_committed() -> None:
     assert members.latest_index == members.committed_index
     with pytest.raises(ConfigurationError, match="the leader's first entry at 3 is committed"):
         follower.begin_restore(5)
-    answer(follower, outputs(follower), "b")
+    respond(follower, outputs(follower), "b")
     assert follower.begin_restore(5).index == 6
 
 
@@ -165,20 +165,20 @@ def test_responses_that_were_in_flight_begin_no_further_snapshots() -> None:
     for _ in range(5):
         raft.propose([(LogType.COMMAND, b"x")], 0.0)
     found = outputs(raft)
-    under_way = [s for s in sends(found) if s.server_id == "c"]
-    assert len(under_way) == 5
-    answer(raft, found, "b")
+    in_flight = [s for s in sends(found) if s.server_id == "c"]
+    assert len(in_flight) == 5
+    respond(raft, found, "b")
     outputs(raft)
     meta = raft.begin_restore(5000)
     raft.restored(meta, 0.0)
     found = outputs(raft)
-    for send in under_way[:-1]:
-        answer(raft, [Output(0, send=[send])], "c")
-    raft.failed(under_way[-1].rid, 0.0)
+    for send in in_flight[:-1]:
+        respond(raft, [Output(0, send=[send])], "c")
+    raft.failed(in_flight[-1].rid, 0.0)
     found += outputs(raft)
     (snapshot,) = [s for s in sends(found) if s.channel is Channel.SNAPSHOT and s.server_id == "c"]
     raft.snapshot_sent(snapshot.rid, raft.state.term, True, meta.index, 0.0)
-    answer(raft, outputs(raft), "c")
+    respond(raft, outputs(raft), "c")
     assert raft.state.commit_index == meta.index + 1
 
 

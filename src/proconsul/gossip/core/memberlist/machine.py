@@ -86,7 +86,7 @@ class Memberlist:
         self._prober = Prober(
             config, delegate, self._membership, self._packets, timers, self._streams.ping, self.log
         )
-        self._prober.on_suspect_answered = self._fetch_refutation
+        self._prober.on_suspect_ack = self._fetch_refutation
 
         self._handlers = self._handlers_by_kind()
 
@@ -116,9 +116,9 @@ class Memberlist:
         """Returns the nodes that are alive or suspect. Thread-safe: the list is copied in one step."""
         return [node for node in list(self._membership.nodes.values()) if not node.gone]
 
-    def anyone_else(self) -> bool:
+    def has_live_peers(self) -> bool:
         """Returns True if another node is alive or suspect."""
-        return self._membership.anyone_else()
+        return self._membership.has_live_peers()
 
     # --- requests of the owner -------------------------------------------------------------------
 
@@ -158,7 +158,7 @@ class Memberlist:
         if self._membership.leaving:
             return
         self._membership.leave(now, self._leave_done)
-        if self._membership.anyone_else():
+        if self._membership.has_live_peers():
             self._timers.add(now + self.config.leave_timeout_s, lambda _: self._leave_done())
         else:
             self._leave_done()

@@ -33,7 +33,7 @@ from proconsul.wire.memberlist import (
 
 NODES_MAX = 200_000
 """Members and recent dead nodes together. Beyond this, new names are ignored."""
-STRANGERS_MAX, STRANGERS_PER_S = 10_000, 100
+UNKNOWN_NODES_MAX, UNKNOWN_NODES_PER_S = 10_000, 100
 """How many unknown nodes unsolicited messages may introduce: in a burst, and per second. Once this many nodes
 are known, the limit also applies to tables that we request."""
 META_BYTES_MAX = 512
@@ -41,7 +41,7 @@ INCARNATION_MAX = 1 << 31
 """The highest incarnation that is always accepted. It has 32 bits, and each refutation needs a higher one."""
 LEAD_MAX = 1000
 """Beyond `INCARNATION_MAX`, an incarnation may be this much higher than the known one."""
-_OUTLIVE_S = 5.0
+_ADDRESS_REFUTATION_S = 5.0
 _CLAIM_S = 60.0
 _ALIVE, _SUSPECT, _DEAD, _LEFT = NodeState
 
@@ -70,12 +70,12 @@ class Membership:
         """The name of the node that was last alive at each address."""
         self._suspicions: dict[str, tuple[Suspicion, Timer]] = {}
         self._incarnation = 0
-        self._outlive_at = float("-inf")
+        self._refute_address_at = float("-inf")
         self._claims: dict[str, tuple[Alive, float]] = {}
         """Newer incarnations at other addresses, which were refused because the node seemed alive."""
-        self._room, self._room_at = float(STRANGERS_MAX), 0.0
+        self._tokens, self._refilled_at = float(UNKNOWN_NODES_MAX), 0.0
         """How many unknown nodes may be introduced now, and the time of that count."""
-        self._asked = False
+        self._is_solicited = False
         """True while merging a requested table that is exempt from the limit."""
         self.leaving = False
         self.on_left: Callable[[Node, bytes], None] = lambda node, rumour: None
@@ -105,7 +105,7 @@ class Membership:
         me = self.nodes[self._config.name]
         self.dead(Dead(me.incarnation, me.name, me.name), now, finished)
 
-    def anyone_else(self) -> bool:
+    def has_live_peers(self) -> bool:
         """Returns True if another node is alive or suspect."""
         me = self._config.name
         return any(not node.gone and node.name != me for node in self._ring)
@@ -159,7 +159,7 @@ class Membership:
             node = self._insert(m, now)
             if node is None:
                 return
-        elif not _same_place(node, m):
+        elif not _same_address(node, m):
             if not self._may_move(node, m, now):
                 return
             reclaimed = True
@@ -168,7 +168,7 @@ class Membership:
                 return
         elif m.incarnation <= node.incarnation and not reclaimed:
             return
-        self._end_suspicion(m.node)
+        self._clear_suspicion(m.node)
         if me and not bootstrap:
             # After a restart with other settings, the others still have this node's old data.
             if (m.incarnation, m.meta, m.versions) == (node.incarnation, node.meta, node.versions):
@@ -236,7 +236,7 @@ class Membership:
             return
         if not self._is_credible(node, m.incarnation):
             return
-        self._end_suspicion(m.node)
+        self._clear_suspicion(m.node)
         if node.gone:
             return
         if m.node == self._config.name and not self.leaving:
@@ -251,14 +251,14 @@ class Membership:
         if node.state is _LEFT and m.node != self._config.name:
             self.on_left(node, rumour)
 
-    def merge(self, rows: Iterable[NodeRow], now: float, *, asked: bool = True) -> int:
+    def merge(self, rows: Iterable[NodeRow], now: float, *, solicited: bool = True) -> int:
         """Merges a peer's table. Returns the number of rows that may have changed our table.
 
-        If `asked` is True, the table may introduce any number of nodes. Nodes that are dead in it become
+        If `solicited` is True, the table may introduce any number of nodes. Nodes that are dead in it become
         suspect here.
         """
-        me, nodes, news = self._config.name, self.nodes, 0
-        self._asked = asked
+        me, nodes, changes = self._config.name, self.nodes, 0
+        self._is_solicited = solicited
         for row in rows:
             known = nodes.get(row.name)
             if row.state is _ALIVE:
@@ -275,37 +275,37 @@ class Membership:
                     Alive(row.incarnation, row.name, row.addr, row.port, row.meta, row.versions),
                     now,
                 )
-                news += 1
+                changes += 1
                 continue
-            news += known is not None and not known.gone
+            changes += known is not None and not known.gone
             if row.state is _LEFT:
                 self.dead(Dead(row.incarnation, row.name, row.name), now)
             else:
                 self.suspect(Suspect(row.incarnation, row.name, me), now)
-        self._asked = False
-        return news
+        self._is_solicited = False
+        return changes
 
     @property
-    def is_crowded(self) -> bool:
+    def is_large_cluster(self) -> bool:
         """True if so many nodes are known that requested tables are limited, too.
 
         We also request tables from invented members, which could answer with new names each time.
         """
-        return len(self.nodes) >= STRANGERS_MAX
+        return len(self.nodes) >= UNKNOWN_NODES_MAX
 
-    def _has_room(self, now: float) -> bool:
+    def _admit_unknown_node(self, now: float) -> bool:
         """Returns True if another unknown node may be added.
 
         The limit applies only without encryption, where anybody can invent members that all nodes would
         then probe, gossip about and register.
         """
-        if self._asked or self._config.keyring is not None:
+        if self._is_solicited or self._config.keyring is not None:
             return True
-        room = self._room + (now - self._room_at) * STRANGERS_PER_S
-        self._room, self._room_at = min(room, STRANGERS_MAX), now
-        if self._room < 1:
+        tokens = self._tokens + (now - self._refilled_at) * UNKNOWN_NODES_PER_S
+        self._tokens, self._refilled_at = min(tokens, UNKNOWN_NODES_MAX), now
+        if self._tokens < 1:
             return False
-        self._room -= 1
+        self._tokens -= 1
         return True
 
     def _acceptable(self, m: Alive) -> bool:
@@ -333,7 +333,9 @@ class Membership:
         return False
 
     def _insert(self, m: Alive, now: float) -> Node | None:
-        if not self._allowed(m) or not (m.node == self._config.name or self._has_room(now)):
+        if not self._allowed(m) or not (
+            m.node == self._config.name or self._admit_unknown_node(now)
+        ):
             return None
         if len(self.nodes) >= NODES_MAX:
             self._log.error("more than %d nodes, ignoring %r", NODES_MAX, m.node)
@@ -356,7 +358,7 @@ class Membership:
         if not self._allowed(m):
             return False
         if m.node == self._config.name:
-            self._outlive(node, m, now)
+            self._refute_old_address(node, m, now)
         reclaim_s = self._config.dead_node_reclaim_s
         dead_long = reclaim_s > 0 and now - node.state_change > reclaim_s
         if (
@@ -386,14 +388,14 @@ class Membership:
             return True
         return self._config.suspects_may_move and node.state in {_SUSPECT, _DEAD}
 
-    def _outlive(self, me: Node, m: Alive, now: float) -> None:
+    def _refute_old_address(self, me: Node, m: Alive, now: float) -> None:
         """Refutes an old address of this node from before a restart.
 
         It does so rarely, so that two running nodes with the same name do not outbid each other constantly.
         """
         moves = self._config.suspects_may_move or self._config.addressed_by_name is not None
-        if moves and m.incarnation >= me.incarnation and now >= self._outlive_at:
-            self._outlive_at = now + _OUTLIVE_S
+        if moves and m.incarnation >= me.incarnation and now >= self._refute_address_at:
+            self._refute_address_at = now + _ADDRESS_REFUTATION_S
             self._log.warning(
                 "we are remembered at %s, we are at %s",
                 host_port((host_of(m.addr), m.port)),
@@ -401,7 +403,7 @@ class Membership:
             )
             self._refute(me, m.incarnation)
 
-    def _end_suspicion(self, name: str) -> None:
+    def _clear_suspicion(self, name: str) -> None:
         running = self._suspicions.pop(name, None)
         if running is not None:
             running[1].cancel()
@@ -496,5 +498,5 @@ class Membership:
         return None
 
 
-def _same_place(node: Node, m: Alive) -> bool:
+def _same_address(node: Node, m: Alive) -> bool:
     return node.port == m.port and (node.addr == m.addr or node.address[0] == host_of(m.addr))

@@ -71,25 +71,25 @@ class PacketSender:
         self._sealer = sealer
         self._emit = emit
         self._log = log
-        self._room = (
+        self._capacity = (
             config.udp_buffer_bytes - COMPOUND_HEADER_BYTES - max(sealer.overhead, CRC_BYTES)
         )
 
     def send(self, node: str, address: Address, message: bytes) -> None:
         """Sends `message` together with the rumours that still fit."""
-        rumours = self._rumours(self._room - len(message) - COMPOUND_ENTRY_BYTES)
+        rumours = self._rumours(self._capacity - len(message) - COMPOUND_ENTRY_BYTES)
         if rumours:
             message = make_compound([message, *rumours[: _COMPOUND_MAX - 1]])
         self.send_alone(node, address, message)
 
     def gossip(self, choose: Callable[[], list[Node]]) -> None:
         """Sends rumours to each node that `choose` returns. Calls `choose` only if there are any rumours."""
-        rumours = self._rumours(self._room)
+        rumours = self._rumours(self._capacity)
         if not rumours:
             return
         for index, node in enumerate(choose()):
             if index:
-                rumours = self._rumours(self._room)
+                rumours = self._rumours(self._capacity)
                 if not rumours:
                     return
             message = rumours[0] if len(rumours) == 1 else make_compound(rumours[:_COMPOUND_MAX])
@@ -116,10 +116,10 @@ class PacketSender:
             message = self._sealer.seal(message)
         self._emit(SendPacket(name, address, message))
 
-    def _rumours(self, room: int) -> list[bytes]:
-        rumours = self._membership.broadcasts.get(COMPOUND_ENTRY_BYTES, room)
-        room -= sum(map(len, rumours)) + COMPOUND_ENTRY_BYTES * len(rumours)
+    def _rumours(self, capacity: int) -> list[bytes]:
+        rumours = self._membership.broadcasts.get(COMPOUND_ENTRY_BYTES, capacity)
+        capacity -= sum(map(len, rumours)) + COMPOUND_ENTRY_BYTES * len(rumours)
         overhead = COMPOUND_ENTRY_BYTES + USER_BYTES
-        if room > overhead:
-            rumours += [b"\x08" + m for m in self._delegate.get_broadcasts(overhead, room)]
+        if capacity > overhead:
+            rumours += [b"\x08" + m for m in self._delegate.get_broadcasts(overhead, capacity)]
         return rumours

@@ -68,7 +68,7 @@ class _Relay:
         self._prober.forget(self._seq_no)
         if self._timer is not None:
             self._timer.cancel()
-        self._answer(encode_ack(Ack(self._request.seq_no)))
+        self._reply(encode_ack(Ack(self._request.seq_no)))
 
     def on_nack(self) -> None:
         """Does nothing. Nobody sends a nack for a direct ping."""
@@ -76,9 +76,9 @@ class _Relay:
     def _timed_out(self, now: float) -> None:
         self._prober.forget(self._seq_no)
         if self._request.nack:
-            self._answer(encode_nack(Nack(self._request.seq_no)))
+            self._reply(encode_nack(Nack(self._request.seq_no)))
 
-    def _answer(self, message: bytes) -> None:
+    def _reply(self, message: bytes) -> None:
         self._prober.packets.send(self._request.source_node, self._origin, message)
 
 
@@ -108,8 +108,8 @@ class _Probe:
         self._deadline = now + prober.membership.awareness.scale(config.probe_interval_s)
         timers = prober.timers
         self._timers = [
-            timers.add(min(now + config.probe_timeout_s, self._deadline), self._go_indirect),
-            timers.add(self._deadline, self._give_up),
+            timers.add(min(now + config.probe_timeout_s, self._deadline), self._probe_indirectly),
+            timers.add(self._deadline, self._on_deadline),
         ]
         ping = prober.ping(self._seq_no, node.name)
         if node.state is NodeState.ALIVE:
@@ -124,13 +124,13 @@ class _Probe:
         if self._direct:
             self._prober.delegate.notify_ping_complete(self._node, now - self._sent, payload)
         if self._node.state is NodeState.SUSPECT:
-            self._prober.on_suspect_answered(self._node, now)
-        self._end(-1, now)
+            self._prober.on_suspect_ack(self._node, now)
+        self._finish(-1, now)
 
     def on_nack(self) -> None:
         self._nacks += 1
 
-    def _go_indirect(self, now: float) -> None:
+    def _probe_indirectly(self, now: float) -> None:
         prober, node = self._prober, self._node
         config = prober.config
         self._direct = False
@@ -156,7 +156,7 @@ class _Probe:
     def _on_stream_ack(self) -> None:
         self._streamed = True
 
-    def _give_up(self, now: float) -> None:
+    def _on_deadline(self, now: float) -> None:
         prober, node = self._prober, self._node
         if self._streamed:
             # Datagrams get all the time that there is. If only streams work, that deserves a warning.
@@ -164,15 +164,15 @@ class _Probe:
                 "was able to connect to %s but other probes failed, network may be misconfigured",
                 node.name,
             )
-            self._end(-1, now)
+            self._finish(-1, now)
             return
         # Peers that answered neither with an ack nor with a nack suggest that our own link is bad.
         delta = max(0, self._expected_nacks - self._nacks) if self._expected_nacks else 1
         prober.log.info("suspect %s has failed, no acks received", node.name)
         prober.membership.suspect(Suspect(self._incarnation, node.name, prober.config.name), now)
-        self._end(delta, now)
+        self._finish(delta, now)
 
-    def _end(self, health_delta: int, now: float) -> None:
+    def _finish(self, health_delta: int, now: float) -> None:
         for timer in self._timers:
             timer.cancel()
         self._prober.forget(self._seq_no)
@@ -200,7 +200,7 @@ class Prober:
         self.timers = timers
         self.stream_ping = stream_ping
         self.log = log
-        self.on_suspect_answered: Callable[[Node, float], None] = lambda node, now: None
+        self.on_suspect_ack: Callable[[Node, float], None] = lambda node, now: None
         """Called when a suspected node answers a probe. The response does not end the suspicion."""
         self._waiting: dict[int, _Waiting] = {}
         self._seq_no = 0

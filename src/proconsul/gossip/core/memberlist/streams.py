@@ -29,7 +29,7 @@ from proconsul.wire.memberlist_stream import (
     StreamMessage,
     StreamReader,
     UserMessage,
-    compressed,
+    compress_message,
     encode_error,
     encode_user_stream,
     wrap_stream,
@@ -134,13 +134,13 @@ class Streams:
     def ping(self, node: Node, ping: Ping, deadline: float, ok: Callable[[], None]) -> None:
         """Pings over a stream. `ok` is called if the response arrives before `deadline`."""
 
-        def answer(message: StreamMessage) -> str | None:
+        def check_ack(message: StreamMessage) -> str | None:
             if not isinstance(message, Ack) or message.seq_no != ping.seq_no:
-                return "unexpected answer to a fallback ping"
+                return "unexpected response to a fallback ping"
             ok()
             return None
 
-        self._open(node.name, node.address, deadline, encode_ping(ping), answer, _quiet)
+        self._open(node.name, node.address, deadline, encode_ping(ping), check_ack, _ignore_error)
 
     def user_message(self, node: str, address: Address, data: bytes, now: float, done: Done) -> int:
         """Sends a user message of any size. `done` is called when it is written."""
@@ -151,17 +151,17 @@ class Streams:
 
     def accepted(self, sid: int, source: Address, now: float) -> None:
         """Handles a stream that a peer opened."""
-        if len(self._accepted) >= ACCEPTED_MAX and not self._make_room(source[0]):
+        if len(self._accepted) >= ACCEPTED_MAX and not self._evict_for(source[0]):
             self._log.error("too many pending streams, refusing %s", host_port(source))
             self._emit(CloseStream(sid))
             return
         timer = self._timers.add(
-            now + self._config.tcp_timeout_s, lambda _: self._end(sid, "i/o timeout")
+            now + self._config.tcp_timeout_s, lambda _: self._close(sid, "i/o timeout")
         )
         self._sessions[sid] = _Session(host_port(source), self._reader(), timer)
         self._accepted[sid] = source[0]
 
-    def _make_room(self, host: str) -> bool:
+    def _evict_for(self, host: str) -> bool:
         """Closes the oldest stream of the host that has the most streams.
 
         Returns False instead if `host` already has at least about half as many.
@@ -171,7 +171,7 @@ class Streams:
         if count <= 2 * counts[host] + 1:
             return False
         oldest = next(sid for sid, owner in self._accepted.items() if owner == greediest)
-        self._end(oldest, "too many pending streams")
+        self._close(oldest, "too many pending streams")
         return True
 
     def connected(self, sid: int, now: float) -> None:
@@ -180,12 +180,12 @@ class Streams:
         if session is None or session.request is None:
             return
         if session.join is not None:
-            session.work = self._table_written(sid, session, session.join)
+            session.work = self._write_table(sid, session, session.join)
             self._work(sid, session, session.work, now)
             return
         self._write(sid, session.request)
         if session.on_message is None:
-            self._end(sid, None)
+            self._close(sid, None)
 
     def data(self, sid: int, data: bytes, now: float) -> None:
         """Handles bytes from a stream. Those of a closed stream are ignored."""
@@ -232,31 +232,31 @@ class Streams:
                 self._buffered += session.reader.held - session.held
                 session.held = session.reader.held
                 if self._buffered > _BUFFERED_BYTES_MAX:
-                    raise WireError("too much state is being received at once")
+                    raise WireError("too much state is being received concurrently")
         except WireError as error:
             self._log.error("failed to receive: %s from=%s", error, session.peer)
             if incoming:
                 self._write(sid, encode_error(str(error)))
-            self._end(sid, str(error))
+            self._close(sid, str(error))
             return
         if message is None:
             if session.reader.busy:
                 self._continue_later(sid, now)
             elif session.ended:
-                self._end(sid, "unexpected EOF")
+                self._close(sid, "unexpected EOF")
             return
         if isinstance(message, PushPull) and (incoming or session.join is not None):
             join = message.join if session.join is None else session.join
-            session.work = self._exchanged(sid, session, message, join)
+            session.work = self._exchange_tables(sid, session, message, join)
             others = incoming and bool(self._unread)
             if incoming:  # even if it ends immediately, so that the next one waits
                 self._continue_later(sid, now)
             if not others:
                 self._work(sid, session, session.work, now)
         elif incoming:
-            self._end(sid, self._answer(sid, message))
+            self._close(sid, self._serve(sid, message))
         else:
-            self._end(sid, session.on_message(message) if session.on_message else None)
+            self._close(sid, session.on_message(message) if session.on_message else None)
 
     def _work(self, sid: int, session: _Session, work: Steps[None], now: float) -> None:
         """Runs the next step of `work`. Our table is encoded for one peer after the other."""
@@ -274,11 +274,11 @@ class Streams:
         if session is not None and (session.reader.busy or session.work is not None):
             session.ended = True  # the message may be complete, but not read yet
             return
-        self._end(sid, "unexpected EOF")
+        self._close(sid, "unexpected EOF")
 
     def failed(self, sid: int, reason: str) -> None:
         """Closes a stream that could not be opened, or broke."""
-        self._end(sid, reason, close=False)
+        self._close(sid, reason, close=False)
 
     # --- sessions ------------------------------------------------------------------------------
 
@@ -298,15 +298,15 @@ class Streams:
             node = self._membership.name_at(address)
         if not node and self._config.require_node_names:
             # Reported by a timer, because the caller does not know the sid yet.
-            timer = self._timers.add(0.0, lambda _: self._end(sid, _NAMES_REQUIRED, close=False))
+            timer = self._timers.add(0.0, lambda _: self._close(sid, _NAMES_REQUIRED, close=False))
         else:
-            timer = self._timers.add(deadline, lambda _: self._end(sid, "i/o timeout"))
+            timer = self._timers.add(deadline, lambda _: self._close(sid, "i/o timeout"))
             self._emit(OpenStream(sid, node, address, deadline))
         peer = f"{node} {host_port(address)}"
         self._sessions[sid] = _Session(peer, self._reader(), timer, request, on_message, done, join)
         return sid
 
-    def _end(self, sid: int, error: str | None, close: bool = True) -> None:
+    def _close(self, sid: int, error: str | None, close: bool = True) -> None:
         session = self._sessions.pop(sid, None)
         if session is None:
             return
@@ -325,12 +325,12 @@ class Streams:
         return StreamReader(self._config.keyring, self._config.verify_incoming)
 
     def _write(self, sid: int, message: bytes) -> None:
-        run_to_completion(self._written(sid, message))
+        run_to_completion(self._write_steps(sid, message))
 
-    def _written(self, sid: int, message: bytes) -> Steps[None]:
+    def _write_steps(self, sid: int, message: bytes) -> Steps[None]:
         config = self._config
         if config.compress and len(message) <= config.compress_max_bytes:
-            message = yield from compressed(message)
+            message = yield from compress_message(message)
         data = wrap_stream(
             message,
             compress=False,
@@ -342,7 +342,7 @@ class Streams:
 
     # --- messages ------------------------------------------------------------------------------
 
-    def _answer(self, sid: int, message: StreamMessage) -> str | None:
+    def _serve(self, sid: int, message: StreamMessage) -> str | None:
         """Handles a message on an accepted stream. Returns an error message or None."""
         if isinstance(message, UserMessage):
             self._delegate.notify_message(message.data)
@@ -354,19 +354,21 @@ class Streams:
             return None
         return f"unexpected {type(message).__name__}"
 
-    def _table_written(self, sid: int, session: _Session, join: bool) -> Steps[None]:
+    def _write_table(self, sid: int, session: _Session, join: bool) -> Steps[None]:
         session.writing = True
-        yield from self._written(sid, (yield from self._tables.encoded(join)))
+        yield from self._write_steps(sid, (yield from self._tables.encode(join)))
         session.writing = False
 
-    def _exchanged(self, sid: int, session: _Session, message: PushPull, join: bool) -> Steps[None]:
+    def _exchange_tables(
+        self, sid: int, session: _Session, message: PushPull, join: bool
+    ) -> Steps[None]:
         """Merges a peer's table and closes the stream. A peer that asked for the exchange first gets ours."""
         incoming = session.request is None
         session.writing = False
         if incoming:
-            yield from self._table_written(sid, session, join)
-        self._end(sid, (yield from self._tables.merged(message, join, asked=not incoming)))
+            yield from self._write_table(sid, session, join)
+        self._close(sid, (yield from self._tables.merge(message, join, solicited=not incoming)))
 
 
-def _quiet(error: str | None) -> None:
+def _ignore_error(error: str | None) -> None:
     """Ignores the error of a ping over a stream, because the probe reports the failure."""

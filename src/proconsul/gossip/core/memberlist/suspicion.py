@@ -32,7 +32,7 @@ class Suspicion:
     __slots__ = ("_confirmed", "_max_s", "_min_s", "confirmations", "deadline", "start", "wanted")
 
     def __init__(self, source: str, wanted: int, min_s: float, max_s: float, now: float) -> None:
-        """After `wanted` confirmations, the timeout is `min_s`. With `wanted` 0, it is `min_s` immediately."""
+        """After `wanted` confirmations, the timeout is `min_s`. With `wanted` 0, it starts at `min_s`."""
         self.wanted = wanted
         self.confirmations = 0
         self.start = now

@@ -14,9 +14,9 @@ from proconsul.util.steps import Steps
 from proconsul.wire.memberlist import NodeRow, NodeState, encode_row
 from proconsul.wire.memberlist_stream import PushPull, join_push_pull
 
-_ENCODED_AT_ONCE, _COMPARED_AT_ONCE, _JUDGED_AT_ONCE = 250, 2000, 50
+_ENCODE_BATCH, _COMPARE_BATCH, _VALIDATE_BATCH = 250, 2000, 50
 """How many rows are handled in one step, which should take less than half of the pause between steps."""
-_MERGED_AT_ONCE, _NEWS_FACTOR = 500, 25
+_MERGE_BATCH, _CHANGED_ROW_COST = 500, 25
 """How many known rows one step merges. A new or changed row takes 0.1 ms, as long as 25 known rows."""
 _MERGED_PER_CALL = 10
 """After this many rows, the merge checks whether its step is over."""
@@ -32,28 +32,28 @@ class Tables:
         self.now = 0.0
         """The time of the present step."""
 
-    def encoded(self, join: bool) -> Steps[bytes]:
+    def encode(self, join: bool) -> Steps[bytes]:
         """Returns our push/pull, without compression or encryption."""
         rows, encoded = self._membership.rows(), list[bytes]()
-        while batch := [encode_row(row) for row in islice(rows, _ENCODED_AT_ONCE)]:
+        while batch := [encode_row(row) for row in islice(rows, _ENCODE_BATCH)]:
             encoded += batch
-            if len(batch) == _ENCODED_AT_ONCE:
+            if len(batch) == _ENCODE_BATCH:
                 yield
         return join_push_pull(join, encoded, self._delegate.local_state(join))
 
-    def merged(self, message: PushPull, join: bool, *, asked: bool) -> Steps[str | None]:
-        """Merges a peer's table. `asked` is True if we requested it. Returns why it is refused, or None."""
+    def merge(self, message: PushPull, join: bool, *, solicited: bool) -> Steps[str | None]:
+        """Merges a peer's table, `solicited` if we requested it. Returns why it is refused, or None."""
         error = yield from self._incompatible(message.rows)
         if error is None and join:
             error = yield from self._refusal(message.rows)
         if error is not None:
             return error
-        cost, asked = 0, asked and not self._membership.is_crowded
-        for portion in _portions(message.rows, _MERGED_PER_CALL):
-            cost += len(portion) + _NEWS_FACTOR * self._membership.merge(
-                portion, self.now, asked=asked
+        cost, solicited = 0, solicited and not self._membership.is_large_cluster
+        for batch in _batches(message.rows, _MERGED_PER_CALL):
+            cost += len(batch) + _CHANGED_ROW_COST * self._membership.merge(
+                batch, self.now, solicited=solicited
             )
-            if cost >= _MERGED_AT_ONCE:
+            if cost >= _MERGE_BATCH:
                 cost = 0
                 yield
         if message.user_state is not None:
@@ -63,27 +63,27 @@ class Tables:
     def _incompatible(self, rows: Sequence[NodeRow]) -> Steps[str | None]:
         """Returns why the versions do not fit ours, or None. Rows with equal versions are compared once."""
         different: dict[tuple[bytes, NodeState], NodeRow] = {}
-        for portion in _portions(rows, _COMPARED_AT_ONCE):
-            different.update(((row.versions, row.state), row) for row in portion)
+        for batch in _batches(rows, _COMPARE_BATCH):
+            different.update(((row.versions, row.state), row) for row in batch)
             if len(different) > _VERSIONS_MAX:
                 return f"the nodes have more than {_VERSIONS_MAX} different versions"
-            if len(portion) == _COMPARED_AT_ONCE:
+            if len(batch) == _COMPARE_BATCH:
                 yield
         return self._membership.incompatible(list(different.values()))
 
     def _refusal(self, rows: Sequence[NodeRow]) -> Steps[str | None]:
         """Returns why the delegate does not let these nodes join, or None."""
-        for portion in _portions(rows, _JUDGED_AT_ONCE):
+        for batch in _batches(rows, _VALIDATE_BATCH):
             nodes = [
                 Node(r.name, r.addr, r.port, r.meta, r.versions, r.state, r.incarnation)
-                for r in portion
+                for r in batch
             ]
             if (error := self._delegate.notify_merge(nodes)) is not None:
                 return error
-            if len(portion) == _JUDGED_AT_ONCE:
+            if len(batch) == _VALIDATE_BATCH:
                 yield
         return None
 
 
-def _portions(rows: Sequence[NodeRow], size: int) -> Iterator[Sequence[NodeRow]]:
+def _batches(rows: Sequence[NodeRow], size: int) -> Iterator[Sequence[NodeRow]]:
     return (rows[at : at + size] for at in range(0, len(rows), size))

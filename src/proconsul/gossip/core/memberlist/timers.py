@@ -5,7 +5,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable
 
-RUN_AT_ONCE = 16
+TIMERS_PER_STEP = 16
 """How many timers one step runs. A peer can make thousands of suspicions expire at the same time."""
 _REBUILD_MIN = 1024
 
@@ -58,8 +58,8 @@ class TimerHeap:
         return heap[0][0] if heap else None
 
     def run(self, now: float) -> None:
-        """Runs up to `RUN_AT_ONCE` timers that are due at `now`. `next_at` reports any that remain."""
-        heap, left = self._heap, RUN_AT_ONCE
+        """Runs up to `TIMERS_PER_STEP` timers that are due at `now`. `next_at` reports any that remain."""
+        heap, left = self._heap, TIMERS_PER_STEP
         while left and heap and heap[0][0] <= now:
             timer = heapq.heappop(heap)[2]
             callback = timer.callback

@@ -106,9 +106,9 @@ class CoordinateClient:
         own = self.coordinate
         distance = own.distance_to(other)
         rtt_s = max(rtt_s, _ZERO)
-        wrongness = abs(distance - rtt_s) / rtt_s
+        relative_error = abs(distance - rtt_s) / rtt_s
         weight = own.error / max(own.error + other.error, _ZERO)
-        error = CE * weight * wrongness + own.error * (1.0 - CE * weight)
+        error = CE * weight * relative_error + own.error * (1.0 - CE * weight)
         own = Coordinate(own.vec, min(error, ERROR_MAX), own.adjustment, own.height)
         return self._push(own, CC * weight * (rtt_s - distance), other)
 

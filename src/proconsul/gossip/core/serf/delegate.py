@@ -52,7 +52,7 @@ def _seen(node: Node) -> Seen:
 
 
 _GONE = {NodeState.LEFT: MemberStatus.LEFT, NodeState.DEAD: MemberStatus.FAILED}
-_AT_ONCE, _EVENTS_AT_ONCE = 500, 100
+_NAMES_PER_STEP, _EVENTS_PER_STEP = 500, 100
 """How many names and events of a peer's state are handled in one step."""
 
 
@@ -118,21 +118,21 @@ class SerfDelegate:
             if name not in left:
                 left.add(name)
                 # We know only that the node left after its last known status.
-                serf.hear_leave(wire.Leave(state.status_ltimes.get(name, 0) + 1, name))
-            if at % _AT_ONCE == 0:
+                serf.handle_leave(wire.Leave(state.status_ltimes.get(name, 0) + 1, name))
+            if at % _NAMES_PER_STEP == 0:
                 yield
         for at, (name, ltime) in enumerate(state.status_ltimes.items(), 1):
             if name not in left:
-                serf.hear_join(wire.Join(ltime, name))
-            if at % _AT_ONCE == 0:
+                serf.handle_join(wire.Join(ltime, name))
+            if at % _NAMES_PER_STEP == 0:
                 yield
         if join and serf.ignoring_old_events:
             recent = serf.recent_events
             recent.min_time = max(recent.min_time, state.event_ltime)
         heard = ((group.ltime, *event) for group in state.events for event in group.events)
         for at, (ltime, name, payload) in enumerate(heard, 1):
-            serf.hear_user_event(wire.UserEventMessage(ltime, name, payload))
-            if at % _EVENTS_AT_ONCE == 0:
+            serf.handle_user_event(wire.UserEventMessage(ltime, name, payload))
+            if at % _EVENTS_PER_STEP == 0:
                 yield
 
     # --- messages -------------------------------------------------------------------------------
@@ -149,27 +149,30 @@ class SerfDelegate:
             raise WireError(f"serf message of {len(data)} bytes exceeds {RECEIVED_BYTES_MAX}")
         serf = self._serf
         queue: BroadcastQueue = serf.intent_broadcasts
-        news = False
+        is_new = False
         match decode.message_type(data):
             case wire.MessageType.LEAVE:
-                news = serf.hear_leave(decode.decode_leave(data))
+                is_new = serf.handle_leave(decode.decode_leave(data))
             case wire.MessageType.JOIN:
-                news = serf.hear_join(decode.decode_join(data))
+                is_new = serf.handle_join(decode.decode_join(data))
             case wire.MessageType.USER_EVENT:
-                news, queue = (
-                    serf.hear_user_event(decode.decode_user_event(data)),
+                is_new, queue = (
+                    serf.handle_user_event(decode.decode_user_event(data)),
                     (serf.event_broadcasts),
                 )
             case wire.MessageType.QUERY:
-                news, queue = serf.queries.hear(decode.decode_query(data)), serf.query_broadcasts
+                is_new, queue = (
+                    serf.queries.handle_query(decode.decode_query(data)),
+                    serf.query_broadcasts,
+                )
             case wire.MessageType.QUERY_RESPONSE:
-                serf.queries.hear_response(decode.decode_query_response(data))
+                serf.queries.handle_response(decode.decode_query_response(data))
             case wire.MessageType.RELAY:
                 relay = decode.decode_relay(data)
                 serf.send(relay.node, relay.address, relay.message)
             case other:
                 raise WireError(f"unexpected serf message {other.name}")
-        if news:
+        if is_new:
             queue.queue(bytes(data))
 
     # --- members --------------------------------------------------------------------------------
@@ -192,13 +195,13 @@ class SerfDelegate:
 
     def notify_merge(self, peers: Sequence[Node]) -> str | None:
         """Checks nodes before a join. Returns a reason to refuse, or None."""
-        return self._ask_merge_hook(peers)
+        return self._call_merge_hook(peers)
 
     def notify_alive(self, peer: Node) -> str | None:
         """Checks a node that is said to be alive. Returns a reason to refuse, or None."""
-        return self._ask_merge_hook([peer])
+        return self._call_merge_hook([peer])
 
-    def _ask_merge_hook(self, peers: Sequence[Node]) -> str | None:
+    def _call_merge_hook(self, peers: Sequence[Node]) -> str | None:
         hook: Callable[[Sequence[Member]], str | None] | None = self._serf.config.merge
         if hook is None:
             return None

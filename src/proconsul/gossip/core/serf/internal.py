@@ -51,9 +51,9 @@ class InternalQueries:
         if node == self._node.config.node_name:
             return
         member = self._node.roster.get(node)
-        answer = None
+        response = None
         if member is not None and member.address[0]:
-            answer = wire.WireMember(
+            response = wire.WireMember(
                 name=member.name,
                 address=member.address,
                 tags=dict(member.tags),
@@ -61,12 +61,12 @@ class InternalQueries:
                 protocol=(member.protocol_min, member.protocol_max, member.protocol_cur),
                 delegate=(member.delegate_min, member.delegate_max, member.delegate_cur),
             )
-        self._queries.respond(event, wire.encode_conflict_response(answer))
+        self._queries.respond(event, wire.encode_conflict_response(response))
 
     def _change_keys(self, operation: str, event: QueryEvent) -> None:
         keyring = self._keyring
         if keyring is None:
-            self._answer(event, wire.KeyResponse(False, _NO_KEYRING))
+            self._respond(event, wire.KeyResponse(False, _NO_KEYRING))
             return
         self._node.log.info("Received %s query", operation)
         change = {"install-key": keyring.add, "use-key": keyring.use}.get(operation, keyring.remove)
@@ -74,20 +74,20 @@ class InternalQueries:
             change(decode_key_request(event.payload))
         except WireError as error:
             self._node.log.error("malformed key request: %s", error)
-            self._answer(event, wire.KeyResponse(False))
+            self._respond(event, wire.KeyResponse(False))
         except (ProconsulError, ValueError) as error:
             self._node.log.error("failed to %s: %s", operation, error)
-            self._answer(event, wire.KeyResponse(False, str(error)))
+            self._respond(event, wire.KeyResponse(False, str(error)))
         else:
             if self._node.config.save_keyring is None:
-                self._answer(event, wire.KeyResponse(True))
+                self._respond(event, wire.KeyResponse(True))
             else:
                 self._node.emit(KeysChanged(event))
 
     def _list_keys(self, event: QueryEvent) -> None:
         if self._keyring is None:
             message = "Keyring is empty (encryption not enabled)"
-            self._answer(event, wire.KeyResponse(False, message))
+            self._respond(event, wire.KeyResponse(False, message))
             return
         self._node.log.info("Received list-keys query")
         keys = tuple(b64encode(key).decode() for key in self._keyring.keys)
@@ -102,9 +102,9 @@ class InternalQueries:
             )
         if response.message:
             self._node.log.warning("%s", response.message)
-        self._answer(event, response)
+        self._respond(event, response)
 
-    def _answer(self, event: QueryEvent, response: wire.KeyResponse) -> None:
+    def _respond(self, event: QueryEvent, response: wire.KeyResponse) -> None:
         try:
             self._queries.respond(event, wire.encode_key_response(response))
         except SerfError as error:

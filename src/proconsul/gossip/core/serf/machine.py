@@ -118,7 +118,7 @@ class Serf:
         node.record_leave()
         message = wire.Leave(node.clock.time, self.config.node_name)
         node.clock.increment()
-        node.hear_leave(message)
+        node.handle_leave(message)
         if self.roster.others_alive():
             self._timers["leave-broadcast"] = now + self.config.broadcast_timeout_s
             # The callback runs during a gossip step of memberlist, so it only sets a timer.
@@ -157,7 +157,7 @@ class Serf:
             raise SerfError(f"No node found with name '{name}'")
         message = wire.Leave(node.clock.time, name, prune)
         node.clock.increment()
-        node.hear_leave(message)
+        node.handle_leave(message)
         if self.roster.others_alive():
             node.intent_broadcasts.queue(wire.encode_leave(message))
 
@@ -180,7 +180,7 @@ class Serf:
             raise SerfError(
                 f"encoded user event exceeds configured limit of {limit} bytes after encoding"
             )
-        node.hear_user_event(message)
+        node.handle_user_event(message)
         node.event_broadcasts.queue(raw)
 
     def query(
@@ -188,7 +188,7 @@ class Serf:
     ) -> tuple[int, float]:
         """Sends a query to all nodes. Returns (id, deadline). `QueryReply` and `QueryDone` follow."""
         self.node.now = now
-        query = self.node.queries.ask(name, payload, params or QueryParams())
+        query = self.node.queries.start(name, payload, params or QueryParams())
         return query.id, now + query.timeout_ns / 1e9
 
     def respond(self, event: QueryEvent, payload: bytes, now: float) -> None:

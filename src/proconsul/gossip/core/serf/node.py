@@ -67,11 +67,11 @@ class SerfNode:
         self.coordinates = CoordinateClient(rng) if config.coordinates else None
         self.positions: dict[str, Coordinate] = {}
         """The last known coordinates by node name, including this node's."""
-        mult, room = config.memberlist.retransmit_mult, config.memberlist.rumour_bytes_max
+        mult, capacity = config.memberlist.retransmit_mult, config.memberlist.rumour_bytes_max
         depth = config.queue_depth_min
-        self.intent_broadcasts = BroadcastQueue(self.roster.__len__, mult, room, depth)
-        self.event_broadcasts = BroadcastQueue(self.roster.__len__, mult, room, depth)
-        self.query_broadcasts = BroadcastQueue(self.roster.__len__, mult, room, depth)
+        self.intent_broadcasts = BroadcastQueue(self.roster.__len__, mult, capacity, depth)
+        self.event_broadcasts = BroadcastQueue(self.roster.__len__, mult, capacity, depth)
+        self.query_broadcasts = BroadcastQueue(self.roster.__len__, mult, capacity, depth)
         self.joins_ignoring_old: set[int] = set()
         self.queries = Queries(self)
         self.snapshot = previous
@@ -173,7 +173,7 @@ class SerfNode:
 
     # --- intents, events, queries -----------------------------------------------------------------
 
-    def hear_leave(self, leave: wire.Leave) -> bool:
+    def handle_leave(self, leave: wire.Leave) -> bool:
         """Handles a leave intent. Returns True if it must be passed on."""
         if not self.clock.witness(leave.ltime):
             return False  # The member could not refute a leave with such a high time.
@@ -189,7 +189,7 @@ class SerfNode:
             self.broadcast_join()
         return verdict is Verdict.NEWS
 
-    def hear_join(self, join: wire.Join) -> bool:
+    def handle_join(self, join: wire.Join) -> bool:
         """Handles a join intent. Returns True if it must be passed on."""
         if not self.clock.witness(join.ltime):
             return False
@@ -198,7 +198,7 @@ class SerfNode:
     def broadcast_join(self) -> None:
         """Announces that this node has joined now. Used after a join, and to refute an older leave."""
         message = wire.Join(self.clock.time, self.config.node_name)
-        self.hear_join(message)
+        self.handle_join(message)
         # It replaces an earlier announcement, since each of many forged leaves causes one.
         self.intent_broadcasts.queue(wire.encode_join(message), self.config.node_name)
 
@@ -207,7 +207,7 @@ class SerfNode:
         """True during a join that should not deliver earlier events."""
         return bool(self.joins_ignoring_old)
 
-    def hear_user_event(self, message: wire.UserEventMessage) -> bool:
+    def handle_user_event(self, message: wire.UserEventMessage) -> bool:
         """Handles a user event. Returns True if it must be passed on."""
         size = len(message.name.encode("utf-8", "surrogateescape")) + len(message.payload)
         if size > USER_EVENT_BYTES_MAX:
@@ -219,7 +219,7 @@ class SerfNode:
         self.emit(UserEvent(message.ltime, message.name, message.payload, message.coalesce))
         return True
 
-    def query_heard(self, event: QueryEvent) -> None:
+    def deliver_query(self, event: QueryEvent) -> None:
         """Answers Serf's internal queries, and passes others to the application."""
         if event.name.startswith(PREFIX):
             if self.config.snapshot and not self.snapshot.left:

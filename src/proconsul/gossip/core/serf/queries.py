@@ -82,7 +82,7 @@ class Queries:
             interval_s * self._config.query_timeout_mult * max(1, math.ceil(math.log10(nodes + 1)))
         )
 
-    def ask(self, name: str, payload: bytes, params: QueryParams) -> wire.Query:
+    def start(self, name: str, payload: bytes, params: QueryParams) -> wire.Query:
         """Starts a query, whose responses are emitted until it times out. Raises `SerfError`."""
         node, config = self._node, self._config
         if config.protocol_version < 4:
@@ -109,7 +109,7 @@ class Queries:
             node.now + timeout_s,
             replies_max=2 * len(node.roster) + 16,
         )
-        self.hear(query)
+        self.handle_query(query)
         node.query_broadcasts.queue(raw)
         return query
 
@@ -121,12 +121,12 @@ class Queries:
 
     def handle_timer(self) -> None:
         """Closes the queries that have timed out."""
-        over = [r for r in self._running.values() if r.deadline <= self._node.now]
-        for running in over:
+        expired = [r for r in self._running.values() if r.deadline <= self._node.now]
+        for running in expired:
             del self._running[running.ltime]
             self._node.emit(QueryDone(running.id))
 
-    def hear_response(self, response: wire.QueryResponse) -> None:
+    def handle_response(self, response: wire.QueryResponse) -> None:
         """Handles a response, from another node or from this one."""
         running = self._running.get(response.ltime)
         if running is None or running.id != response.id:
@@ -141,12 +141,12 @@ class Queries:
 
     # --- responding -----------------------------------------------------------------------------
 
-    def hear(self, query: wire.Query) -> bool:
+    def handle_query(self, query: wire.Query) -> bool:
         """Handles a query. Returns True if it must be passed on."""
         self.clock.witness(query.ltime)
         if not self.recent.add(query.ltime, query.id, self.clock.time):
             return False
-        if self._wanted(query.filters):
+        if self._matches_filters(query.filters):
             timeout_s = min(query.timeout_ns / _NS, _TIMEOUT_S_MAX)
             event = QueryEvent(
                 ltime=query.ltime,
@@ -160,7 +160,7 @@ class Queries:
             )
             if query.ack:
                 self._reply(event, wire.FLAG_ACK, b"")
-            self._node.query_heard(event)
+            self._node.deliver_query(event)
         return not query.no_broadcast
 
     def respond(self, event: QueryEvent, payload: bytes) -> None:
@@ -185,7 +185,7 @@ class Queries:
         if len(raw) > limit:
             raise SerfError(f"response exceeds limit of {limit} bytes")
         if event.source == self._config.node_name:
-            self.hear_response(response)
+            self.handle_response(response)
             return
         self._node.send(event.source, event.address, raw)
         self._relay(event, raw)
@@ -199,17 +199,17 @@ class Queries:
         if len(message) > self._config.query_response_size_limit:
             node.log.warning("relayed response exceeds the limit, not relayed")
             return
-        able = [
+        candidates = [
             member
             for member in node.roster.members()
             if member.status is MemberStatus.ALIVE
             and member.name != self._config.node_name
             and member.delegate_max >= 5
         ]
-        for member in node.rng.sample(able, min(factor, len(able))):
+        for member in node.rng.sample(candidates, min(factor, len(candidates))):
             node.send(member.name, member.address, message)
 
-    def _wanted(self, filters: tuple[bytes, ...]) -> bool:
+    def _matches_filters(self, filters: tuple[bytes, ...]) -> bool:
         effort = Effort(_FILTER_UNITS_MAX)
         for raw in filters:
             try:

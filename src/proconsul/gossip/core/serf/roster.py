@@ -72,7 +72,7 @@ class _State(Struct):
 class _Intent(Struct, frozen=True):
     kind: IntentKind
     ltime: int
-    heard_at: float
+    received_at: float
 
 
 class Roster:
@@ -273,7 +273,7 @@ class Roster:
                     looks = 0
                     yield
         horizon = now - config.recent_intent_timeout_s
-        for name in [name for name, i in self._intents.items() if i.heard_at < horizon]:
+        for name in [name for name, i in self._intents.items() if i.received_at < horizon]:
             del self._intents[name]
 
     def _prune(self, name: str, state: _State, now: float) -> None:

@@ -55,8 +55,8 @@ class Snapshot(Struct):
 
         A few members are enough to rejoin. A name with a line break would begin another line.
         """
-        has_room = len(self.alive) < NODES_MAX or name in self.alive
-        return has_room and name.isprintable() and len(name.encode()) <= _BYTES_PER_NODE
+        has_capacity = len(self.alive) < NODES_MAX or name in self.alive
+        return has_capacity and name.isprintable() and len(name.encode()) <= _BYTES_PER_NODE
 
     def lines(self) -> list[str]:
         """Returns the lines of the shortest file with this state."""

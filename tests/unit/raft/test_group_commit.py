@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from proconsul.raft.group_commit import GATHER_S, SIBLINGS_MIN, SIBLINGS_S, Gathering
+from proconsul.raft.group_commit import COMMIT_DELAY_S, SIBLINGS_MIN, SIBLINGS_S, GroupCommit
 from proconsul.raft.requests import Proposal
 from proconsul.testing import virtual_time
 from proconsul.wire.raft import LogType
@@ -20,14 +20,14 @@ class Leader:
         self.loop = asyncio.get_running_loop()
         self._began = self.loop.time()
         self.batches: list[tuple[int, float]] = []
-        self.gathering = Gathering(self._submit, lambda: self.uncommitted)
+        self.group_commit = GroupCommit(self._submit, lambda: self.uncommitted)
 
     def _submit(self, proposals: list[Proposal]) -> None:
         self.batches.append((len(proposals), self.loop.time() - self._began))
 
     def propose(self, count: int = 1) -> None:
         for _ in range(count):
-            self.gathering.add(Proposal(LogType.COMMAND, b"", self.loop.create_future()))
+            self.group_commit.add(Proposal(LogType.COMMAND, b"", self.loop.create_future()))
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_proposals_that_never_stop_coming_wait_until_the_limit() -> None:
         while not leader.batches:
             leader.propose(2)
             await asyncio.sleep(0)
-        assert leader.batches[0][1] >= GATHER_S * 0.99
+        assert leader.batches[0][1] >= COMMIT_DELAY_S * 0.99
 
     asyncio.run(asyncio.wait_for(scenario(), 30))
 
@@ -70,7 +70,7 @@ def test_proposals_that_never_stop_coming_wait_until_the_limit() -> None:
 def test_nothing_is_submitted_during_a_restore() -> None:
     async def scenario() -> None:
         leader = Leader()
-        with leader.gathering.held():
+        with leader.group_commit.held():
             leader.propose(3)
             await asyncio.sleep(1)
             assert leader.batches == []

@@ -6,26 +6,26 @@ other threads run if the result has a megabyte or more.
 
 from __future__ import annotations
 
-PIECE_BYTES_MIN = 4096
+CHUNK_BYTES_MIN = 4096
 """Shorter chunks are combined, since a peer that sends one byte at a time would multiply their memory."""
 
 
-class Pieces:
+class ChunkBuffer:
     """The pieces of one byte string."""
 
-    __slots__ = ("_pieces",)
+    __slots__ = ("_chunks",)
 
     def __init__(self) -> None:
-        self._pieces: list[bytes] = []
+        self._chunks: list[bytes] = []
 
-    def add(self, piece: bytes) -> int:
+    def add(self, chunk: bytes) -> int:
         """Appends a chunk, and returns its length."""
-        if self._pieces and len(self._pieces[-1]) < PIECE_BYTES_MIN:
-            self._pieces[-1] += piece
+        if self._chunks and len(self._chunks[-1]) < CHUNK_BYTES_MIN:
+            self._chunks[-1] += chunk
         else:
-            self._pieces.append(piece)
-        return len(piece)
+            self._chunks.append(chunk)
+        return len(chunk)
 
-    def joined(self) -> bytes:
+    def to_bytes(self) -> bytes:
         """Returns the whole byte string."""
-        return b"".join(self._pieces)
+        return b"".join(self._chunks)
