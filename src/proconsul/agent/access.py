@@ -6,8 +6,7 @@ service from changing another service on the same machine.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import TypeVar
+from collections.abc import Iterable
 
 from proconsul.acl.resolver import ENTRIES_MAX, ROOTS, RootDeniedError, TokenResolver
 from proconsul.agent.services.local import LocalState
@@ -22,12 +21,8 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.definitions import CheckType
 from proconsul.domain.errors import DomainError, PermissionDeniedError
-from proconsul.runtime.scheduler import run_steps
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import ROWS_PER_STEP, Steps, ordered
-
-T = TypeVar("T")
 
 TOKEN_CHARS_MAX = 1024
 """Far more than a UUID has. The limit exists because agents also cache tokens that do not exist."""
@@ -129,15 +124,17 @@ class Access:
     async def services(self, token: str) -> dict[str, NodeService]:
         """The services of this agent that the caller may read, by ID."""
         authorizer = await self.authorizer(token)
-        return await run_steps(
-            _kept(self._local.services(), lambda service: authorizer.service_read(service.service))
-        )
+        return {
+            service_id: service
+            for service_id, service in self._local.services().items()
+            if authorizer.service_read(service.service)
+        }
 
     async def services_named(self, token: str, name: str) -> list[NodeService]:
         """All instances of a service on this agent, sorted by ID."""
         _require((await self.authorizer(token)).service_read(name))
         found = [service for service in self._local.services().values() if service.service == name]
-        return await run_steps(ordered(found, lambda service: service.id))
+        return sorted(found, key=lambda service: service.id)
 
     async def reads_node(self, token: str) -> bool:
         """Returns True if the caller may read this node and its own checks."""
@@ -147,11 +144,11 @@ class Access:
         """The checks of this agent that the caller may read, by ID."""
         authorizer = await self.authorizer(token)
         reads_node = authorizer.node_read(self._node)
-
-        def is_visible(check: HealthCheck) -> bool:
-            return authorizer.service_read(check.service_name) if check.service_name else reads_node
-
-        return await run_steps(_kept(self._local.checks(), is_visible))
+        return {
+            check_id: check
+            for check_id, check in self._local.checks().items()
+            if (authorizer.service_read(check.service_name) if check.service_name else reads_node)
+        }
 
     # -- registrations ---------------------------------------------------------------------
 
@@ -261,17 +258,6 @@ class Access:
             )
         if not service and not authorizer.node_write(self._node):
             raise _missing("node", self._node)
-
-
-def _kept(rows: dict[str, T], wanted: Callable[[T], bool]) -> Steps[dict[str, T]]:
-    """Returns the rows that are `wanted`, in steps. An agent may have 30,000."""
-    kept = {}
-    for count, (row_id, row) in enumerate(rows.items(), 1):
-        if wanted(row):
-            kept[row_id] = row
-        if count % ROWS_PER_STEP == 0:
-            yield
-    return kept
 
 
 def _require(allowed: bool) -> None:

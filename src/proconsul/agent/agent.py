@@ -10,7 +10,7 @@ import logging
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -40,12 +40,10 @@ from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind, QueryEvent, UserEvent
 from proconsul.gossip.pool import PoolEvent
 from proconsul.runtime.clock import SystemClock
-from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.catalog.reconcile import server_of
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import run_to_completion
 
 if TYPE_CHECKING:
     from proconsul.diagnostics.inventory.service_list import ServiceLists
@@ -176,9 +174,7 @@ class Agent:
         self, services: Sequence[ServiceDefinition], checks: Sequence[CheckDefinition]
     ) -> None:
         """Applies the services and checks of a reloaded configuration. Raises `ProconsulError`."""
-        await self.registrations.in_order(
-            lambda: run_steps(self.configured.apply(services, checks), internal=True)
-        )
+        await self.registrations.in_order(partial(self.configured.apply, services, checks))
 
     # -- life ------------------------------------------------------------------------------
 
@@ -190,7 +186,7 @@ class Agent:
         `services` and `checks` are those of the configuration.
         """
         await self.core.start()
-        run_to_completion(self.configured.apply(services, checks))
+        await self.configured.apply(services, checks)
         self.registrations.restore()
         supervise = self._scope.supervise
         self._synchronising = supervise("anti-entropy", self._synchronise)
@@ -245,9 +241,7 @@ class Agent:
     async def _remove_critical(self) -> None:
         while True:
             await asyncio.sleep(self.settings.check_reap_s)
-            await self.registrations.in_order(
-                lambda: run_steps(self.registrations.remove_critical(), internal=True)
-            )
+            await self.registrations.in_order(self.registrations.remove_critical)
 
     def _lan_event(self, event: PoolEvent) -> None:
         if isinstance(event, UserEvent) and event.name == NEW_LEADER_EVENT:

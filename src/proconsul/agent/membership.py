@@ -9,8 +9,6 @@ from proconsul.agent.core import AgentCore
 from proconsul.domain.definitions import DefinitionError
 from proconsul.gossip.core.serf import Member, SerfError
 from proconsul.gossip.pool import GossipPool
-from proconsul.runtime.scheduler import run_steps
-from proconsul.util.steps import chosen
 
 log = logging.getLogger("proconsul.agent")
 
@@ -26,8 +24,7 @@ class Membership:
         authorizer = await self._access.authorizer(token)
         pool = self._core.wan if wan else self._core.lan
         members = pool.members() if pool is not None else ()
-        visible = chosen(members, lambda member: authorizer.node_read(member.name))
-        return await run_steps(visible)
+        return [member for member in members if authorizer.node_read(member.name)]
 
     async def join(self, address: str, wan: bool, token: str) -> None:
         """Join the pool of the agent at `address`. Raises `SerfError`."""

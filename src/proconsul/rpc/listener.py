@@ -52,8 +52,6 @@ STREAMS_PER_CONNECTION = 200
 """A client's limit of streams, on all its connections together, is this times its limit of connections."""
 MOVES_MAX = 6
 """How many connections move to the main loop at once. Each costs it a third of a millisecond."""
-ENDING_S = 10.0
-"""How long the streams of a closed connection may take to end one after the other."""
 
 StreamHandler: TypeAlias = Callable[[PushStream], Awaitable[None]]
 """Owns the stream until it returns. Then the connection is closed."""
@@ -302,8 +300,6 @@ class RpcListener:
             )
             try:
                 await session.wait_closed()
-                # Streams normally end one after the other. Those that remain are cancelled together.
-                await scope.ended(ENDING_S)
             finally:
                 session.abort()
 

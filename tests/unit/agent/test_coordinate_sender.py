@@ -52,7 +52,7 @@ def test_failures_are_told_once(
         identity = SimpleNamespace(datacenter="dc1", node_name="n1")
         settings = SimpleNamespace(identity=identity, coordinate_min_s=0.001, coordinate_rate=0)
         sender = CoordinateSender(
-            cast(Any, settings), cast(Any, lan), cast(Any, caller), random.Random(), tokens()
+            cast(Any, settings), cast(Any, lan), cast(Any, call), random.Random(), tokens()
         )
         running = asyncio.ensure_future(sender.run())
         async with asyncio.timeout(10):

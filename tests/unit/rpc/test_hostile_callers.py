@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import struct
 from collections import Counter
-from collections.abc import Callable
 
 import pytest
 from rpc_support import Service, run
+from scheduling import one_step_at_a_time
 from test_receive_budget import connected
 from test_unfinished import dialled
 from typing_extensions import override
 
-from proconsul.net.stream import PeerInfo, StreamError, memory_pair
+from proconsul.net.stream import PeerInfo, StreamError
 from proconsul.rpc import limits, server_session
 from proconsul.rpc import listener as listener_module
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.errors import TransportError
-from proconsul.rpc.yamux.session import LARGE_READ_BYTES, Budget, YamuxSession
+from proconsul.rpc.yamux.session import Budget, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError, WireError
@@ -77,6 +76,7 @@ def test_pipelined_requests_that_fail_do_not_hold_the_loop() -> None:
 
 def test_requests_on_many_streams_begin_a_few_at_a_time() -> None:
     async def test() -> None:
+        one_step_at_a_time()
         service = Failing()
         async with service.listening() as listener:
             session = await connected(listener)
@@ -175,28 +175,5 @@ def test_the_streams_of_a_client_are_limited_over_all_its_connections(
             await RpcClientStream(await second.open_stream()).call("Test.Echo", b"\x05")
             first.abort()
             second.abort()
-
-    run(test)
-
-
-def test_after_a_large_read_a_session_reads_on_only_when_it_has_its_turn() -> None:
-    class Watched(Crowd):
-        def __init__(self) -> None:
-            super().__init__()
-            self.waiting: list[Callable[[], None]] = []
-
-        @override
-        def later(self, call: Callable[[], None]) -> None:
-            self.waiting.append(call)
-
-    async def test() -> None:
-        crowd, (near, _far) = Watched(), memory_pair()
-        session = YamuxSession(near, client=False, on_stream=lambda _: None, crowd=crowd)
-        opening = struct.pack(">BBHII", 0, 0, 1, 1, LARGE_READ_BYTES)  # data that opens stream 1
-        session.data_received(opening + bytes(LARGE_READ_BYTES))
-        paused = [session._reading_paused]
-        crowd.waiting.pop()()
-        assert [*paused, session._reading_paused] == [True, False]
-        session.abort()
 
     run(test)

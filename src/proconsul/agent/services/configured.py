@@ -8,7 +8,7 @@ from proconsul.agent.services.definitions import service_id_of
 from proconsul.agent.services.local import LocalState
 from proconsul.agent.services.registrations import Registrations
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
-from proconsul.util.steps import Steps
+from proconsul.runtime.scheduler import checkpoint
 
 
 class ConfiguredDefinitions:
@@ -21,34 +21,37 @@ class ConfiguredDefinitions:
         self._checks: set[str] = set()
         """IDs."""
 
-    def apply(
+    async def apply(
         self, services: Sequence[ServiceDefinition], checks: Sequence[CheckDefinition]
-    ) -> Steps[None]:
+    ) -> None:
         """Register these, and remove what only the last call registered. Raises `ProconsulError`."""
-        services = yield from self._with_sidecars(services)
+        services = await self._with_sidecars(services)
         service_ids = {service_id_of(service) for service in services}
         check_ids = {check.check_id or check.name for check in checks}
         for service_id in self._services - service_ids:
             if self._state.service(service_id) is not None:
-                yield from self._registrations.remove_service(service_id)
+                self._registrations.remove_service(service_id)
+                await checkpoint()
         for check_id in self._checks - check_ids:
             if self._state.check(check_id) is not None:
                 self._registrations.remove_check(check_id)
         self._services, self._checks = service_ids, check_ids
         for service in services:
-            yield from self._registrations.add_service(service, local=True)
+            self._registrations.add_service(service, local=True)
+            await checkpoint()
         for check in checks:
             self._registrations.add_check(check, local=True)
-            yield
+            await checkpoint()
 
-    def _with_sidecars(
+    async def _with_sidecars(
         self, services: Sequence[ServiceDefinition]
-    ) -> Steps[list[ServiceDefinition]]:
+    ) -> list[ServiceDefinition]:
         """The services and their sidecars, each on a port of its own."""
         found: list[ServiceDefinition] = []
         known = dict(self._state.services())
         for service in services:
-            expanded = yield from self._registrations.with_sidecar(service, lambda: known)
+            expanded = self._registrations.with_sidecar(service, lambda: known)
             known.update((service_id_of(each), each.service) for each in expanded)
             found += expanded
+            await checkpoint()
         return found

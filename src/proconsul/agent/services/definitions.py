@@ -15,7 +15,6 @@ from proconsul.domain.catalog import CRITICAL, HealthCheck, NodeService, Service
 from proconsul.domain.definitions import CheckType, DefinitionError, ServiceDefinition
 from proconsul.domain.row_bytes import repeated_bytes
 from proconsul.util.address import excess_in_target
-from proconsul.util.steps import Steps
 
 CHECKS_BYTES_MAX = 4 << 20
 """The limit for all checks of one service, each of which repeats the service's ID, name and tags."""
@@ -33,9 +32,7 @@ class Defined(NamedTuple):
     """The room that the service and its checks need."""
 
 
-def defined_by(
-    definition: ServiceDefinition, settings: AgentSettings, *, local: bool
-) -> Steps[Defined]:
+def defined_by(definition: ServiceDefinition, settings: AgentSettings, *, local: bool) -> Defined:
     """Returns the service and its checks. Raises `DefinitionError` if one of the checks may not run.
 
     `local` is True if the definition comes from the configuration and not over HTTP.
@@ -47,7 +44,6 @@ def defined_by(
         check = service_check(settings.identity.node_name, service, check_id, how)
         checks[check_id] = check, how
         claims.append(check_claim(check, how, token, service))
-        yield
     return Defined(service, checks, token, claims)
 
 

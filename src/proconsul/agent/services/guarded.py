@@ -18,7 +18,6 @@ from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
-from proconsul.runtime.scheduler import run_steps
 
 
 class GuardedRegistrations:
@@ -52,12 +51,7 @@ class GuardedRegistrations:
         # This comes first, so that callers without the right cause no further work.
         await access.vet_service(definition.token, definition.service)
 
-        async def expanded() -> list[ServiceDefinition]:
-            return await run_steps(
-                registrations.with_sidecar(definition, self._state.services), internal=True
-            )
-
-        definitions = await expanded()
+        definitions = registrations.with_sidecar(definition, self._state.services)
         for each in definitions:
             await access.vet_service(each.token, each.service, check_ids(each))
             await access.vet_aliases(each.token, each.checks)
@@ -69,7 +63,8 @@ class GuardedRegistrations:
         authorizers = [await access.authorizer(each.token) for each in definitions]
 
         async def change() -> None:
-            present = await expanded()  # another sidecar may have taken the port meanwhile
+            # Another sidecar may have taken the port meanwhile.
+            present = registrations.with_sidecar(definition, self._state.services)
             for each, authorizer in zip(present, authorizers, strict=True):
                 access.judge_service(authorizer, each.service, check_ids(each))
             await registrations.register_services(
@@ -106,7 +101,7 @@ class GuardedRegistrations:
 
         async def change() -> None:
             self._access.judge_service_update(authorizer, service_id)
-            await run_steps(self._registrations.remove_service(service_id), internal=True)
+            self._registrations.remove_service(service_id)
             await self._registrations.flushed()
 
         await self._apply(change)

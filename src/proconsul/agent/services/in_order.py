@@ -9,11 +9,7 @@ from proconsul.runtime.scope import TaskScope
 
 
 class InOrder:
-    """Runs one change at a time, because each waits for the disk and is applied in several steps.
-
-    Each begins in a new turn of the event loop. Otherwise the registrations of all connections could run
-    before any other request is served.
-    """
+    """Runs one change at a time, because each waits for the disk between its checks and its effect."""
 
     def __init__(self, scope: TaskScope) -> None:
         self._scope = scope

@@ -43,11 +43,10 @@ from proconsul.domain.definitions import (
     UnknownIdError,
 )
 from proconsul.rpc.caller import RpcCaller
-from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.clock import Clock, Rng
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps, run_to_completion
 
 log = logging.getLogger("proconsul.agent")
 
@@ -109,10 +108,7 @@ class Registrations:
 
         `defaults` has the results of `central.fetch`, by service ID.
         """
-        made = [
-            await run_steps(defined_by(each, self._settings, local=False), internal=True)
-            for each in definitions
-        ]
+        made = [defined_by(each, self._settings, local=False) for each in definitions]
         for each in made:
             require_short_id(max(each.checks, key=len, default=""))
             before = () if replace_existing_checks else self._state.checks_of(each.service.id)
@@ -121,55 +117,49 @@ class Registrations:
         self._state.room.require(claim for each in made for claim in each.claims)
         await self._files.keep(lambda files: _keep(files, made))
         for each in made:
-            await run_steps(
-                self._add(each, (defaults or {}).get(each.service.id), local=False), internal=True
-            )
+            self._add(each, (defaults or {}).get(each.service.id), local=False)
             if replace_existing_checks:
-                await run_steps(self._remove_other_checks(each), internal=True)
+                self._remove_other_checks(each)
 
-    def add_service(self, definition: ServiceDefinition, *, local: bool = False) -> Steps[None]:
+    def add_service(self, definition: ServiceDefinition, *, local: bool = False) -> None:
         """Register or replace a service with its checks, without a file. Raises `ProconsulError`.
 
         `local`: it comes from the configuration, whose scripts may be trusted more.
         """
-        defined = yield from defined_by(definition, self._settings, local=local)
-        yield from self._add(defined, None, local=local)
+        self._add(defined_by(definition, self._settings, local=local), None, local=local)
 
     def _add(
         self, defined: Defined, defaults: ServiceConfigResponse | None, *, local: bool
-    ) -> Steps[None]:
-        """Add the service and its checks in one step. Without them, it would seem healthy for a moment."""
+    ) -> None:
+        """Adds the service together with its checks. Without them, it would seem healthy for a moment."""
         service, checks, token, claims = defined
-        reported = []
-        for check, how in checks.values():
-            reported.append(self._reported(check, how))
-            yield
         before = {check.check_id: check for check in self._state.checks_of(service.id)}
         self._state.add_service(self.central.registered(service, token, defaults), token)
-        continued = [_continued(check, before.get(check.check_id)) for check in reported]
+        continued = [
+            _continued(self._reported(check, how), before.get(check_id))
+            for check_id, (check, how) in checks.items()
+        ]
         self._state.add_checks(continued, token, now=self._clock.monotonic())
         for claim in claims:
             self._state.room.take(claim)
         for check_id, (_, how) in checks.items():
             self.runner.start(check_spec(check_id, how, token, self._settings, local=local))
-            yield
 
-    def _remove_other_checks(self, defined: Defined) -> Steps[None]:
+    def _remove_other_checks(self, defined: Defined) -> None:
         for check in self._state.checks_of(defined.service.id):
             if check.check_id not in defined.checks:
                 self.remove_check(check.check_id)
-                yield
 
     def with_sidecar(
         self, definition: ServiceDefinition, known: Callable[[], Mapping[str, NodeService]]
-    ) -> Steps[list[ServiceDefinition]]:
+    ) -> list[ServiceDefinition]:
         """The service, and the sidecar that its definition asks for, on a port that no `known` service has.
 
         Raises `ProconsulError`.
         """
         return expanded(definition, known, self._settings.sidecar_ports)
 
-    def remove_service(self, service_id: str) -> Steps[None]:
+    def remove_service(self, service_id: str) -> None:
         """Raises `UnknownIdError`."""
         checks = self._state.checks_of(service_id)
         try:
@@ -180,13 +170,12 @@ class Registrations:
         self.central.removed(service_id)
         for check in checks:
             self._forget_check(check.check_id)
-            yield
         log.info("removed service: service=%s", service_id)
         sidecar = self._state.service(sidecar_id(service_id))
         if sidecar is not None and sidecar.locally_registered_as_sidecar:
-            yield from self.remove_service(sidecar.id)
+            self.remove_service(sidecar.id)
 
-    def remove_critical(self) -> Steps[None]:
+    async def remove_critical(self) -> None:
         """Deregister services that were critical for longer than their checks allow."""
         due = {
             check.service_id
@@ -200,7 +189,8 @@ class Registrations:
                 log.info(
                     "deregistering service: it has been critical too long: service=%s", service_id
                 )
-                yield from self.remove_service(service_id)
+                self.remove_service(service_id)
+                await checkpoint()
 
     # -- checks ----------------------------------------------------------------------------
 
@@ -285,7 +275,7 @@ class Registrations:
             log.debug("service exists, not restoring from file: service=%s", service.id)
             self._files.forget_service(service.id)
             return
-        run_to_completion(self.add_service(ServiceDefinition(service, token=stored.token)))
+        self.add_service(ServiceDefinition(service, token=stored.token))
 
     def _restore_check(self, stored: StoredCheck) -> None:
         """The check starts as critical, unless it is a TTL check whose last report is still valid."""

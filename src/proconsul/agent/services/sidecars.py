@@ -15,7 +15,7 @@ from proconsul.domain.definitions import CheckType, DefinitionError, ServiceDefi
 from proconsul.domain.golang.decode import definition_steps
 from proconsul.domain.validate import check_service, check_service_meta
 from proconsul.util.address import host_port
-from proconsul.util.steps import Steps
+from proconsul.util.steps import run_to_completion
 
 LISTENING_INTERVAL_NS = 10_000_000_000
 _LOCALHOST = "127.0.0.1"
@@ -30,7 +30,7 @@ def expanded(
     definition: ServiceDefinition,
     known: Callable[[], Mapping[str, NodeService]],
     ports: tuple[int, int],
-) -> Steps[list[ServiceDefinition]]:
+) -> list[ServiceDefinition]:
     """The service, and its sidecar if it defines one, on the first of `ports` that is free.
 
     `known()` returns the services registered here, by id. Raises `DefinitionError`, `GoDecodeError`.
@@ -40,7 +40,7 @@ def expanded(
     if nested is None:
         return [definition]
     own = replace(service, connect=replace(service.connect, sidecar_service=None))
-    given = yield from definition_steps(nested)
+    given = run_to_completion(definition_steps(nested))
     if given.service.meta and (wrong := check_service_meta(given.service.kind, given.service.meta)):
         raise DefinitionError(wrong)
     sidecar = _sidecar(service, given.service)

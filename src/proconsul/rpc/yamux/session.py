@@ -1,4 +1,4 @@
-"""Runs `core.yamux` on a stream. The streams within it are `yamux_stream.YamuxStream`s.
+"""Runs `yamux.core` on a stream. The streams within it are `YamuxStream`s.
 
 It is attached directly to the stream below and needs no task: bytes are parsed as they are delivered,
 and the event loop runs its timers.
@@ -41,8 +41,6 @@ DATA_BACKLOG_BYTES, SHORT_DATA_BYTES = 1024 * 1024, 4096
 """While this much waits for the connection, streams hold their data back. The windows of a few dozen streams
 would otherwise exceed `CONTROL_BACKLOG_BYTES`. Writes of up to `SHORT_DATA_BYTES` wait only at
 twice that backlog."""
-LARGE_READ_BYTES = 128 * 1024
-"""After a read of this size, a session waits for its turn, so that few such reads happen in one turn."""
 CORKED_S, CORKED_MAX = 0.01, 16
 """Corked messages wait at most `CORKED_S`, and are sent as soon as there are `CORKED_MAX` of them."""
 
@@ -165,8 +163,7 @@ class YamuxSession:
             self._handle(events)
         if self.core.output_pieces > corked_pieces:
             self.flush()
-        is_flooded = self._budget is not None and len(data) >= LARGE_READ_BYTES
-        if (self.core.behind or is_flooded) and not self._catching_up:
+        if self.core.behind and not self._catching_up:
             self._catching_up = True
             self._pace()
             running_scheduler().defer(self._catch_up, "yamux")

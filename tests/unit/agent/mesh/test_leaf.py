@@ -48,7 +48,7 @@ class Agent:
         self.failure: Exception | None = None
         self._endpoint = ConnectCa(primary, primary.ca, primary.signer)  # type: ignore[arg-type]
         rng = random.Random(1)
-        cache = Cache(self.call, scope, rng, Metrics(time.time), CacheOptions(), everything)
+        cache = Cache(self, scope, rng, Metrics(time.time), CacheOptions(), everything)
         self.leaves = LeafManager("dc1", self, cache, scope, rng, self._wall)
         self._looks = 0
 

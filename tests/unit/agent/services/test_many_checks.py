@@ -1,4 +1,4 @@
-"""Services with a thousand checks, and aliases: the work is done in steps, ends, and needs the rights."""
+"""Services with a thousand checks, and aliases: the work is bounded and needs permissions."""
 
 from __future__ import annotations
 
@@ -31,10 +31,8 @@ from proconsul.domain.definitions import (
     DefinitionError,
     ServiceDefinition,
 )
-from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.testing import virtual_time
-from proconsul.util.steps import run_to_completion
 
 TTL = CheckType(ttl_ns=3600 * 10**9)
 LARGE_TAGS = ["x" * 60_000]
@@ -110,7 +108,7 @@ def test_an_alias_shows_a_later_service_only_with_the_right_to_read_it(
 ) -> None:
     async def test(registrations: Registrations, state: LocalState) -> None:
         web = _service("web", CheckType(alias_service="db"), token=token)
-        run_to_completion(registrations.add_service(web, local=local))
+        registrations.add_service(web, local=local)
         await asyncio.sleep(1)
         before = _result(state, "service:web")
         await registrations.register_services([_service("db", TTL)])
@@ -131,7 +129,7 @@ def test_an_alias_fails_with_its_node_but_quotes_it_only_with_the_right_to_read_
 ) -> None:
     async def test(registrations: Registrations, state: LocalState) -> None:
         web = _service("web", CheckType(alias_service="web"), token=token)
-        run_to_completion(registrations.add_service(web, local=local))
+        registrations.add_service(web, local=local)
         await registrations.register_check(CheckDefinition(name="disk", ttl_ns=TTL.ttl_ns))
         registrations.heartbeat("disk", c.WARNING, "secret")
         await asyncio.sleep(1)
@@ -215,16 +213,6 @@ def test_large_checks_are_sent_in_several_requests_and_the_worst_first() -> None
     _run(test)
 
 
-def test_a_thousand_checks_are_started_and_stopped_in_steps() -> None:
-    async def test(registrations: Registrations, _state: LocalState) -> None:
-        lines, definition = Lines(), _service("a", *[TTL] * 1000)
-        assert lines.busiest_step(registrations.add_service(definition)) < 50_000
-        assert lines.count > 150_000
-        assert lines.busiest_step(registrations.remove_service("a")) < 10_000
-
-    _run(test)
-
-
 def test_the_event_loop_touches_no_file_of_a_registration(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -244,7 +232,7 @@ def test_the_event_loop_touches_no_file_of_a_registration(
             registrations.heartbeat("service:a", c.PASSING, "")
             await registrations.flushed()
             assert len(list((tmp_path / "checks" / "state").iterdir())) == 1
-            await run_steps(registrations.remove_service("a"), internal=True)
+            registrations.remove_service("a")
             await registrations.flushed()
 
     _run(test, tmp_path)

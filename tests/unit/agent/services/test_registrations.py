@@ -26,7 +26,6 @@ from proconsul.domain.definitions import (
     UnknownIdError,
 )
 from proconsul.runtime.scope import TaskScope
-from proconsul.util.steps import run_to_completion
 
 TTL = 30_000_000_000
 SHOP = ServiceDefinition(
@@ -100,7 +99,7 @@ def test_services_and_checks_survive_a_restart(tmp_path: Path) -> None:
         agent.registrations.restore()
         assert agent.state.service_token("shop") == "token"
         assert set(agent.state.checks()) == {"service:shop:1", "service:shop:2", "disk"}
-        run_to_completion(agent.registrations.remove_service("shop"))
+        agent.registrations.remove_service("shop")
         agent.registrations.remove_check("disk")
 
     async def look(agent: _Agent) -> None:
@@ -222,7 +221,7 @@ def test_what_is_not_allowed_or_unknown_is_refused() -> None:
         with pytest.raises(DefinitionError, match="Check is not valid: Interval must be"):
             reg.add_check(CheckDefinition(name="t", tcp="x:1"))
         with pytest.raises(UnknownIdError):
-            run_to_completion(reg.remove_service("x"))
+            reg.remove_service("x")
         with pytest.raises(UnknownIdError):
             reg.remove_check("x")
 
@@ -237,10 +236,10 @@ def test_services_are_removed_that_were_critical_too_long(tmp_path: Path) -> Non
         )
         await agent.registrations.register_services([definition])
         agent.clock.at += 59.0
-        run_to_completion(agent.registrations.remove_critical())
+        await agent.registrations.remove_critical()
         assert agent.state.services()
         agent.clock.at += 1.0
-        run_to_completion(agent.registrations.remove_critical())
+        await agent.registrations.remove_critical()
         assert not agent.state.services()
 
     _with_agents(tmp_path, act)
@@ -252,18 +251,18 @@ def test_reload_removes_what_the_files_no_longer_define(tmp_path: Path) -> None:
 
     async def act(agent: _Agent) -> None:
         reg = agent.registrations
-        run_to_completion(agent.configured.apply([SHOP, http], [disk]))
+        await agent.configured.apply([SHOP, http], [disk])
         await reg.register_services([ServiceDefinition(c.NodeService(service="api"))])
         reg.heartbeat("disk", c.PASSING, "")
-        run_to_completion(agent.configured.apply([http], [disk]))
+        await agent.configured.apply([http], [disk])
         assert set(agent.state.services()) == {"http", "api"}
         check = agent.state.check("disk")
         assert check is not None
         assert check.status == c.PASSING
-        run_to_completion(agent.configured.apply([], []))
+        await agent.configured.apply([], [])
         assert set(agent.state.services()) == {"api"}
         assert not agent.state.checks()
-        run_to_completion(agent.configured.apply([], []))
+        await agent.configured.apply([], [])
 
     _with_agents(tmp_path, act)
 

@@ -15,7 +15,6 @@ from proconsul.agent.sync.catalog_writer import CatalogWriter
 from proconsul.agent.sync.changes import send_changes
 from proconsul.domain.catalog import ConnectProxyConfig, NodeService
 from proconsul.domain.definitions import CheckDefinition, DefinitionError, ServiceDefinition
-from proconsul.util.steps import run_to_completion
 
 
 @pytest.fixture
@@ -68,7 +67,7 @@ def test_large_texts_count_with_their_size() -> None:
 def test_room_is_free_again_when_the_catalog_has_dropped_a_service() -> None:
     async def test(registrations: Registrations, state: LocalState) -> None:
         await registrations.register_services([_web(1), _web(2)])
-        run_to_completion(registrations.remove_service("web1"))
+        registrations.remove_service("web1")
         with pytest.raises(DefinitionError, match="would take more"):
             await registrations.register_services([_web(3)])
         await send_changes(state, CatalogWriter(NODE, state, FakeCatalog(), tokens()))
@@ -87,7 +86,7 @@ def test_a_full_agent_restores_its_files_and_accepts_its_configuration_and_repla
         registrations.restore()
         with pytest.raises(DefinitionError, match="would take more"):
             await registrations.register_services([_web(3)])
-        run_to_completion(registrations.add_service(_web(4), local=True))
+        registrations.add_service(_web(4), local=True)
         await registrations.register_services([_web(1)])
         await registrations.maintenance.begin("web1", "an upgrade")
         assert (len(state.services()), len(state.checks())) == (3, 4)

@@ -10,7 +10,6 @@ from proconsul.agent.services import sidecars
 from proconsul.domain.catalog import NodeService, ServiceConnect
 from proconsul.domain.definitions import DefinitionError, ServiceDefinition
 from proconsul.domain.golang.decode import decode_service_definition
-from proconsul.util.steps import run_to_completion
 
 PORTS = (21000, 21001)
 
@@ -18,7 +17,7 @@ PORTS = (21000, 21001)
 def expanded(
     given: ServiceDefinition, known: dict[str, NodeService], ports: tuple[int, int]
 ) -> list[ServiceDefinition]:
-    return run_to_completion(sidecars.expanded(given, lambda: known, ports))
+    return sidecars.expanded(given, lambda: known, ports)
 
 
 def definition(sidecar: dict[str, Any] | None, **fields: Any) -> ServiceDefinition:

@@ -434,7 +434,7 @@ def test_either_token_deregisters_a_service_even_if_the_agent_may_not_list_it(
     catalog = FakeCatalog(services={"web": _service("web")})
 
     class WithAcls:
-        async def call(self, method: Method, request: Any) -> Any:
+        async def __call__(self, method: Method, request: Any) -> Any:
             if method == methods.CATALOG_NODE_SERVICE_LIST:
                 return await FakeCatalog().call(method, request)
             if method == methods.CATALOG_DEREGISTER and request.token != valid_token:
