@@ -10,20 +10,20 @@ import logging
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import Any
 
 from msgspec.structs import replace
 
 from proconsul.agent.access import Access
 from proconsul.agent.cache import Cache
+from proconsul.agent.certificates import CertificateWatch
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.coordinates import CoordinateSender
 from proconsul.agent.core import AgentCore
 from proconsul.agent.events import UserEvent as FiredEvent
 from proconsul.agent.events import UserEvents
 from proconsul.agent.membership import Membership
-from proconsul.agent.mesh.certificates import CertificateWatch
 from proconsul.agent.mesh.connect import AgentConnect
 from proconsul.agent.mesh.holdings import Holdings
 from proconsul.agent.mesh.leaf import LeafManager
@@ -35,19 +35,15 @@ from proconsul.agent.services.registrations import Registrations
 from proconsul.agent.sync.anti_entropy import AntiEntropy
 from proconsul.agent.sync.catalog_writer import NodeIdentity
 from proconsul.agent.tokens import KIND_BY_URL, AgentTokens, Kind
+from proconsul.cluster.server_members import server_of
 from proconsul.cluster.tags import NEW_LEADER_EVENT
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind, QueryEvent, UserEvent
 from proconsul.gossip.pool import PoolEvent
 from proconsul.runtime.clock import SystemClock
 from proconsul.runtime.scope import TaskScope
-from proconsul.server.catalog.reconcile import server_of
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.diagnostics.inventory.service_list import ServiceLists
-    from proconsul.diagnostics.probes.viewers import Viewers
 
 log = logging.getLogger("proconsul.agent")
 
@@ -78,7 +74,8 @@ class Agent:
         self.settings, self.metrics, self.core = settings, metrics, core
         self.tokens, self._reload = tokens, reload
         self._rng, self._clock = random.SystemRandom(), SystemClock()
-        self._scope = TaskScope("agent")
+        self.scope = TaskScope("agent")
+        """Owns the tasks that stop with the agent."""
         self._synchronising: asyncio.Task[None] | None = None
         self._departing: asyncio.Task[None] | None = None
         self.stopped = asyncio.Event()
@@ -120,7 +117,7 @@ class Agent:
             self.local,
             core.call,
             tokens,
-            self._scope,
+            self.scope,
             self._rng,
             self._clock,
             self.access.rights,
@@ -139,24 +136,17 @@ class Agent:
         """Certificates, and the cache that holds the mesh's roots and intentions."""
         identity, core = self.settings.identity, self.core
         self.cache = Cache(
-            core.rpc, self._scope, self._rng, self.metrics, self.settings.cache, self.access.rights
+            core.rpc, self.scope, self._rng, self.metrics, self.settings.cache, self.access.rights
         )
         leaves = LeafManager(
-            identity.datacenter, core.call, self.cache, self._scope, self._rng, self._clock.wall
+            identity.datacenter, core.call, self.cache, self.scope, self._rng, self._clock.wall
         )
         self.connect = AgentConnect(identity, self.cache, leaves, self.access.authorizer, core.rpc)
         self.certificates = CertificateWatch(self.metrics)
         self.certificates.uses += core.certificates()
         self._holdings = Holdings(
-            identity.node_name, core, self.certificates.uses, leaves, self._scope
+            identity.node_name, core, self.certificates.uses, leaves, self.scope
         )
-
-    @cached_property
-    def service_lists(self) -> ServiceLists:
-        """The services of all datacenters. Most agents are never asked for them."""
-        from proconsul.diagnostics.inventory.service_list import ServiceLists
-
-        return ServiceLists(self.settings.identity.datacenter, self.rpc, self._scope)
 
     def reconfigure(self, settings: AgentSettings) -> None:
         """Applies those of the settings that a reload may change."""
@@ -188,7 +178,7 @@ class Agent:
         await self.core.start()
         await self.configured.apply(services, checks)
         self.registrations.restore()
-        supervise = self._scope.supervise
+        supervise = self.scope.supervise
         self._synchronising = supervise("anti-entropy", self._synchronise)
         _ = supervise("reap-critical", self._remove_critical)
         _ = supervise("certificates", self.certificates.run)
@@ -208,7 +198,7 @@ class Agent:
         """Leave gracefully, in a task; sets `stopped` when done."""
         if self._departing is None:
             loop = asyncio.get_running_loop()
-            self._departing = self._scope.spawn("leave", self._leave())
+            self._departing = self.scope.spawn("leave", self._leave())
             # This runs after the callers that wait for the task, so that they can still answer.
             self._departing.add_done_callback(lambda _: loop.call_soon(self.stopped.set))
         return self._departing
@@ -225,7 +215,7 @@ class Agent:
     async def aclose(self) -> None:
         """Stop everything."""
         self.cache.close()
-        await self._scope.aclose()
+        await self.scope.aclose()
         with suppress(OSError):  # a timeout, or an error that has been logged
             await asyncio.wait_for(self.registrations.flushed(), FLUSH_S_MAX)
         await self.core.aclose()
@@ -263,7 +253,7 @@ class Agent:
         from proconsul.agent.remote_exec import RemoteExec
 
         runner = RemoteExec(self.settings.identity, self.core.call, self.tokens)
-        _ = self._scope.spawn("remote-exec", runner.run(event))
+        _ = self.scope.spawn("remote-exec", runner.run(event))
 
     # -- what operators ask of an agent ----------------------------------------------------
 
@@ -282,13 +272,6 @@ class Agent:
         await self.access.require_federation_read(token)
         report = await self.core.federation_status(token)
         return {**report, "Certificates": self.certificates.report()}
-
-    @cached_property
-    def viewers(self) -> Viewers:
-        """What each token has seen of all datacenters. Most agents never load this code."""
-        from proconsul.diagnostics.probes.viewers import Viewers
-
-        return Viewers(self.settings.identity.datacenter, self.rpc, self._scope.spawn)
 
     async def reload(self, token: str) -> None:
         """Read the configuration again. Raises `ProconsulError`."""

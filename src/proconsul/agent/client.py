@@ -18,10 +18,11 @@ from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
 from proconsul.acl.token_rows import NothingKnown
 from proconsul.agent.call_limit import CallLimit
+from proconsul.agent.certificates import Use, agent_certificate
 from proconsul.agent.config import ClientConfig
-from proconsul.agent.mesh.certificates import Use, agent_certificate
 from proconsul.cluster.pools import make_pool
 from proconsul.cluster.router import AREA_LAN, Router
+from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import client_tags, lan_merge
 from proconsul.domain import errors
@@ -46,14 +47,13 @@ from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.scope import TaskScope
-from proconsul.server.catalog.reconcile import server_of
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.throttle import News
 
 if TYPE_CHECKING:
-    from proconsul.server.federation_states.federation import Federation
+    from proconsul.server.gateway_federation import Federation
 
 log = logging.getLogger("proconsul.client")
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from proconsul.acl.resolver import TokenResolver
 from proconsul.agent.call_limit import CallLimit
-from proconsul.agent.mesh.certificates import Use
+from proconsul.agent.certificates import Use
 from proconsul.cluster.router import Router
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
 from proconsul.gossip.pool import GossipPool, PoolEvent
@@ -24,7 +24,7 @@ from proconsul.rpc.snapshot_stream import Answer
 from proconsul.rpc.table import Method, RequestT, ResponseT
 
 if TYPE_CHECKING:
-    from proconsul.server.federation_states.federation import Federation
+    from proconsul.server.gateway_federation import Federation
 
 
 class AgentCore(Protocol):

@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from proconsul.agent.call_limit import CallLimit
-from proconsul.agent.mesh.certificates import Use, agent_certificate, mesh_certificates
+from proconsul.agent.certificates import Use, agent_certificate, mesh_certificates
 from proconsul.domain.catalog import SERF_CHECK_ID
 from proconsul.gossip.pool import PoolEvent
 from proconsul.rpc.grounds import Grounds

@@ -12,8 +12,8 @@ import logging
 import ssl
 from pathlib import Path
 
+from proconsul.agent.certificates import AGENT_METRIC, RENEW_FILES, Use
 from proconsul.agent.mesh.auto_encrypt import AutoEncrypt
-from proconsul.agent.mesh.certificates import AGENT_METRIC, RENEW_FILES, Use
 from proconsul.config.model import AgentConfig, ListenAddress, Tls
 from proconsul.config.tls import openssl_ciphers
 from proconsul.net.tls_config import VERSIONS, AutoTls, load_pair

@@ -7,7 +7,8 @@ import gc
 from msgspec.structs import replace
 
 from proconsul import CONSUL_VERSION, VERSION
-from proconsul.cli.command import Command, CommandError, err, out
+from proconsul.cli.command import Command, err, out
+from proconsul.cli.errors import CommandError
 from proconsul.config.agent_flags import agent_flags
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.config.load import load_parsed

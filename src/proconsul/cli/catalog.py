@@ -9,7 +9,6 @@ from proconsul.cli.command import (
     NAMESPACE_FLAGS,
     SERVER_FLAGS,
     Command,
-    CommandError,
     columnize,
     connect,
     err,
@@ -17,6 +16,7 @@ from proconsul.cli.command import (
     out,
     pairs,
 )
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 
 

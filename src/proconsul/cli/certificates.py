@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, UsageError, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.reports import findings, printable, table
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.held_certificates import KINDS, TOKEN

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from types import FrameType
 
-from proconsul.cli.command import CommandError
+from proconsul.cli.errors import CommandError
 
 _FORWARDED = (signal.SIGINT, signal.SIGTERM)
 

@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from typing import IO, TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from proconsul.cli.command import CommandError
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, parse_bool
 from proconsul.util.defaults import HTTP_PORT
 

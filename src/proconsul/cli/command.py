@@ -8,18 +8,11 @@ import textwrap
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
 
 if TYPE_CHECKING:
     from proconsul.cli.client import Client
-
-
-class CommandError(Exception):
-    """Ends a command with a text on standard error and exit status 1."""
-
-
-class UsageError(CommandError):
-    """An argument is missing or unexpected. The usage is shown in one line before the error."""
 
 
 def out(text: str = "") -> None:

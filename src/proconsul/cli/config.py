@@ -10,11 +10,11 @@ from proconsul.cli.command import (
     NAMESPACE_FLAGS,
     SERVER_FLAGS,
     Command,
-    CommandError,
     connect,
     load_file,
     out,
 )
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 
 if TYPE_CHECKING:

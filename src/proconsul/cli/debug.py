@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, connect, err, out
+from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.goduration import format_duration, parse_duration
 

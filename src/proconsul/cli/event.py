@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, UsageError, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, string_flag
 
 FILTER_FLAGS = (

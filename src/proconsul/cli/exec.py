@@ -11,16 +11,8 @@ import time
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import (
-    CLIENT_FLAGS,
-    SERVER_FLAGS,
-    Command,
-    CommandError,
-    UsageError,
-    connect,
-    err,
-    out,
-)
+from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, connect, err, out
+from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.event import FILTER_FLAGS, check_filters
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
 from proconsul.util.goduration import format_duration, parse_duration

@@ -11,13 +11,13 @@ from proconsul.cli.command import (
     CLIENT_FLAGS,
     SERVER_FLAGS,
     Command,
-    CommandError,
     columnize,
     connect,
     err,
     out,
     pairs,
 )
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
 
 _API = (*CLIENT_FLAGS, *SERVER_FLAGS)

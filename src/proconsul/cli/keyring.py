@@ -8,7 +8,8 @@ import os
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, connect, err, out
+from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Flag, Parsed, bool_flag, parse_int, string_flag
 
 RELAY_FACTOR_MAX = 5

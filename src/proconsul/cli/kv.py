@@ -11,12 +11,12 @@ from proconsul.cli.command import (
     NAMESPACE_FLAGS,
     SERVER_FLAGS,
     Command,
-    CommandError,
     connect,
     load_data,
     out,
     out_bytes,
 )
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.util import gobase64
 

@@ -7,15 +7,8 @@ from typing import Any
 
 import msgspec
 
-from proconsul.cli.command import (
-    CLIENT_FLAGS,
-    NAMESPACE_FLAGS,
-    SERVER_FLAGS,
-    Command,
-    CommandError,
-    connect,
-    out,
-)
+from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAGS, SERVER_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed
 from proconsul.util import gobase64
 

@@ -8,17 +8,10 @@ import threading
 from types import FrameType
 
 from proconsul.cli.children import exit_text, start
-from proconsul.cli.command import (
-    CLIENT_FLAGS,
-    SERVER_FLAGS,
-    Command,
-    CommandError,
-    connect,
-    err,
-    out,
-)
+from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, connect, err, out
+from proconsul.cli.errors import CommandError
 from proconsul.cli.locking import InUseError, Lock, Lockable, Semaphore
-from proconsul.cli.patience import WAIT_FLAG, Patience
+from proconsul.cli.startup_retry import WAIT_FLAG, Patience
 from proconsul.config.goflags import Flag, Parsed, bool_flag, parse_int, string_flag
 from proconsul.util.goduration import parse_duration
 

@@ -16,7 +16,7 @@ from typing import Any, Protocol
 from typing_extensions import override
 
 from proconsul.cli.client import ApiError, Client
-from proconsul.cli.command import CommandError
+from proconsul.cli.errors import CommandError
 from proconsul.util.goduration import format_duration
 
 LOCK_FLAG = 0x2DDCCBC058A50C18

@@ -10,7 +10,8 @@ import sys
 from collections.abc import Sequence
 from importlib import import_module
 
-from proconsul.cli.command import Command, CommandError, UsageError, err, out
+from proconsul.cli.command import Command, err, out
+from proconsul.cli.errors import CommandError, UsageError
 
 COMMANDS: dict[str, tuple[str, str]] = {
     "acl auth-method list": (".acl.misc:METHODS", "Lists ACL auth methods"),

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.goquote import go_quote
 

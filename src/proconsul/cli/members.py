@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, columnize, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, Command, columnize, connect, out
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.address import host_port
 

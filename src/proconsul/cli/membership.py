@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, UsageError, connect, err, out
+from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
+from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, bool_flag
 
 

@@ -6,15 +6,8 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from proconsul.cli.command import (
-    CLIENT_FLAGS,
-    Command,
-    CommandError,
-    UsageError,
-    columnize,
-    connect,
-    out,
-)
+from proconsul.cli.command import CLIENT_FLAGS, Command, columnize, connect, out
+from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.reports import printable, two_ends
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 

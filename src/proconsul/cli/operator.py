@@ -6,15 +6,8 @@ import json
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import (
-    CLIENT_FLAGS,
-    SERVER_FLAGS,
-    Command,
-    CommandError,
-    columnize,
-    connect,
-    out,
-)
+from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, columnize, connect, out
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, uint_flag
 from proconsul.util.goduration import format_duration_ns, parse_duration_ns
 from proconsul.util.goquote import go_quote

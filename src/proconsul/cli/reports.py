@@ -5,7 +5,8 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from proconsul.cli.command import UsageError, columnize
+from proconsul.cli.command import columnize
+from proconsul.cli.errors import UsageError
 from proconsul.config.goflags import Flag, FlagError, Parsed, parse
 
 LINE_CHARS = 100

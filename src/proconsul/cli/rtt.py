@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, UsageError, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.util.goquote import go_quote
 

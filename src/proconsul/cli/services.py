@@ -10,12 +10,12 @@ from proconsul.cli.command import (
     NAMESPACE_FLAGS,
     SERVER_FLAGS,
     Command,
-    CommandError,
     connect,
     err,
     out,
     pairs,
 )
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 
 

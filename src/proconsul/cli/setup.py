@@ -19,7 +19,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from proconsul.cli import setup_texts as texts
-from proconsul.cli.command import Command, CommandError, err, out
+from proconsul.cli.command import Command, err, out
+from proconsul.cli.errors import CommandError
 from proconsul.cli.setup_texts import Machine
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 

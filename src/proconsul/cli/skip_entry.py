@@ -8,7 +8,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from proconsul.cli.command import Command, CommandError, columnize, out
+from proconsul.cli.command import Command, columnize, out
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.domain.config_entries.messages import open_request
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType

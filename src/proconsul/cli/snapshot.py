@@ -6,7 +6,8 @@ import os
 import tempfile
 from pathlib import Path
 
-from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, CommandError, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed
 
 _API = (*CLIENT_FLAGS, *SERVER_FLAGS)

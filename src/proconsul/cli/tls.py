@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from proconsul.cli.command import Command, CommandError, out
+from proconsul.cli.command import Command, out
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag, strings_flag
 
 if TYPE_CHECKING:

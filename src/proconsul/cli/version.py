@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from proconsul import CONSUL_VERSION, VERSION
-from proconsul.cli.command import Command, CommandError, out
+from proconsul.cli.command import Command, out
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, string_flag
 
 

@@ -11,17 +11,9 @@ from typing import Any
 import msgspec
 
 from proconsul.cli.children import exit_text, signals_forwarded, start
-from proconsul.cli.command import (
-    CLIENT_FLAGS,
-    SERVER_FLAGS,
-    Command,
-    CommandError,
-    UsageError,
-    connect,
-    err,
-    out_bytes,
-)
-from proconsul.cli.patience import WAIT_FLAG, Patience
+from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, connect, err, out_bytes
+from proconsul.cli.errors import CommandError, UsageError
+from proconsul.cli.startup_retry import WAIT_FLAG, Patience
 from proconsul.config.goflags import Parsed, bool_flag, parse_bool, string_flag, strings_flag
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.watches import Progress, Watch, WatchError, parse_watch

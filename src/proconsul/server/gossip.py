@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from proconsul.cluster.pools import FLOOD_S, LanServer, flood_join, make_pool, missing
 from proconsul.cluster.router import AREA_LAN, AREA_WAN, Router
 from proconsul.cluster.server_index import ServerIndex
+from proconsul.cluster.server_members import server_of, servers_of
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import lan_merge, wan_merge
 from proconsul.cluster.versions import explain_no_vote, may_vote
@@ -17,7 +18,6 @@ from proconsul.gossip.core.serf import Member, MemberEvent, MemberEventKind, Mem
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import GossipTransport, SocketTransport
 from proconsul.runtime.loops import EventLoop
-from proconsul.server.catalog.reconcile import server_of, servers_of
 from proconsul.server.tags import server_tags
 
 if TYPE_CHECKING:

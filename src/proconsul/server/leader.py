@@ -16,8 +16,8 @@ from proconsul.gossip.pool import GossipPool
 from proconsul.raft.core.types import LeadershipLost
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.scope import TaskScope
-from proconsul.server.catalog.members import MemberReconciler
 from proconsul.server.context import ServerContext
+from proconsul.server.members import MemberReconciler
 from proconsul.server.readiness import Readiness
 from proconsul.server.subsystem import Subsystem
 from proconsul.telemetry.timing import timed

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from proconsul.gossip.pool import PoolEvent
 from proconsul.rpc.dialer import Dialer
 from proconsul.rpc.pool import ConnectionPool
-from proconsul.server.federation_states.federation import Federation
+from proconsul.server.gateway_federation import Federation
 from proconsul.server.gossip import ServerGossip
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from proconsul.raft.node import RaftNode
     from proconsul.rpc.forward import Forwarder
     from proconsul.server.context import ServerContext
-    from proconsul.server.federation_states.federation import Federation
+    from proconsul.server.gateway_federation import Federation
     from proconsul.server.operator.snapshots import Snapshots
 
 log = logging.getLogger("proconsul.server")

@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from proconsul.cluster.router import Router
+from proconsul.cluster.server_members import server_of
 from proconsul.cluster.versions import may_vote
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import PoolEvent
@@ -32,7 +33,6 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.server import departure
 from proconsul.server.acl.source import resolver
 from proconsul.server.bootstrap import Bootstrapper
-from proconsul.server.catalog.reconcile import server_of
 from proconsul.server.config import ServerConfig
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort

@@ -14,7 +14,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import FrameType
 
-from proconsul.cli.command import Command, CommandError, UsageError
+from proconsul.cli.command import Command
+from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag
 from proconsul.testing.datacenters import netns
 from proconsul.testing.datacenters.loopback import LoopbackNetwork

@@ -10,7 +10,7 @@ import pytest
 from cli_support import answering_agent
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.command import CommandError
+from proconsul.cli.errors import CommandError
 from proconsul.cli.main import main
 
 

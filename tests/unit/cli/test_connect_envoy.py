@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from typing_extensions import override
 
-from proconsul.cli import patience
+from proconsul.cli import startup_retry as patience
 from proconsul.cli.envoy import command as connect_envoy
 from proconsul.cli.envoy.bootstrap import envoy_argv, find_envoy
 from proconsul.cli.envoy.gateway_addresses import ServiceAddress, parse_address

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from proconsul.cli import debug
-from proconsul.cli.command import CommandError
+from proconsul.cli.errors import CommandError
 
 
 class Agent:

@@ -12,12 +12,12 @@ from msgspec.structs import replace
 from server_support import server_config
 
 from proconsul import VERSION
+from proconsul.cluster.server_members import server_of
 from proconsul.cluster.tags import client_tags, is_agent, lan_merge, wan_merge
 from proconsul.domain import catalog as c
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.bootstrap import first_configuration, may_bootstrap
-from proconsul.server.catalog import reconcile
 from proconsul.server.fsm import RaftFsm
 from proconsul.server.tags import server_tags
 from proconsul.wire.raft import Suffrage
@@ -50,7 +50,7 @@ class _State:
 
 
 def _metas(*members: Member) -> list[Any]:
-    metas = [reconcile.server_of(member) for member in members]
+    metas = [server_of(member) for member in members]
     assert all(metas)
     return metas
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
+from proconsul.agent.certificates import AGENT_METRIC, Use
 from proconsul.agent.core import AgentCore
-from proconsul.agent.mesh.certificates import AGENT_METRIC, Use
 from proconsul.agent.mesh.leaf import LeafManager
 from proconsul.domain import held_certificates as held
 from proconsul.domain.base import bytes_of

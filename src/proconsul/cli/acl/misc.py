@@ -7,7 +7,8 @@ import json
 from proconsul.cli.acl import support as s
 from proconsul.cli.acl import usage
 from proconsul.cli.client import Client
-from proconsul.cli.command import Command, CommandError, connect, out
+from proconsul.cli.command import Command, connect, out
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.goquote import go_quote
 

@@ -8,7 +8,8 @@ from contextlib import suppress
 from proconsul.cli.acl import support as s
 from proconsul.cli.acl import usage
 from proconsul.cli.client import Client
-from proconsul.cli.command import Command, CommandError, UsageError, connect, err
+from proconsul.cli.command import Command, connect, err
+from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.acl.rules import RulesError, parse_rules
 from proconsul.util.goquote import go_quote

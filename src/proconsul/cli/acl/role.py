@@ -6,7 +6,8 @@ import json
 
 from proconsul.cli.acl import support as s
 from proconsul.cli.acl import usage
-from proconsul.cli.command import Command, CommandError, UsageError, connect
+from proconsul.cli.command import Command, connect
+from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.util.goquote import go_quote
 

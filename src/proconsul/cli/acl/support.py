@@ -10,14 +10,8 @@ from functools import partial
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import (
-    CLIENT_FLAGS,
-    NAMESPACE_FLAGS,
-    SERVER_FLAGS,
-    CommandError,
-    load_data,
-    out,
-)
+from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAGS, SERVER_FLAGS, load_data, out
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.goquote import go_quote
 

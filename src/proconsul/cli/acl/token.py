@@ -7,7 +7,8 @@ from functools import partial
 
 from proconsul.cli.acl import support as s
 from proconsul.cli.acl import usage
-from proconsul.cli.command import Command, CommandError, connect, load_file
+from proconsul.cli.command import Command, connect, load_file
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.goquote import go_quote

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from proconsul.cli.client import ApiError, Client, Query
-from proconsul.cli.command import CommandError
+from proconsul.cli.errors import CommandError
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.workers import WorkerPool
 from proconsul.util.errors import ProconsulError

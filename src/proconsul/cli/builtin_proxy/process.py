@@ -14,7 +14,7 @@ from proconsul.cli.builtin_proxy.agent_api import AgentApi
 from proconsul.cli.builtin_proxy.config import ANY_ADDRESS, ProxyConfig
 from proconsul.cli.builtin_proxy.proxy import Proxy
 from proconsul.cli.client import ApiError, Client
-from proconsul.cli.connect.proxy_lookup import SIDECAR_KIND
+from proconsul.cli.proxy_lookup import SIDECAR_KIND
 from proconsul.config.goflags import Parsed
 from proconsul.interfaces.http.profiler import Profiler
 from proconsul.net.http import HttpServer, Request, Response

@@ -13,7 +13,7 @@ from proconsul.cli.builtin_proxy.certificates import Certificates
 from proconsul.cli.builtin_proxy.config import ProxyConfig, Upstream, from_registration
 from proconsul.cli.builtin_proxy.inbound import Inbound
 from proconsul.cli.builtin_proxy.outbound import Outbound
-from proconsul.cli.command import CommandError
+from proconsul.cli.errors import CommandError
 from proconsul.net import tcp_server
 from proconsul.net.stream import PushStream
 from proconsul.runtime.scope import TaskScope

@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, CommandError, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, string_flag
 
 _API = (*CLIENT_FLAGS, *SERVER_FLAGS)

@@ -9,15 +9,8 @@ import json
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import (
-    CLIENT_FLAGS,
-    SERVER_FLAGS,
-    Command,
-    CommandError,
-    UsageError,
-    connect,
-    out,
-)
+from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.intention import Finder
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 

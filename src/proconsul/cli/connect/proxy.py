@@ -21,9 +21,10 @@ from proconsul.cli.builtin_proxy.config import (
     parse_upstream,
 )
 from proconsul.cli.client import Client, settings_from
-from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, CommandError, UsageError, out
-from proconsul.cli.connect.proxy_lookup import SIDECAR_KIND, proxy_flags, registration, sidecar_id
-from proconsul.cli.patience import WAIT_FLAG, Patience
+from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, out
+from proconsul.cli.errors import CommandError, UsageError
+from proconsul.cli.proxy_lookup import SIDECAR_KIND, proxy_flags, registration, sidecar_id
+from proconsul.cli.startup_retry import WAIT_FLAG, Patience
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
 from proconsul.telemetry import logs
 from proconsul.util.address import host_port

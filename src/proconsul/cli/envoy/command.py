@@ -13,14 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from proconsul.cli.client import ApiError, Client
-from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAGS, Command, CommandError, connect, out
-from proconsul.cli.connect.proxy_lookup import (
-    SIDECAR_KIND,
-    only_gateway,
-    proxy_flags,
-    registration,
-    sidecar_id,
-)
+from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAGS, Command, connect, out
 from proconsul.cli.envoy.bootstrap import (
     ADMIN_ACCESS_LOG,
     AgentAddress,
@@ -38,7 +31,15 @@ from proconsul.cli.envoy.gateway_addresses import (
 )
 from proconsul.cli.envoy.settings import configured
 from proconsul.cli.envoy.template import TEMPLATE_SETTING, from_template
-from proconsul.cli.patience import WAIT_FLAG, Patience
+from proconsul.cli.errors import CommandError
+from proconsul.cli.proxy_lookup import (
+    SIDECAR_KIND,
+    only_gateway,
+    proxy_flags,
+    registration,
+    sidecar_id,
+)
+from proconsul.cli.startup_retry import WAIT_FLAG, Patience
 from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag
 from proconsul.envoy.settings import Settings
 from proconsul.util.address import host_port

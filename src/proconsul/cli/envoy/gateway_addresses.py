@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from proconsul.cli.command import CommandError
+from proconsul.cli.errors import CommandError
 from proconsul.config import sockaddr_functions
 
 GATEWAY_PORT = 443

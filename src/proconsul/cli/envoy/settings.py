@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from typing import Any
 from urllib.parse import urlsplit
 
-from proconsul.cli.command import CommandError
 from proconsul.cli.envoy.bootstrap import Bootstrap, resolved, socket_address
+from proconsul.cli.errors import CommandError
 from proconsul.envoy.api_v2 import translated, translated_cluster
 from proconsul.envoy.settings import Settings
 from proconsul.util.address import reachable_host

@@ -11,8 +11,8 @@ import operator
 from collections.abc import Mapping
 from typing import Any
 
-from proconsul.cli.command import CommandError
 from proconsul.cli.envoy.bootstrap import AGENT_CLUSTER, Bootstrap
+from proconsul.cli.errors import CommandError
 from proconsul.config.sockaddr_template import Function, render
 from proconsul.envoy.api_v2 import translated, translated_cluster
 

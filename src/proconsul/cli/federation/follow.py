@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed
 
 

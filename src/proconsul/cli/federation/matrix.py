@@ -7,14 +7,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from proconsul.cli import mesh_why
-from proconsul.cli.command import (
-    CLIENT_FLAGS,
-    Command,
-    CommandError,
-    UsageError,
-    connect,
-    out,
-)
+from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.reports import failing_part, printable, table, two_ends
 from proconsul.config.goflags import Parsed, bool_flag
 

@@ -6,7 +6,8 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, columnize, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, Command, columnize, connect, out
+from proconsul.cli.errors import CommandError
 from proconsul.cli.reports import failing_part
 from proconsul.config.goflags import Parsed, bool_flag
 

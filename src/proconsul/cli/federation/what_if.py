@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from itertools import takewhile
 from typing import Any
 
-from proconsul.cli.command import CLIENT_FLAGS, Command, CommandError, UsageError, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.reports import findings, table
 from proconsul.config.goflags import FlagError, Parsed, bool_flag, parse, strings_flag
 

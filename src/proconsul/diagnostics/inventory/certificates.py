@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from msgspec import Struct, field
 
-from proconsul.agent.mesh import certificates as watch
+from proconsul.agent import certificates as watch
 from proconsul.diagnostics.inventory.inquiry import Gap, Inquiry
 from proconsul.domain import held_certificates as held
 from proconsul.domain.acl.requests import ACLTokenListRequest

@@ -9,8 +9,8 @@ import ipaddress
 import logging
 import time
 from collections.abc import Callable, Coroutine, Mapping
-from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from msgspec import Struct
 
@@ -61,6 +61,10 @@ from proconsul.runtime.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
 from proconsul.runtime.scheduler import FairSemaphore, budget_s, checkpoint, run_steps
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
+
+if TYPE_CHECKING:
+    from proconsul.diagnostics.inventory.service_list import ServiceLists
+    from proconsul.diagnostics.probes.viewers import Viewers
 
 log = logging.getLogger("proconsul.http")
 
@@ -201,6 +205,20 @@ class HttpApi:
         return request.method == "PUT" and request.target.partition(b"?")[0] == _SPOOLED
 
     # -- for handlers
+
+    @cached_property
+    def service_lists(self) -> ServiceLists:
+        """The services of all datacenters. Most agents never load this code."""
+        from proconsul.diagnostics.inventory.service_list import ServiceLists
+
+        return ServiceLists(self.config.datacenter, self.agent.rpc, self.agent.scope)
+
+    @cached_property
+    def viewers(self) -> Viewers:
+        """The probe results that each token has seen. Most agents never load this code."""
+        from proconsul.diagnostics.probes.viewers import Viewers
+
+        return Viewers(self.config.datacenter, self.agent.rpc, self.agent.scope.spawn)
 
     def token(self, req: ApiRequest) -> str:
         """Returns the request's ACL token, or the agent's default token."""

@@ -89,10 +89,10 @@ async def services_everywhere(api: HttpApi, req: ApiRequest) -> Response:
     token = api.token(req) if api.config.acls_enabled else ""
     authorizer = await api.agent.access.authorizer(token)
     await load("proconsul.diagnostics.inventory.service_list")
-    listing = await api.agent.service_lists.get(token, authorizer, seen, waiting_s)
+    listing = await api.service_lists.get(token, authorizer, seen, waiting_s)
     # The token may have lost rights during the wait.
     if (present := await api.agent.access.authorizer(token)) is not authorizer:
-        listing = await api.agent.service_lists.get(token, present, 0, 0)
+        listing = await api.service_lists.get(token, present, 0, 0)
     rows = Rows(
         listing.services,
         list,

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from proconsul.cluster.router import Router
+from proconsul.cluster.server_members import server_of
 from proconsul.domain import coordinate as co
 from proconsul.domain import options as o
 from proconsul.domain.bounds import long_name, too_long
@@ -19,7 +20,6 @@ from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.catalog.reconcile import server_of
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
 from proconsul.state.coordinates import is_valid

@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
-from proconsul.cluster.server_meta import ServerMeta, parse_server
+from proconsul.cluster.server_members import server_of
+from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain.catalog import (
     CONSUL_SERVICE,
     CRITICAL,
@@ -29,28 +30,6 @@ from proconsul.util.gocase import go_lower
 
 if TYPE_CHECKING:
     from proconsul.state.store import Store
-
-
-def server_of(member: Member) -> ServerMeta | None:
-    """Returns the server data of a member; None if it is not a server."""
-    return parse_server(member.name, member.address[0], member.tags)
-
-
-def servers_of(members: Iterable[Member]) -> list[tuple[Member, ServerMeta]]:
-    """Returns the servers among the members, each ID once. Servers that are alive come last.
-
-    A renamed server has a second member with its old name. The member that is alive counts. If two machines
-    with the same ID are alive, the first one that joined counts.
-    """
-    found: dict[str, tuple[Member, ServerMeta]] = {}
-    servers = [member for member in members if member.tags.get("role") == "consul"]
-    for member in sorted(servers, key=lambda member: member.status is MemberStatus.ALIVE):
-        if (server := server_of(member)) is not None:
-            key = go_lower(server.id) or server.name
-            before = found.pop(key, (member, server))
-            is_copy = before[0].status is MemberStatus.ALIVE and before[0].address != member.address
-            found[key] = before if is_copy else (member, server)
-    return list(found.values())
 
 
 def live_owner(node_id: str, members: Iterable[Member]) -> Member | None:

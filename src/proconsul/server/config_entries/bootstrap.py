@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS, UPSERT_CAS, ConfigEntry
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.server.intentions.entries import check_fit, commit_entry, refuse_beside_consul
+from proconsul.server.config_entries.intentions import check_fit, commit_entry, refuse_beside_consul
 from proconsul.server.reads import RequestError
 
 if TYPE_CHECKING:

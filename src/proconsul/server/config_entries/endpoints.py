@@ -41,9 +41,9 @@ from proconsul.server.config_entries.admission import (
 )
 from proconsul.server.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.server.config_entries.discovery_chain import DiscoveryChain
+from proconsul.server.config_entries.intentions import check_fit, commit_entry, refuse_beside_consul
 from proconsul.server.config_entries.replication import replicator
 from proconsul.server.context import ServerContext
-from proconsul.server.intentions.entries import check_fit, commit_entry, refuse_beside_consul
 from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.watch import QueryResult

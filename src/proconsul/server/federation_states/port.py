@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from proconsul.cluster.rate import Signal
+from proconsul.cluster.server_members import server_of
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.federation import (
     FederationState,
@@ -27,7 +28,6 @@ from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.shared_result import SharedResult
 from proconsul.runtime.workers import load
-from proconsul.server.catalog.reconcile import server_of
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
 from proconsul.server.routes import ServerRoutes

@@ -25,8 +25,8 @@ from proconsul.rpc import methods
 from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
+from proconsul.server.config_entries.intentions import change_source
 from proconsul.server.context import ServerContext
-from proconsul.server.intentions.entries import change_source
 from proconsul.server.intentions.replication import replicator, write_datacenter
 from proconsul.server.reads import RequestError, Sharing, refuse, scan
 from proconsul.server.subsystem import Subsystem

@@ -25,8 +25,8 @@ from proconsul.domain.txn import TxnOp, TxnRequest
 from proconsul.federation.replicator import CANNOT_STORE, Pace, Progress, Replicator
 from proconsul.rpc import methods
 from proconsul.server.acl.replication import batches
+from proconsul.server.config_entries.intentions import commit_entry
 from proconsul.server.config_entries.replication import difference
-from proconsul.server.intentions.entries import commit_entry
 from proconsul.state.intentions import Stored
 from proconsul.state.txn import Outcome
 from proconsul.util.errors import ProconsulError

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from proconsul.cluster.server_members import server_of, servers_of
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.versions import may_vote
 from proconsul.domain import autopilot as ap
@@ -22,7 +23,6 @@ from proconsul.raft.core.replication import SILENCE_S, next_heartbeats
 from proconsul.rpc.methods import RaftStats
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
-from proconsul.server.catalog import reconcile
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration_ns
@@ -154,7 +154,7 @@ class Autopilot:
             members = [member for member in members if member.tags.get("id", "").lower() in wanted]
         return {
             meta.id: (member, meta)
-            for member, meta in reconcile.servers_of(members)
+            for member, meta in servers_of(members)
             if member.status is not MemberStatus.LEFT
         }
 
@@ -244,7 +244,7 @@ class Autopilot:
 
         If all servers restart together, one of them may lead before it has found the others.
         """
-        known = list(filter(None, map(reconcile.server_of, self._gossip.lan.members())))
+        known = list(filter(None, map(server_of, self._gossip.lan.members())))
         ids, addresses = {meta.id for meta in known}, {host_port(meta.address) for meta in known}
         unknown = [peer for peer in peers if peer.id not in ids and peer.address not in addresses]
         now = asyncio.get_running_loop().time()

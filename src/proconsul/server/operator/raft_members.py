@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
+from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS
 from proconsul.gossip.core.serf import Member
@@ -100,7 +101,7 @@ class RaftMembers:
             return False
 
         def is_rival(member: Member) -> bool:
-            other = reconcile.server_of(member) if "bootstrap" in member.tags else None
+            other = server_of(member) if "bootstrap" in member.tags else None
             return other is not None and other.id != meta.id
 
         if meta.bootstrap and any(map(is_rival, self._lan.members())):
@@ -118,7 +119,7 @@ class RaftMembers:
 
     def _alive(self, server_id: str) -> ServerMeta | None:
         owner = reconcile.live_owner(server_id, self._lan.members())
-        return reconcile.server_of(owner) if owner is not None else None
+        return server_of(owner) if owner is not None else None
 
     async def _move(self, server_id: str, address: str | None, taken: set[str]) -> bool:
         """Moves a server to `address`, or to a placeholder. Returns True if `address` was free.

@@ -25,7 +25,7 @@ from proconsul.raft.snapshots import Snapshot
 from proconsul.rpc.dialer import Dialer, HopError
 from proconsul.rpc.snapshot_stream import Answer, SnapshotRelay, serve
 from proconsul.runtime.workers import load
-from proconsul.server.intentions.entries import refuse_beside_consul
+from proconsul.server.config_entries.intentions import refuse_beside_consul
 from proconsul.state.errors import FsmError
 from proconsul.state.restore import config_entry_kinds
 from proconsul.util.errors import ProconsulError

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import FOREIGN_PRIMARY, remedy_for
 from proconsul.rpc import methods
-from proconsul.server.replication.endpoints import RETRY_S, problems
+from proconsul.server.operator.replication import RETRY_S, problems
 from proconsul.server.replication.fingerprint import gather_in_order
 from proconsul.util.errors import ProconsulError
 

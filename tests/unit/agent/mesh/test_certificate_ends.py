@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.agent.mesh.certificates import AGENT_METRIC, CertificateWatch, Use
+from proconsul.agent.certificates import AGENT_METRIC, CertificateWatch, Use
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.certs import TestAuthority
 

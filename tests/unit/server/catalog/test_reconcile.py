@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 from server_support import server_config
 
+from proconsul.cluster.server_members import servers_of
 from proconsul.cluster.tags import client_tags
 from proconsul.domain import catalog as c
 from proconsul.domain.messages import MessageType, encode_command
@@ -59,7 +60,7 @@ def test_a_copy_of_a_machine_does_not_take_its_place_in_the_catalog() -> None:
 
     asyncio.run(run())
     members = [original, copy]
-    assert [member for member, _ in reconcile.servers_of(members)] == [original]
+    assert [member for member, _ in servers_of(members)] == [original]
     named = {member.name: member for member in members}
     assert reconcile.original_of(copy, named.get, state.store) is original
     assert reconcile.original_of(original, named.get, state.store) is None

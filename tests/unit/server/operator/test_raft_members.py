@@ -10,10 +10,10 @@ import pytest
 from msgspec import structs
 from server_support import server_config
 
+from proconsul.cluster.server_members import server_of, servers_of
 from proconsul.cluster.server_meta import SERVERS_MAX
 from proconsul.domain.operator import DEFAULT_AUTOPILOT
 from proconsul.gossip.core.serf import Member, MemberStatus
-from proconsul.server.catalog import reconcile
 from proconsul.server.operator.raft_members import RaftMembers
 from proconsul.server.tags import server_tags
 from proconsul.wire.raft import Configuration, Server, Suffrage
@@ -70,7 +70,7 @@ class _Server:
 
 
 def _meta(member: Member) -> Any:
-    meta = reconcile.server_of(member)
+    meta = server_of(member)
     assert meta is not None
     return meta
 
@@ -173,7 +173,7 @@ def test_a_server_under_a_new_name_is_not_removed_for_its_old_one(status: Member
     server = _Server([one, new, old], [_peer(one), _peer(new)])
     asyncio.run(_rules(server).left(_meta(old)))
     assert server.done == []
-    assert [m.name for m, _ in reconcile.servers_of([new, old, one])] == [
+    assert [m.name for m, _ in servers_of([new, old, one])] == [
         "renamed",
         "s1",
     ]
@@ -184,7 +184,7 @@ def test_raft_gets_no_more_servers_than_the_limit_but_known_ones_may_move() -> N
     server = _Server(members, [_peer(member) for member in members])
     raft_members = RaftMembers(server.config, server.raft, server.lan)  # type: ignore[arg-type]
     for server_id in ("stranger", "id-7"):
-        meta = reconcile.server_of(_member("s2", id=server_id, port="9000"))
+        meta = server_of(_member("s2", id=server_id, port="9000"))
         assert meta is not None
         asyncio.run(raft_members.joined(meta))
     assert server.done == [("add", "id-7")]

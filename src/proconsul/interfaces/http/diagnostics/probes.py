@@ -17,7 +17,7 @@ async def matrix(api: HttpApi, req: ApiRequest) -> Response:
     wait_ns, seen_index = wait_options(req)
     token = await _operator_token(api, req)
     await load("proconsul.diagnostics.probes.viewers")
-    with api.agent.viewers.of(token) as viewer:
+    with api.viewers.of(token) as viewer:
         index, found = await viewer.matrix.get(seen_index, wait_ns / 1e9)
     await _operator_token(api, req)  # it may have lost its rights during the wait
     tree = {
@@ -35,7 +35,7 @@ async def servers(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/servers[?dc=]"""
     token = await _operator_token(api, req)
     await load("proconsul.diagnostics.probes.viewers")
-    with api.agent.viewers.of(token) as viewer:
+    with api.viewers.of(token) as viewer:
         return api.json(req, await viewer.servers.get(_name(req, "dc") or api.config.datacenter))
 
 

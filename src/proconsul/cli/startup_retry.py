@@ -10,7 +10,8 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from proconsul.cli.command import CommandError, err
+from proconsul.cli.command import err
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Flag
 from proconsul.domain import errors
 from proconsul.util.goduration import parse_duration

@@ -9,8 +9,8 @@ import os
 from typing import Any
 
 from proconsul.cli.client import ApiError, Client
-from proconsul.cli.command import CommandError
-from proconsul.cli.patience import Patience
+from proconsul.cli.errors import CommandError
+from proconsul.cli.startup_retry import Patience
 from proconsul.config.goflags import Flag, string_flag
 
 SIDECAR_KIND = "connect-proxy"

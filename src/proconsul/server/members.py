@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
+from proconsul.cluster.server_members import server_of
 from proconsul.domain.messages import MessageType
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.gossip.pool import GossipPool
@@ -159,7 +160,7 @@ class MemberReconciler:
         if self._warn_of_copy(member):
             return
         context = self._context
-        meta = reconcile.server_of(member)
+        meta = server_of(member)
         if meta is not None and await self._raft_members.admit(meta, context.store):
             await self._raft_members.joined(meta)
         if (request := reconcile.succeeded(member, context.store, context.datacenter)) is not None:
@@ -177,7 +178,7 @@ class MemberReconciler:
         if member.name == self._context.config.identity.node_name:
             log.warning("deregistering self should be done by follower: name=%s", member.name)
             return
-        meta = reconcile.server_of(member)
+        meta = server_of(member)
         if meta is not None:
             await self._raft_members.left(meta)
         await self._deregister(member.name, reason)
