@@ -26,7 +26,7 @@ from proconsul.rpc.table import Method
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.secondary import SecondaryCa
 from proconsul.server.ca.signing import LeafSigner
-from proconsul.server.replication.primary import Primary
+from proconsul.server.primary.source import Primary
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics

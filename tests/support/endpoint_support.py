@@ -26,7 +26,7 @@ from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.large_values import LargeValues
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.operator.status import RaftViews
-from proconsul.server.replication.primary import Primary
+from proconsul.server.primary.source import Primary
 from proconsul.server.sessions.endpoints import sessions
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError

@@ -37,7 +37,7 @@ from proconsul.server.config_entries.transition import content
 from proconsul.server.federation_states.endpoints import federation_states
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.intentions.endpoints import intentions
-from proconsul.server.operator.replication import replication
+from proconsul.server.replication.endpoints import replication
 from proconsul.server.routes import ServerRoutes
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.util.errors import ProconsulError, RemoteError

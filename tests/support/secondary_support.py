@@ -14,7 +14,7 @@ from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import Progress, ReplicationStatus
 from proconsul.rpc.table import Method
-from proconsul.server.replication.primary import Primary
+from proconsul.server.primary.source import Primary
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 

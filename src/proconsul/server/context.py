@@ -22,7 +22,7 @@ from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesUnderWay, rows_of
 from proconsul.server.large_values import LargeValues
-from proconsul.server.replication.primary import Primary
+from proconsul.server.primary.source import Primary
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
 from proconsul.util.errors import WireError

@@ -17,8 +17,8 @@ from proconsul.server.federation_states.endpoints import federation_states
 from proconsul.server.intentions.endpoints import intentions
 from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.operator.endpoints import operator
-from proconsul.server.operator.replication import replication
 from proconsul.server.queries.endpoints import prepared_queries
+from proconsul.server.replication.endpoints import replication
 from proconsul.server.reports.endpoints import Relay, reports
 from proconsul.server.sessions.endpoints import sessions
 from proconsul.server.subsystem import Subsystem

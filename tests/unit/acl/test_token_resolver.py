@@ -108,7 +108,10 @@ def test_a_token_is_asked_for_once_and_then_known_until_its_time_is_over() -> No
         world = World()
         assert world.resolver.known("s") is None
         assert await asyncio.gather(*(world.reads() for _ in range(5))) == [True] * 5
-        assert sorted(world.servers.asked) == [methods.ACL_POLICY_RESOLVE, methods.ACL_TOKEN_READ]
+        assert sorted(world.servers.asked, key=str) == [
+            methods.ACL_POLICY_RESOLVE,
+            methods.ACL_TOKEN_READ,
+        ]
         assert world.resolver.known("s") is await world.resolver.resolve("s")
         world.now += 31
         assert world.resolver.known("s") is None

@@ -9,7 +9,6 @@ import pytest
 from survey_support import Servers, probe
 from why_support import NOW, TwoDatacenters, to_api
 
-from proconsul.agent.cache import Rpc
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.diagnostics.probes.findings import Problem
@@ -22,11 +21,12 @@ from proconsul.federation.reports import Probe
 from proconsul.federation.status_causes import Cause, failure_of
 from proconsul.net.tcp import ConnectError
 from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method
 from proconsul.testing import virtual_time
 
 
-def follow(rpc: Rpc, source: str, to: str) -> Report:
+def follow(rpc: RpcCaller, source: str, to: str) -> Report:
     ends, questions = (End.parse(source), End.parse(to)), Questions(rpc, "secret", "dc1")
     test = PathTest(*ends, questions, lambda call: Facts(call, AllowAll(), True, NOW))
     return virtual_time.run(test.run())

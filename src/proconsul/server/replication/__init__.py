@@ -1,1 +1,1 @@
-"""What all replication in a secondary shares: checks of the primary and of the token, and the status."""
+"""The endpoints and the status of replication in a secondary datacenter."""

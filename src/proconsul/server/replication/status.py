@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import FOREIGN_PRIMARY, remedy_for
 from proconsul.rpc import methods
-from proconsul.server.operator.replication import RETRY_S, problems
-from proconsul.server.replication.fingerprint import gather_in_order
+from proconsul.server.primary.fingerprint import gather_in_order
+from proconsul.server.replication.endpoints import RETRY_S, problems
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:

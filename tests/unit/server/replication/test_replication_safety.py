@@ -17,7 +17,7 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import FederationState
 from proconsul.federation.replicator import FOREIGN_PRIMARY, TOKEN_RULES, remedy_for
 from proconsul.rpc import methods
-from proconsul.server.replication.fingerprint import ROW_ID
+from proconsul.server.primary.fingerprint import ROW_ID
 from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError
 

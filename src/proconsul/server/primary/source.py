@@ -11,13 +11,13 @@ from proconsul.domain.messages import MessageType
 from proconsul.federation.replicator import ForeignPrimaryError, Source
 from proconsul.rpc.caller import with_options
 from proconsul.rpc.table import Method, RequestT, ResponseT
-from proconsul.server.replication.fingerprint import (
+from proconsul.server.primary.fingerprint import (
     Fingerprint,
     fetch_fingerprint,
     gather_in_order,
     stored_fingerprint,
 )
-from proconsul.server.replication.permissions import FilteredResource, require_read_all
+from proconsul.server.primary.permissions import FilteredResource, require_read_all
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext

@@ -10,8 +10,8 @@ from proconsul.federation.replicator import Replicator
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
+from proconsul.server.primary.fingerprint import gather_in_order
 from proconsul.server.reads import RequestError
-from proconsul.server.replication.fingerprint import gather_in_order
 from proconsul.server.subsystem import Subsystem
 
 RETRY_S = 1.0

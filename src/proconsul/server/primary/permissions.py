@@ -16,7 +16,7 @@ from proconsul.domain.acl.rules import Syntax, parse_rules
 from proconsul.domain.acl.types import ID_SECRET, ACLPolicy, ACLRole, ACLToken
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
-from proconsul.server.replication.fingerprint import gather_in_order, unless_disabled
+from proconsul.server.primary.fingerprint import gather_in_order, unless_disabled
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion

@@ -1,0 +1,1 @@
+"""How a secondary reads from the primary datacenter, and verifies the cluster and the token."""
