@@ -26,8 +26,8 @@ from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.federation import state_tree
+from proconsul.interfaces.http.json_body import each, long_json
 from proconsul.interfaces.http.kv import entries_view
-from proconsul.interfaces.http.long_json import each, long_json
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
 from proconsul.util.steps import run_to_completion

@@ -22,7 +22,8 @@ from proconsul.domain.base import NIL, raw_bytes
 from proconsul.domain.coordinate import Coordinate, CoordinateUpdateRequest
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import Session, SessionRequest
-from proconsul.interfaces.http import health, long_json
+from proconsul.interfaces.http import health
+from proconsul.interfaces.http import json_body as long_json
 from proconsul.net.http import Response
 from proconsul.rpc.limits import Rates
 from proconsul.state.tables import Tables

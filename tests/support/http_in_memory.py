@@ -14,7 +14,7 @@ from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.server_core import ServerCore
 from proconsul.domain import kv
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.interfaces.http.response_cache import BYTES_MAX, RememberedAnswers
+from proconsul.interfaces.http.response_cache import BYTES_MAX, ResponseCache
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
@@ -74,7 +74,7 @@ class HttpInMemory:
         )  # fmt: skip
         config = HttpApiConfig("dc1", "n1", lambda: self.default_token, acls_enabled=acls)
         self._api = build_api(agent, config)
-        self.remembered = RememberedAnswers(self._api, agent, lambda: self.default_token, bytes_max)
+        self.remembered = ResponseCache(self._api, agent, lambda: self.default_token, bytes_max)
 
     def _add_other_subjects(self) -> None:
         context = self.context

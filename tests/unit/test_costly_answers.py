@@ -29,7 +29,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import check_node_meta
 from proconsul.domain.watches import parse_watch
 from proconsul.interfaces.http import catalog_rows, federation, profiler, txn, views
-from proconsul.interfaces.http.long_json import (
+from proconsul.interfaces.http.json_body import (
     PORTION_BYTES,
     free_form_tree,
     long_json,

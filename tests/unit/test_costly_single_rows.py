@@ -15,12 +15,12 @@ from msgspec.structs import replace
 
 from proconsul.domain import catalog as c
 from proconsul.domain import connect as ca
-from proconsul.domain.answer_steps import encode_steps
 from proconsul.domain.base import encode
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.row_bytes import check_bytes
 from proconsul.interfaces.http import views
 from proconsul.rpc import methods
+from proconsul.rpc.encoding import encode_steps
 from proconsul.server.reads import RequestError
 from proconsul.util.steps import run_to_completion
 from proconsul.wire.pprof import Frame, profile_steps

@@ -10,7 +10,7 @@ import pytest
 from proconsul.diagnostics.inventory.service_rows import ServiceRow, differ
 from proconsul.domain.acl.types import ACLServiceIdentity
 from proconsul.domain.golang.json import free_form, to_json
-from proconsul.interfaces.http.long_json import Rows, free_form_tree, long_json
+from proconsul.interfaces.http.json_body import Rows, free_form_tree, long_json
 from proconsul.server.acl.checks import service_identities
 from proconsul.util.steps import run_to_completion
 

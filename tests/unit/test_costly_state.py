@@ -9,7 +9,6 @@ from endpoint_support import ServerInMemory, filled, may, registration
 
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.names import Names
-from proconsul.domain.answer_steps import encode_steps
 from proconsul.domain.base import encode
 from proconsul.domain.bounds import excess_in_node
 from proconsul.domain.filters.filter import filter_in_steps
@@ -17,6 +16,7 @@ from proconsul.domain.kv import KV_GET_TREE, DirEntry
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.txn import TxnCheckOp, TxnKVOp, TxnOp, TxnReadRequest
 from proconsul.rpc import methods
+from proconsul.rpc.encoding import encode_steps
 from proconsul.server.reads import RequestError
 from proconsul.state.catalog.nodes import ensure_registration
 from proconsul.state.store import Store

@@ -31,7 +31,7 @@ from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
 from proconsul.interfaces.dns import parents
 from proconsul.interfaces.http import catalog_rows
 from proconsul.interfaces.http.api import complete
-from proconsul.interfaces.http.long_json import short_json
+from proconsul.interfaces.http.json_body import short_json
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response

@@ -35,10 +35,10 @@ from proconsul.gossip.transport import SocketTransport
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.caller import with_options
 from proconsul.rpc.cross_dc import CALL_S
+from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.dialer import HopError
 from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.expansion import decoded_answer
-from proconsul.rpc.grounds import Grounds
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.pool import ConnectionPool
@@ -252,7 +252,7 @@ class Client:
         return self.limit.is_set
 
     @staticmethod
-    def contact_if_unchanged(_grounds: Grounds) -> None:
+    def contact_if_unchanged(_dependencies: Dependencies) -> None:
         """Nothing is answered from our own state."""
         return
 

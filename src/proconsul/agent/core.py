@@ -17,7 +17,7 @@ from proconsul.cluster.router import Router
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.net.tls_config import TlsContexts
-from proconsul.rpc.grounds import Grounds
+from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.snapshot_stream import Answer
@@ -77,7 +77,7 @@ class AgentCore(Protocol):
         """Returns True if limits are set, against which each request has to be counted."""
         ...
 
-    def contact_if_unchanged(self, grounds: Grounds) -> tuple[bool, int] | None:
+    def contact_if_unchanged(self, dependencies: Dependencies) -> tuple[bool, int] | None:
         """None unless `try_rpc` would give the answer with these grounds again while its watch is current.
 
         Otherwise whether a leader is known, and the nanoseconds since its last message. Only these may have

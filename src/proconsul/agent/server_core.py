@@ -12,7 +12,7 @@ from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use, agent_certificate, mesh_certificates
 from proconsul.domain.catalog import SERF_CHECK_ID
 from proconsul.gossip.pool import PoolEvent
-from proconsul.rpc.grounds import Grounds
+from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.server.config import ServerConfig
@@ -69,11 +69,11 @@ class ServerCore:
         """Returns True if `limits.rpc_rate` or `limits.request_limits` is set."""
         return self._request_limits.enabled or self.limit.is_set
 
-    def contact_if_unchanged(self, grounds: Grounds) -> tuple[bool, int] | None:
+    def contact_if_unchanged(self, dependencies: Dependencies) -> tuple[bool, int] | None:
         """Returns None if there are limits, because every call must be counted against them."""
         if self.counts_calls():
             return None
-        return self.server.context.contact() if self.server.still_holds(grounds) else None
+        return self.server.context.contact() if self.server.still_holds(dependencies) else None
 
     def state_version(self) -> int | None:
         """The version of our tables."""

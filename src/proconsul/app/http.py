@@ -12,7 +12,7 @@ from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts
 from proconsul.config.model import AgentConfig, ListenAddress
 from proconsul.interfaces.http.api import Route
-from proconsul.interfaces.http.response_cache import RememberedAnswers
+from proconsul.interfaces.http.response_cache import ResponseCache
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import HttpLimits, HttpServer
@@ -38,7 +38,7 @@ class HttpInterface:
         self._watches: Watches | None = None
         self._is_reload = False
         acls = config.acl.enabled
-        remembered = RememberedAnswers(api, agent, lambda: agent.tokens.default if acls else "")
+        remembered = ResponseCache(api, agent, lambda: agent.tokens.default if acls else "")
         self._server = HttpServer(
             remembered,
             admit=api.admit,

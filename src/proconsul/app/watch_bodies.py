@@ -8,13 +8,13 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.watches import Watch
-from proconsul.interfaces.http.long_json import PORTION_BYTES, Rows, long_json
-from proconsul.util.steps import Steps, emptied
+from proconsul.runtime.encoder import CHUNK_BYTES
+from proconsul.util.steps import Steps
 
 _NO_SPACE = re.compile(r"\S")
 _AFTER_VALUE = frozenset(",:]} \n")
@@ -43,7 +43,7 @@ class _Reader:
         while (found := self._complete_value()) is None:
             yield
             unparsed = len(self._text) - self._at
-            if unparsed >= PORTION_BYTES:
+            if unparsed >= CHUNK_BYTES:
                 self.long_values += 1
                 if first in "[{":
                     return (yield from self._list() if self.takes("[") else self._map())
@@ -108,32 +108,13 @@ def formed_list(watch: Watch, portions: Sequence[bytes]) -> Steps[list[bytes]]:
     while not reader.takes("]"):
         if reader.takes(","):
             piece += b","
-        long_values = reader.long_values
         row = yield from reader.value()
-        if reader.long_values == long_values:
-            piece += to_json(watch.form([row])[0])
-        else:
-            pieces += (bytes(piece), *(yield from _long_row(watch.form, row)))
-            piece.clear()
-        if len(piece) >= PORTION_BYTES:
+        piece += to_json(watch.form([row])[0])
+        if len(piece) >= CHUNK_BYTES:
             pieces.append(bytes(piece))
             piece.clear()
         yield
     return [*pieces, bytes(piece) + b"]\n"]
-
-
-def _long_row(form: Callable[[Any], Any], row: dict[str, Any]) -> Steps[Sequence[bytes]]:
-    """Converts and encodes one row. An instance may have thousands of checks."""
-    if "Checks" not in row:
-        return (yield from long_json(form([row])[0]))
-
-    def with_checks(checks: list[Any]) -> Any:
-        return form([row | {"Checks": checks}])[0]
-
-    checks = Rows(row["Checks"], lambda part: with_checks(part)["Checks"])
-    pieces = yield from long_json(with_checks([]) | {"Checks": checks})
-    yield from emptied(row["Checks"])
-    return pieces
 
 
 def digest(pieces: Sequence[bytes]) -> Steps[bytes]:

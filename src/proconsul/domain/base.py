@@ -25,7 +25,7 @@ from msgspec import UNSET, Raw, UnsetType
 
 from proconsul.util.errors import WireError
 from proconsul.util.naming import go_name
-from proconsul.util.steps import Steps, Tally, run_to_completion
+from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire.msgpack import unpack_large, unpack_text
 
 T = TypeVar("T")
@@ -73,13 +73,6 @@ class SelfMarshalled(GoStruct, frozen=True, gc=False):
         """Does the same as `from_wire`, in steps."""
         yield
         return cls.from_wire(data)
-
-    def wire_parts(self, tally: Tally) -> Steps[list[bytes]]:
-        """Does the same as `to_wire`, in steps and in parts. It adds their size to `tally`."""
-        yield from ()
-        whole = self.to_wire()
-        tally.size += len(whole)
-        return [whole]
 
 
 @cache

@@ -24,10 +24,10 @@ from proconsul.gossip.core.serf.machine import Output
 from proconsul.gossip.streams import GossipStream
 from proconsul.gossip.transport import GossipTransport
 from proconsul.net.stream import Stream, StreamError
+from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.clients import BusyError, client
 from proconsul.runtime.scheduler import queue_steps, running_scheduler, start_steps
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.unsent import Unsent
 from proconsul.telemetry.metrics import Labels, Metrics
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
@@ -69,7 +69,7 @@ class Pump:
         self._resting_until = 0.0
         self._streams: dict[int, GossipStream] = {}
         self._accepted: dict[int, Stream] = {}
-        self._unread: Unsent[Stream] = Unsent()
+        self._unread = ByteBudget[Stream](UNREAD_BYTES_MAX)
         self._accepted_sid = 1
 
     def start(self) -> None:
@@ -139,10 +139,8 @@ class Pump:
 
     def _count_response(self, stream: Stream, response: bytes) -> None:
         """Counts a response until its stream ends. Beyond the limit, the slowest streams are closed."""
-        unread = self._unread
-        unread.release(stream)
-        unread.hold(stream, response, len(response))
-        for slowest in unread.evict(UNREAD_BYTES_MAX):
+        self._unread.set_shared(stream, response, len(response))
+        for slowest in self._unread.evict_slowest():
             log.warning(
                 "closing the slowest gossip stream, because responses are not read: from=%s",
                 host_port(slowest.peer.address),

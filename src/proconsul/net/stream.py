@@ -6,12 +6,15 @@ The same tests run with every implementation (`tests/unit/net/test_stream_confor
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import Protocol, runtime_checkable
 
 from msgspec import Struct
 
 from proconsul.net.buffer import EndOfStream, ReceiveBuffer, StreamError, WaiterSet
+from proconsul.runtime.budget import ByteBudget
+from proconsul.util.address import host_port
 
 __all__ = [
     "EndOfStream",
@@ -23,6 +26,12 @@ __all__ = [
     "StreamError",
     "memory_pair",
 ]
+
+
+log = logging.getLogger("proconsul.rpc")
+
+UNFINISHED_BYTES_MAX = 256 << 20
+"""The limit for unfinished messages on all connections of the server port, for each event loop."""
 
 
 class PeerInfo(Struct, frozen=True):
@@ -273,3 +282,25 @@ def memory_pair(
     left_stream.join(right_stream)
     right_stream.join(left_stream)
     return left_stream, right_stream
+
+
+class Holder(Protocol):
+    """A stream or a session that keeps messages in memory."""
+
+    @property
+    def peer(self) -> PeerInfo: ...
+
+    def abort(self) -> None:
+        """Closes the connection and frees its memory."""
+        ...
+
+
+def hold_unfinished(budget: ByteBudget[Holder], holder: Holder, size: int) -> None:
+    """Sets the bytes of a holder's unfinished messages. Beyond the limit, the largest holders are closed."""
+    budget.set(holder, size)
+    for largest in budget.evict_largest():
+        log.error(
+            "closing the RPC connection that holds most of over %d bytes of unfinished messages: from=%s",
+            budget.limit, host_port(largest.peer.address),
+        )  # fmt: skip
+        largest.abort()

@@ -12,8 +12,14 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 
-from proconsul.net.stream import EndOfStream, PushStream, StreamError
-from proconsul.net.unfinished import Unfinished
+from proconsul.net.stream import (
+    EndOfStream,
+    Holder,
+    PushStream,
+    StreamError,
+    hold_unfinished,
+)
+from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.util.errors import RemoteError, WireError
 from proconsul.wire.msgpack import as_text, unpack_small
@@ -55,7 +61,7 @@ _REPEATED_BYTES_MAX = 512
 class Connection:
     """A stream and its decoder, which keeps bytes that belong to the next message."""
 
-    def __init__(self, stream: PushStream, inbound: Unfinished | None = None) -> None:
+    def __init__(self, stream: PushStream, inbound: ByteBudget[Holder] | None = None) -> None:
         """`inbound` is None for connections that this server has opened."""
         self.stream, self._inbound = stream, inbound
         self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, _ITEMS_MAX, _STRING_BYTES_MAX, _ENTRIES)
@@ -123,7 +129,7 @@ class Connection:
 
     def _hold(self, size: int) -> None:
         if self._inbound is not None:
-            self._inbound.hold(self.stream, size)
+            hold_unfinished(self._inbound, self.stream, size)
 
     async def raw(self, size: int, timeout_s: float) -> AsyncIterator[bytes]:
         """Yields exactly `size` raw bytes in chunks, each of which may take `timeout_s`.

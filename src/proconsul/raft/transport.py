@@ -11,11 +11,16 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Protocol
 
-from proconsul.net.stream import PushStream, StreamError
-from proconsul.net.unfinished import Unfinished
+from proconsul.net.stream import (
+    UNFINISHED_BYTES_MAX,
+    Holder,
+    PushStream,
+    StreamError,
+)
 from proconsul.raft.connection import Connection, ResponseWriter
 from proconsul.raft.core.pre_vote import liveness_probe
 from proconsul.raft.pipeline import Encoder, Pipeline
+from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
@@ -70,7 +75,7 @@ class Transport:
         self._pipelines: dict[tuple[str, str], Pipeline] = {}
         self._encoder = Encoder()
         self._serving: set[PushStream] = set()
-        self._inbound = Unfinished()
+        self._inbound = ByteBudget[Holder](UNFINISHED_BYTES_MAX)
         self._closed = False
 
     def _deadline(self, factor: float = 1.0) -> float:

@@ -94,9 +94,8 @@ async def block(
             timer.cancel()
             watch.cancel(wake)
         over = loop.time() >= deadline
-        evaluation = query()
-        await checkpoint()
-        index, value, watch = await evaluation
+        await checkpoint()  # the agent's own tasks are not throttled by a listener
+        index, value, watch = await query()
         if over or index > min_index or watch.generation != generation:
             return max(index, 1), value
         if max(index, 1) < min_index and loop.time() >= catch_up_by:

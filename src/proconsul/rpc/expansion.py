@@ -6,7 +6,7 @@ Small messages are not counted. They need less memory than their streams, which 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager, nullcontext
 from typing import Any, TypeVar, cast
 
@@ -14,8 +14,7 @@ import msgspec
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import require_for_large_request
-from proconsul.domain.answer_steps import encode_joined
-from proconsul.domain.base import decode
+from proconsul.domain.base import decode, encode
 from proconsul.domain.decode_steps import (
     AT_ONCE_BYTES_MAX,
     PIECE_BYTES,
@@ -28,8 +27,8 @@ from proconsul.domain.decode_steps import (
 from proconsul.domain.loose_fields import check_loose_fields
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method, ResponseT
+from proconsul.runtime.budget import REQUESTS_BYTES_MAX, Account, ByteBudget, charge
 from proconsul.runtime.clients import caller, client, set_if_changed
-from proconsul.runtime.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.util.steps import Steps, Tally, run_to_completion
 
@@ -73,8 +72,11 @@ class Admission:
         """
         self._acls = acls
         self._cached_authorizer, self._resolve_authorizer = cached_authorizer, resolve_authorizer
-        self._memory, self._waiting = Quota(REQUESTS_BYTES_MAX), Quota(WAITING_BYTES_MAX)
-        self._unidentified = Quota(UNIDENTIFIED_BYTES_MAX)
+        self._memory, self._waiting = (
+            ByteBudget[Hashable](REQUESTS_BYTES_MAX),
+            ByteBudget[Hashable](WAITING_BYTES_MAX),
+        )
+        self._unidentified = ByteBudget[Hashable](UNIDENTIFIED_BYTES_MAX)
         self._decoding = FairSemaphore(DECODED_MAX, of_client=DECODED_OF_CLIENT_MAX)
 
     async def answered(
@@ -95,7 +97,7 @@ class Admission:
                 return await answer(request, body)
             with _limited_wait(self._waiting, host, request, account.size) as limited:
                 if limited is not request:
-                    body = await run_steps(encode_joined(limited))
+                    body = encode(limited)
                 return await answer(limited, body)
 
     async def _token_in(self, body: bytes) -> str:
@@ -143,18 +145,20 @@ def _checked(body: bytes, method: Method, tally: Tally | None) -> Steps[Any]:
 
 
 @contextmanager
-def _limited_wait(waiting: Quota, host: str, request: Any, size: int) -> Iterator[Any]:
+def _limited_wait(
+    waiting: ByteBudget[Hashable], host: str, request: Any, size: int
+) -> Iterator[Any]:
     """Yields a blocking query that holds `size` bytes, with a short wait if `waiting` has no room for it."""
     short_ns = SHORT_WAIT_NS * min(size, SHORT_WAIT_BYTES) // size
     if 0 < request.max_query_time_ns <= short_ns:
         yield request
-    elif not waiting.take(host, size):
+    elif not waiting.try_add(host, size):
         yield msgspec.structs.replace(request, max_query_time_ns=short_ns)
     else:
         try:
             yield request
         finally:
-            waiting.give_back(host, size)
+            waiting.add(host, -size)
 
 
 def charge_answer(method: str, size: int) -> None:

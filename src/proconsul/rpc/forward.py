@@ -13,7 +13,7 @@ import asyncio
 import math
 import sys
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, cast
 
@@ -23,22 +23,22 @@ from msgspec import Struct
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
-from proconsul.domain.answer_steps import encode_joined
 from proconsul.domain.base import encode
 from proconsul.rpc import methods
 from proconsul.rpc.cross_dc import CrossDatacenter, Peers, deadline_of
+from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination
+from proconsul.rpc.encoding import CACHE_S, encode_response
 from proconsul.rpc.expansion import Admission, decoded_answer
-from proconsul.rpc.grounds import Grounds, current
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.outcome import error_for_caller, may_repeat
-from proconsul.rpc.shared_calls import SharedCalls
-from proconsul.rpc.shared_reads import Encodings
+from proconsul.rpc.read_batching import ReadBatcher
 from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, RequestT, ResponseT, Route
 from proconsul.rpc.token_watches import TokenWatches
+from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.clients import BUSY, BusyError, client
-from proconsul.runtime.quota import Quota
-from proconsul.runtime.scheduler import budget_s, run_steps
+from proconsul.runtime.encoder import Encoder
+from proconsul.runtime.scheduler import budget_s
 from proconsul.runtime.time_limit import TimeLimit
 from proconsul.util import defaults
 from proconsul.util.at_once import WOULD_WAIT, run_at_once
@@ -167,8 +167,11 @@ class Forwarder:
         self._config, self._server, self._table = config, server, table
         self._metrics, self._rng = metrics, rng
         self._cross_dc = CrossDatacenter(server, metrics)
-        self._encodings = Encodings()
-        self._shared, self._forwarded_queries = SharedCalls(), Quota(config.queries_max)
+        self._encoder = Encoder(CACHE_S)
+        self._batcher, self._forwarded_queries = (
+            ReadBatcher(),
+            ByteBudget[Hashable](config.queries_max),
+        )
         self._admission = Admission(self._rights, server.resolve_token_later, acls=config.acls)
         self._changed = asyncio.Event()
         self._under_way: dict[Destination, set[TimeLimit]] = {}
@@ -217,12 +220,12 @@ class Forwarder:
         self, endpoint: Endpoint, peer: PeerInfo, request: Any, body: bytes
     ) -> list[bytes]:
         if (prepared := self._prepared(endpoint, request)) is not request:
-            request, body = prepared, await run_steps(encode_joined(prepared))
+            request, body = prepared, encode(prepared)
         answer = await self._answer(endpoint, request, body, peer.address)
         if isinstance(answer, _Encoded):
             return [answer.body]
         try:
-            return await self._encodings.encoded(answer)
+            return await encode_response(self._encoder, answer)
         except BusyError as error:
             if endpoint.method.is_read:
                 raise
@@ -253,17 +256,17 @@ class Forwarder:
         answer = run_at_once(self._here(endpoint, request, None))
         if answer is WOULD_WAIT:
             return None
-        if (grounds := current()) is not None and (
+        if (dependencies := current()) is not None and (
             rights := self._rights(getattr(request, "token", ""))
         ) is not None:
-            grounds.called(method, request, rights)
+            dependencies.called(method, request, rights)
         return cast("ResponseT", answer)
 
-    def still_holds(self, grounds: Grounds) -> bool:
+    def still_holds(self, dependencies: Dependencies) -> bool:
         """Returns True if `try_call` would give the same answer again, provided that its watch is current."""
         return (
-            self._answers(grounds.method, grounds.request)
-            and self._rights(grounds.request.token) is grounds.authorizer
+            self._answers(dependencies.method, dependencies.request)
+            and self._rights(dependencies.request.token) is dependencies.authorizer
         )
 
     def _rights(self, token: str) -> Authorizer | None:
@@ -395,8 +398,6 @@ class Forwarder:
         if datacenter not in ("", self._config.datacenter):
             if (stripped := self._without_local_token(request)) is not request:
                 request, body = stripped, b""
-            if not body and method.route is Route.PRIMARY:  # it may list all gateways
-                body = await run_steps(encode_joined(request))
             there = partial(self._cross_dc.send, method, datacenter, request)
             answer = await self._forwarded(method, request, body or encode(request), there, source)
             return await self._for_caller(method, answer, source)
@@ -450,18 +451,21 @@ class Forwarder:
             return self._blocking(send, body, source) if client.get() else send(body)
         if method.is_random or not method.is_read:
             return send(body)
-        return self._shared.answer((method.name, body), partial(send, body))
+        return self._batcher.read((method.name, body), partial(send, body))
 
     async def _blocking(self, send: Send, body: bytes, source: tuple[str, int] | None) -> bytes:
         """Forwards a blocking query of the current client. Raises `BusyError` if too many wait already."""
         # The address counts even without a token, because all agents watch the CA's roots without one.
         owner = client.get(), source[0] if source else ""
-        if not self._forwarded_queries.take_one(owner):
+        budget = (
+            self._forwarded_queries
+        )  # it counts queries, and no owner gets more than remain free
+        if budget.held(owner) >= budget.limit - budget.total or not budget.try_add(owner, 1):
             raise BusyError(BUSY)
         try:
             return await send(body)
         finally:
-            self._forwarded_queries.give_back(owner, 1)
+            budget.add(owner, -1)
 
     async def _to_leader(
         self, loop: asyncio.AbstractEventLoop, method: Method, deadline: float, body: bytes

@@ -13,10 +13,10 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
-from proconsul.net.unfinished import Holder, Unfinished
+from proconsul.net.stream import UNFINISHED_BYTES_MAX, Holder
 from proconsul.rpc import methods
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
-from proconsul.runtime.unsent import Unsent
+from proconsul.runtime.budget import ByteBudget
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util import defaults
 from proconsul.util.address import host_port
@@ -72,8 +72,8 @@ class SharedLimits:
         """`value_bytes_max` is the larger of `limits.kv_max_value_size` and `limits.txn_max_req_len`."""
         self.values_bytes_max = max(REQUEST_BYTES_MAX, value_bytes_max + ENVELOPE_BYTES_MAX)
         """The limit for a request with values, and for each text in any request."""
-        self.unfinished = Unfinished()
-        self.unsent: Unsent[Holder] = Unsent()
+        self.unfinished = ByteBudget[Holder](UNFINISHED_BYTES_MAX)
+        self.unsent = ByteBudget[Holder](UNSENT_BYTES_MAX)
 
     def request_bytes_max(self, method: str) -> int:
         """Returns the size limit of a request on this server."""
@@ -82,8 +82,8 @@ class SharedLimits:
 
     def hold_answer(self, stream: Holder, body: object, size: int) -> None:
         """Counts an answer until `unsent.release`. Beyond the limit, the slowest streams are closed."""
-        self.unsent.hold(stream, body, size)
-        for slowest in self.unsent.evict(UNSENT_BYTES_MAX):
+        self.unsent.set_shared(stream, body, size)
+        for slowest in self.unsent.evict_slowest():
             log.error(
                 "closing the slowest RPC stream, because over %d bytes of answers are not read: from=%s",
                 UNSENT_BYTES_MAX, host_port(slowest.peer.address),

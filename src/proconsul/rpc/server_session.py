@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import TypeAlias
 
 from proconsul.net.buffer import StreamError, joined
-from proconsul.net.stream import PeerInfo, PushStream
+from proconsul.net.stream import PeerInfo, PushStream, hold_unfinished
 from proconsul.rpc import methods
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
@@ -186,7 +186,7 @@ class RpcServerSession:
         if isinstance(self._stream, YamuxStream):
             self._stream.hold(unfinished, busy)
         else:
-            self._shared.unfinished.hold(self._stream, unfinished)
+            hold_unfinished(self._shared.unfinished, self._stream, unfinished)
 
     async def _answer(self, method: str, seq: int, body: bytes) -> list[bytes]:
         try:

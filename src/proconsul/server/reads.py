@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
-from typing import Any, Generic, NamedTuple, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import Any, NamedTuple, TypeVar
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.rpc.blocking import Query, block, wait_s
-from proconsul.rpc.grounds import current
-from proconsul.rpc.shared_reads import Reading, SharedReads
+from proconsul.rpc.dependencies import current
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
+from proconsul.server.query_cache import QueryCache, Scan, ScanResult
 from proconsul.state.watch import QueryResult, Watch
 from proconsul.util.steps import Steps
 
@@ -22,7 +23,7 @@ M = TypeVar("M", bound=QueryMeta)
 class Sharing(NamedTuple):
     """Requests with equal fields share an answer if these are equal, too."""
 
-    reads: SharedReads
+    cache: QueryCache
     method: str
     authorizer: Authorizer
 
@@ -53,17 +54,9 @@ def count_query(context: ServerContext, metric: str, service: str) -> None:
     context.metrics.incr(metric, 1, (("service", catalog.spelled(service)),) if known else ())
 
 
-class _AtOnce(Generic[T]):
-    """A query over a few rows, evaluated when it is awaited."""
-
-    __slots__ = ("_query",)
-
-    def __init__(self, query: Callable[[], QueryResult[T]]) -> None:
-        self._query = query
-
-    def __await__(self) -> Generator[None, None, QueryResult[T]]:
-        yield from ()
-        return self._query()
+async def _evaluate(query: Callable[[], QueryResult[T] | Steps[QueryResult[T]]]) -> QueryResult[T]:
+    result = query()
+    return result if isinstance(result, QueryResult) else await run_steps(result)
 
 
 async def read(
@@ -77,7 +70,7 @@ async def read(
     await _make_consistent(context, options)
     if options.min_query_index:
         build(query().value)  # raises ACL errors before the query blocks
-        index, value = await _blocked(context, options, lambda: _AtOnce(query))
+        index, value = await _blocked(context, options, lambda: _evaluate(query))
     else:
         index, value, watch = query()
         _note(options, index, watch)
@@ -88,7 +81,7 @@ async def scan(
     context: ServerContext,
     options: QueryOptions,
     sharing: Sharing | None,
-    query: Callable[[], QueryResult[dict[str, Any]] | Steps[QueryResult[dict[str, Any]]]],
+    query: Scan,
     response: type[M],
 ) -> M:
     """Answers a query over many rows. `query` returns the fields of the response, directly or in steps.
@@ -97,15 +90,15 @@ async def scan(
     """
     await _make_consistent(context, options)
 
-    def reading() -> Reading[dict[str, Any]]:
+    def evaluate() -> Awaitable[ScanResult]:
         if sharing is None:
-            return Reading(context.store, query)
-        return sharing.reads.reading(sharing.method, options, sharing.authorizer, query)
+            return _evaluate(query)
+        return sharing.cache.get(sharing.method, options, sharing.authorizer, query)
 
     if options.min_query_index:
-        index, fields = await _blocked(context, options, reading)
+        index, fields = await _blocked(context, options, evaluate)
     else:
-        index, fields, watch = await reading()
+        index, fields, watch = await evaluate()
         _note(options, index, watch)
     return response(**fields, **meta(context, index))
 
@@ -115,9 +108,9 @@ def _note(options: QueryOptions, index: int, watch: Watch) -> None:
 
     Rows in the order of their distance also depend on coordinates, which the query's watch does not know.
     """
-    if (grounds := current()) is not None:
+    if (dependencies := current()) is not None:
         source = getattr(options, "source", None)
-        grounds.read(watch, None if source is not None and source.node else index)
+        dependencies.read(watch, None if source is not None and source.node else index)
 
 
 async def _make_consistent(context: ServerContext, options: QueryOptions) -> None:

@@ -14,7 +14,7 @@ from proconsul.diagnostics.probes.viewers import TOKENS_MAX, Viewers
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.shared_result import SharedResult
+from proconsul.runtime.single_flight import SingleFlight
 from proconsul.testing import virtual_time
 
 Story = Callable[[Servers, LiveMatrix], Awaitable[None]]
@@ -134,9 +134,9 @@ def test_shared_work_outlives_a_caller_that_gives_up() -> None:
 
     async def main() -> None:
         async with TaskScope("test") as scope:
-            shared, started = SharedResult("work", work, scope.spawn, 1), wall()
+            shared, started = SingleFlight.of_task("work", work, scope.spawn, 1), wall()
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(shared.get(), 2)
-            assert await shared.get() - started < 1
+            assert await shared - started < 1
 
     virtual_time.run(main())

@@ -39,7 +39,7 @@ NUMBERS = [
     ),
     ("has 60 s to arrive", "rpc.server_session:MESSAGE_S", 60),
     ("lists have at most 8,192 items", "domain.decode_steps:ITEMS_MAX", 8192),
-    ("take at most 256 MiB", "net.unfinished:UNFINISHED_BYTES_MAX", 256 * MIB),
+    ("take at most 256 MiB", "net.stream:UNFINISHED_BYTES_MAX", 256 * MIB),
     ("10,000 new members at once", "gossip.core.memberlist.membership:STRANGERS_MAX", 10_000),
     ("and 100 a second", "gossip.core.memberlist.membership:STRANGERS_PER_S", 100),
     ("portions of 8 KiB", "wire.memberlist_stream:_PORTION_BYTES", 8 * KIB),

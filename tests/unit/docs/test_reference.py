@@ -31,7 +31,7 @@ LIMITS = [
     ("An answer", "64 MiB", "domain.base:_MESSAGE_BYTES_MAX", 64 * MIB),
     ("Unfinished messages of one", "96 MiB", "rpc.listener:BUDGET.unfinished", 96 * MIB),
     ("Requests of one connection that", "96 MiB", "rpc.listener:BUDGET.busy", 96 * MIB),
-    ("Unfinished messages of all", "256 MiB", "net.unfinished:UNFINISHED_BYTES_MAX", 256 * MIB),
+    ("Unfinished messages of all", "256 MiB", "net.stream:UNFINISHED_BYTES_MAX", 256 * MIB),
     ("The header of a request", "1 KiB", "wire.netrpc:REQUEST_HEADER_BYTES_MAX", KIB),
     ("Time to read an answer", "4 MiB", "rpc.server_session:ANSWER_BYTES_PER_MESSAGE_S", 4 * MIB),
     ("Unread answers of all", "256 MiB", "rpc.limits:UNSENT_BYTES_MAX", 256 * MIB),

@@ -11,14 +11,14 @@ from proconsul.domain import catalog as c
 from proconsul.domain import intention as ixn
 from proconsul.domain import kv
 from proconsul.domain.acl.types import ACLPolicy
-from proconsul.domain.answer_steps import FEW_ROWS, encode_steps, is_short
 from proconsul.domain.base import decode, encode
 from proconsul.domain.config_entries import kinds
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.decode_steps import decode_answer
 from proconsul.domain.discovery_chain import types as dc
 from proconsul.domain.txn import TxnResult
-from proconsul.rpc.shared_reads import Encodings
+from proconsul.rpc.encoding import FEW_ROWS, encode_steps, is_short
+from proconsul.server.query_cache import Encodings
 from proconsul.util.steps import run_to_completion
 
 MANY = range(70_000)

@@ -13,12 +13,18 @@ from raft_support import soon
 from typing_extensions import override
 
 from proconsul.net.buffer import StreamError
-from proconsul.net.stream import MemoryStream, PeerInfo, PushStream, memory_pair
-from proconsul.net.unfinished import Unfinished
+from proconsul.net.stream import (
+    Holder,
+    MemoryStream,
+    PeerInfo,
+    PushStream,
+    memory_pair,
+)
 from proconsul.raft import pipeline, transport
 from proconsul.raft.connection import PENDING_RESPONSES_MAX, Connection
 from proconsul.raft.engine import Engine, Hooks
 from proconsul.raft.transport import Transport
+from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
@@ -330,7 +336,7 @@ def test_unfinished_requests_are_limited_over_all_connections() -> None:
 
     async def run() -> None:
         server, handler = Transport(_nowhere), _Handler()
-        server._inbound.unfinished = unfinished = Unfinished(bytes_max=9 << 19)
+        server._inbound.unfinished = unfinished = ByteBudget[Holder](9 << 19)
         pairs = [memory_pair() for _ in range(5)]
         serving = [asyncio.create_task(server.serve(theirs, handler)) for _, theirs in pairs]
         for ours, _ in pairs:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Hashable
 from pathlib import Path
 
 import pytest
@@ -16,8 +17,8 @@ from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
+from proconsul.runtime.budget import Account, ByteBudget
 from proconsul.runtime.clients import BusyError
-from proconsul.runtime.quota import Account, Quota
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.testing.certs import TestAuthority
@@ -316,8 +317,8 @@ def test_a_long_answer_is_refused_while_it_arrives_unless_it_is_that_of_a_write(
 
     async def test() -> None:
         pool, dialer = build()
-        quota = Quota(1000)
-        quota.take("another client", 2000)
+        quota = ByteBudget[Hashable](1000)
+        quota.try_add("another client", 2000)
         with Account(quota):
             with pytest.raises(BusyError):
                 await pool.rpc(S1, "KVS.List", body, soon())

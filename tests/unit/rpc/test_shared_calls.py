@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from proconsul.rpc import methods
-from proconsul.rpc.shared_calls import PATIENCE_S, SharedCalls
+from proconsul.rpc.read_batching import PATIENCE_S, ReadBatcher
 from proconsul.testing import virtual_time
 from proconsul.util.errors import RemoteError
 
@@ -19,7 +19,7 @@ class _Leader:
     """Answers each request with its number, once the test lets it."""
 
     def __init__(self) -> None:
-        self.calls = SharedCalls()
+        self.calls = ReadBatcher()
         self.sent: list[asyncio.Future[None]] = []
 
     async def send(self) -> bytes:

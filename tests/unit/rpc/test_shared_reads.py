@@ -10,8 +10,8 @@ from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.kv import KV_SET, DirEntry, KVSRequest
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import QuerySource, ServiceSpecificRequest
-from proconsul.rpc.shared_reads import ENTRIES_MAX, QUESTION_ITEMS_MAX, ROWS_MAX, SharedReads
-from proconsul.runtime import joint
+from proconsul.runtime import single_flight as joint
+from proconsul.server.query_cache import ENTRIES_MAX, QUESTION_ITEMS_MAX, ROWS_MAX, QueryCache
 from proconsul.state.fsm import Fsm
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
@@ -23,7 +23,7 @@ class World:
     def __init__(self, steps: int = 0) -> None:
         self.fsm, self.everyone = Fsm(), AllowAll()
         self.store = self.fsm.store
-        self.reads = SharedReads(self.store)
+        self.reads = QueryCache(self.store)
         self.steps, self.count, self.ended = steps, 0, 0
 
     def evaluate(self) -> Steps[QueryResult[list[int]]]:

@@ -7,42 +7,42 @@ import logging
 import pytest
 from rpc_support import Service, run, soon
 
-from proconsul.net.stream import PeerInfo, PushStream
+from proconsul.net.stream import Holder, PeerInfo, PushStream, hold_unfinished
 from proconsul.net.tcp import connect
-from proconsul.net.unfinished import Unfinished
 from proconsul.rpc import server_session
 from proconsul.rpc.connection import PooledConnection, RpcClientStream
 from proconsul.rpc.dialer import Purpose
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.listener import RpcListener
 from proconsul.rpc.table import REQUEST_BYTES_MAX
+from proconsul.runtime.budget import ByteBudget
 from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError
 from proconsul.wire.netrpc import encode_request, response_decoder
 
 
 class Connection:
-    def __init__(self, name: str, unfinished: Unfinished) -> None:
+    def __init__(self, name: str, unfinished: ByteBudget[Holder]) -> None:
         self.peer = PeerInfo((name, 1))
         self._unfinished = unfinished
         self.aborted = False
 
     def abort(self) -> None:
         self.aborted = True
-        self._unfinished.hold(self, 0)
+        hold_unfinished(self._unfinished, self, 0)
 
 
 def test_when_all_connections_hold_too_much_the_largest_is_dropped(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    unfinished = Unfinished(bytes_max=100)
+    unfinished = ByteBudget[Holder](100)
     small, large, late = (Connection(name, unfinished) for name in ("small", "large", "late"))
-    unfinished.hold(small, 30)
-    unfinished.hold(large, 60)
-    unfinished.hold(late, 10)
+    hold_unfinished(unfinished, small, 30)
+    hold_unfinished(unfinished, large, 60)
+    hold_unfinished(unfinished, late, 10)
     assert not large.aborted
     with caplog.at_level(logging.ERROR, "proconsul.rpc"):
-        unfinished.hold(late, 20)
+        hold_unfinished(unfinished, late, 20)
     assert (small.aborted, large.aborted, late.aborted) == (False, True, False)
     assert unfinished.total == 50
     assert "from=large:1 bytes=60" in caplog.text

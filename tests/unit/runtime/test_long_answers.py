@@ -8,14 +8,14 @@ from functools import partial
 
 import pytest
 
-from proconsul.domain import answer_steps
 from proconsul.domain.kv import DirEntry, IndexedDirEntries
-from proconsul.interfaces.http.encodings import SharedEncodings
-from proconsul.interfaces.http.long_json import Rows, long_json
-from proconsul.rpc import shared_reads
-from proconsul.runtime import long_answers
+from proconsul.interfaces.http.compression import SharedEncodings
+from proconsul.interfaces.http.json_body import Rows, long_json
+from proconsul.rpc import encoding as answer_steps
+from proconsul.runtime import encoder as long_answers
 from proconsul.runtime.clients import BusyError, client
-from proconsul.runtime.long_answers import Encoding, LongAnswers
+from proconsul.runtime.encoder import Encoding, LongAnswers
+from proconsul.server import query_cache as shared_reads
 from proconsul.util.steps import Steps, Tally
 
 MIB = 1 << 20

@@ -19,8 +19,8 @@ from proconsul.domain.definitions import ServiceDefinition
 from proconsul.domain.registration import service_problem
 from proconsul.domain.validate import free_form_problem
 from proconsul.rpc import methods
-from proconsul.rpc.shared_reads import SharedReads
 from proconsul.server.catalog import endpoints
+from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import run_to_completion
@@ -120,7 +120,7 @@ def test_a_transaction_without_a_write_does_not_reach_the_log(op: txn.TxnOp) -> 
 
 def test_large_questions_are_not_kept() -> None:
     server = ServerInMemory()
-    reads, authorizer = SharedReads(server.store), AllowAll()
+    reads, authorizer = QueryCache(server.store), AllowAll()
     for tags in (["a"], ["a"] * 5000, [LONG] * 20):
         request = o.ServiceSpecificRequest(service_tags=tags)
         reads.reading("m", request, authorizer, server.store.catalog.nodes)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 import msgspec
 from msgspec import Struct
 
-from proconsul.agent.services.room import Room
+from proconsul.agent.services.capacity import Capacity
 from proconsul.domain.catalog import CRITICAL, HealthCheck, NodeService
 from proconsul.util.errors import ProconsulError
 
@@ -59,7 +59,7 @@ class LocalState:
         """The same checks by service ID and check ID. Those of the node are under the empty ID."""
         self._subscribers: dict[str | None, dict[Callable[[], None], None]] = {}
         """Ordered sets of callbacks, by the service ID that they follow. Those under None follow all."""
-        self.room = Room()
+        self.capacity = Capacity()
         """Deregistered entries keep their room until they are forgotten, since they are still in memory."""
         self.node_in_sync = False
         self.version = 0
@@ -292,13 +292,13 @@ class LocalState:
         """The catalog has dropped a deleted service, unless it was registered anew meanwhile."""
         if self._services.get(entry.service.id) is entry:
             del self._services[entry.service.id]
-            self.room.free("service", entry.service.id)
+            self.capacity.free("service", entry.service.id)
 
     def forget_check(self, entry: CheckEntry) -> None:
         """The catalog has dropped a deleted check, unless it was registered anew meanwhile."""
         if self._checks.get(entry.check.check_id) is entry:
             self._unlist(self._checks.pop(entry.check.check_id).check)
-            self.room.free("check", entry.check.check_id)
+            self.capacity.free("check", entry.check.check_id)
 
     def mark_foreign_service(self, service: NodeService) -> None:
         """The catalog has a service of this node that we do not: deregister it there."""

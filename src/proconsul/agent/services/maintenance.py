@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from proconsul.agent.services.capacity import Claim, check_claim
 from proconsul.agent.services.local import LocalState
 from proconsul.agent.services.persisted import Persisted
-from proconsul.agent.services.room import Claim, check_claim
 from proconsul.agent.services.stored import LOCAL
 from proconsul.domain.catalog import (
     CRITICAL,
@@ -43,14 +43,14 @@ class Maintenance:
         check, token = self._check(service_id, reason)
         if self._state.check(check.check_id) is None:
             if len(reason) > _SHORT_REASON_CHARS_MAX:
-                self._state.room.require([self._claim(check, token)])
+                self._state.capacity.require([self._claim(check, token)])
             await self._files.keep(lambda files: files.check(check, None, token, LOCAL))
             self.add(check, token)
 
     def add(self, check: HealthCheck, token: str) -> None:
         """Registers a maintenance check without writing its file. Raises `LocalStateError`."""
         self._state.add_check(check, token, now=self._clock.monotonic())
-        self._state.room.take(self._claim(check, token))
+        self._state.capacity.take(self._claim(check, token))
 
     def _claim(self, check: HealthCheck, token: str) -> Claim:
         return check_claim(check, None, token, self._state.owner(check))

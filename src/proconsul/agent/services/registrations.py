@@ -17,6 +17,7 @@ from proconsul.agent.checks.exposed import ExposedChecks
 from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.checks.runner import CheckRunner
 from proconsul.agent.config import AgentSettings
+from proconsul.agent.services.capacity import check_claim
 from proconsul.agent.services.central_config import CentralConfig
 from proconsul.agent.services.definitions import (
     Defined,
@@ -30,7 +31,6 @@ from proconsul.agent.services.in_order import InOrder
 from proconsul.agent.services.local import LocalState, LocalStateError
 from proconsul.agent.services.maintenance import Maintenance
 from proconsul.agent.services.persisted import Persisted, Registration
-from proconsul.agent.services.room import check_claim
 from proconsul.agent.services.sidecars import expanded, sidecar_id
 from proconsul.agent.services.stored import LOCAL, StoredCheck, StoredReport, StoredService
 from proconsul.agent.tokens import AgentTokens
@@ -114,7 +114,7 @@ class Registrations:
             before = () if replace_existing_checks else self._state.checks_of(each.service.id)
             count = len(each.checks.keys() | {check.check_id for check in before})
             require_room(each.service, count, each.token)
-        self._state.room.require(claim for each in made for claim in each.claims)
+        self._state.capacity.require(claim for each in made for claim in each.claims)
         await self._files.keep(lambda files: _keep(files, made))
         for each in made:
             self._add(each, (defaults or {}).get(each.service.id), local=False)
@@ -141,7 +141,7 @@ class Registrations:
         ]
         self._state.add_checks(continued, token, now=self._clock.monotonic())
         for claim in claims:
-            self._state.room.take(claim)
+            self._state.capacity.take(claim)
         for check_id, (_, how) in checks.items():
             self.runner.start(check_spec(check_id, how, token, self._settings, local=local))
 
@@ -202,7 +202,7 @@ class Registrations:
         if (service := self._state.owner(check)) is not None:
             others = {other.check_id for other in self._state.checks_of(service.id)}
             require_room(service, len(others | {check.check_id}), definition.token)
-        self._state.room.require([check_claim(check, definition, definition.token, service)])
+        self._state.capacity.require([check_claim(check, definition, definition.token, service)])
         await self._files.keep(lambda files: files.check(check, definition.how(), definition.token))
         self._run(check, definition, definition.token, local=False)
 
@@ -215,7 +215,7 @@ class Registrations:
     def _run(self, check: HealthCheck, how: CheckType, token: str, *, local: bool) -> None:
         check = _continued(self._reported(check, how), self._state.check(check.check_id))
         self._state.add_check(check, token, now=self._clock.monotonic())
-        self._state.room.take(check_claim(check, how, token, self._state.owner(check)))
+        self._state.capacity.take(check_claim(check, how, token, self._state.owner(check)))
         self.runner.start(check_spec(check.check_id, how, token, self._settings, local=local))
 
     def remove_check(self, check_id: str) -> None:

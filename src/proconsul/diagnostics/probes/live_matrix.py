@@ -17,7 +17,7 @@ from proconsul.diagnostics.probes.findings import View
 from proconsul.diagnostics.probes.matrix import PENDING, Matrix, Sighting, compose
 from proconsul.diagnostics.probes.questions import Questions
 from proconsul.runtime.scheduler import run_steps
-from proconsul.runtime.shared_result import SharedResult, Spawn
+from proconsul.runtime.single_flight import SingleFlight, Spawn
 
 DATACENTERS_MAX = 64
 REFRESH_S = 2.0
@@ -39,11 +39,11 @@ class LiveMatrix:
     ) -> None:
         self._questions, self._spawn, self._wall = (questions, spawn, wall)
         self._sightings: dict[str, Sighting] = {}
-        self._polls: dict[str, SharedResult[None]] = {}
+        self._polls: dict[str, SingleFlight[None]] = {}
         """Has the same keys as `_sightings`, and always the agent's own datacenter."""
-        self._listing = SharedResult("matrix-datacenters", self._list, spawn, REFRESH_S)
+        self._listing = SingleFlight.of_task("matrix-datacenters", self._list, spawn, REFRESH_S)
         self._listed: list[str] = []
-        self._matrix = SharedResult("matrix", self._compose, spawn, TICK_S)
+        self._matrix = SingleFlight.of_task("matrix", self._compose, spawn, TICK_S)
         self._composed_at = 0.0
         self._index = self._fingerprint = self.omitted = 0
 
@@ -55,7 +55,7 @@ class LiveMatrix:
         clock = asyncio.get_running_loop().time
         deadline = clock() + (min(wait_s or WAIT_S_MAX, WAIT_S_MAX) if seen_index else COMPLETE_S)
         while True:
-            index, matrix = await self._matrix.get()
+            index, matrix = await self._matrix
             is_complete = all(row.view is not View.PENDING for row in matrix.datacenters)
             if (index != seen_index if seen_index else is_complete) or clock() >= deadline:
                 return index, matrix
@@ -95,7 +95,7 @@ class LiveMatrix:
         for name in wanted - self._polls.keys():
             self._sightings[name] = Sighting()
             poll = partial(self._poll, name)
-            self._polls[name] = SharedResult(f"matrix-{name}", poll, self._spawn, REFRESH_S)
+            self._polls[name] = SingleFlight.of_task(f"matrix-{name}", poll, self._spawn, REFRESH_S)
 
     async def _poll(self, name: str) -> None:
         peers = await self._questions.peers(name)

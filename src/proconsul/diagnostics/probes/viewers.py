@@ -15,7 +15,7 @@ from proconsul.diagnostics.probes.questions import Questions
 from proconsul.diagnostics.probes.servers import ServerOverviews
 from proconsul.domain.errors import RETRY_ELSEWHERE, DomainError
 from proconsul.rpc.caller import RpcCaller
-from proconsul.runtime.shared_result import Spawn
+from proconsul.runtime.single_flight import Spawn
 
 TOKENS_MAX = 32
 

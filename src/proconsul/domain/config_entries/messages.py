@@ -13,7 +13,6 @@ import msgspec
 from msgspec import Raw, field
 from typing_extensions import override
 
-from proconsul.domain.answer_steps import PORTION_BYTES, encode_steps
 from proconsul.domain.base import (
     GoStruct,
     SelfMarshalled,
@@ -40,7 +39,7 @@ from proconsul.domain.mesh_requests import ServiceId
 from proconsul.domain.options import QueryMeta
 from proconsul.domain.unknown_fields import decode_whole, used_paths
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps, Tally, run_to_completion
+from proconsul.util.steps import Steps
 from proconsul.wire import msgpack
 from proconsul.wire.msgpack_depth import cut_deep_values
 
@@ -167,8 +166,8 @@ class _Answer(QueryMeta, SelfMarshalled, frozen=True, gc=False):
         return QueryMeta(**_fields_of(self))
 
 
-def _as_byte_field(parts: list[bytes]) -> list[bytes]:
-    return [raw_head(sum(map(len, parts))) + parts[0], *parts[1:]]
+def _as_byte_field(parts: list[bytes]) -> bytes:
+    return b"".join([raw_head(sum(map(len, parts))), *parts])
 
 
 def _fields_of(meta: QueryMeta) -> dict[str, Any]:
@@ -209,18 +208,8 @@ class IndexedConfigEntries(_Answer, frozen=True, gc=False):
 
     @override
     def to_wire(self) -> bytes:
-        return b"".join(run_to_completion(self.wire_parts(Tally())))
-
-    @override
-    def wire_parts(self, tally: Tally) -> Steps[list[bytes]]:
-        entries = []
-        for entry in self.entries:
-            entries.append(pack(entry))
-            tally.size += len(entries[-1])
-            yield
-        body = _ListBody(kind=self.kind, entries=entries, **_fields_of(self))
-        first, *rest = yield from encode_steps(body, tally)
-        return _as_byte_field([encode(len(entries)) + encode(self.kind) + first, *rest])
+        body = _ListBody(kind=self.kind, entries=[*map(pack, self.entries)], **_fields_of(self))
+        return _as_byte_field([encode(len(self.entries)), encode(self.kind), encode(body)])
 
     @classmethod
     @override
@@ -269,20 +258,8 @@ class IndexedGenericConfigEntries(_Answer, frozen=True, gc=False):
 
     @override
     def to_wire(self) -> bytes:
-        return b"".join(run_to_completion(self.wire_parts(Tally())))
-
-    @override
-    def wire_parts(self, tally: Tally) -> Steps[list[bytes]]:
-        parts = [encode(len(self.entries))]
-        for entry in self.entries:
-            if len(parts[-1]) >= PORTION_BYTES:
-                parts.append(b"")
-            packed = encode(c.kind_of(entry)) + encode(pack(entry))
-            parts[-1] += packed
-            tally.size += len(packed)
-            yield
-        parts[-1] += encode(self._meta())
-        return _as_byte_field(parts)
+        entries = [encode(c.kind_of(entry)) + encode(pack(entry)) for entry in self.entries]
+        return _as_byte_field([encode(len(entries)), *entries, encode(self._meta())])
 
     @classmethod
     @override

@@ -30,7 +30,7 @@ from proconsul.interfaces.dns.questions import (
     datacenter_above,
 )
 from proconsul.interfaces.dns.settings import DnsSettings
-from proconsul.runtime.joint import Joint
+from proconsul.runtime.single_flight import SingleFlight
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import ROWS_PER_STEP, Steps
 from proconsul.wire import dns
@@ -50,7 +50,7 @@ _CHECKS_PER_NAME = 8
 class _Index(NamedTuple):
     rows: object
     """The rows from which it was built. While the state does not change, queries return this object."""
-    names: Joint[set[str]]
+    names: SingleFlight[set[str]]
     until: float
     """The time, in seconds of the clock, until which the rows are not requested again."""
 
@@ -125,7 +125,7 @@ class Parents:
             return set()
         if known is None or known.rows is not rows:
             until = 0.0 if lookups.is_own else self._clock() + ELSEWHERE_S
-            names = Joint(partial(_parents, names_of, rows or ()))
+            names = SingleFlight.of_steps(partial(_parents, names_of, rows or ()))
             if len(self._indexes) >= INDEXES_MAX:
                 self._indexes.clear()
             known = self._indexes[key] = _Index(rows, names, until)

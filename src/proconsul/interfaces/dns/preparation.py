@@ -14,8 +14,8 @@ from proconsul.domain.row_bytes import checks_cost
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.instances import Instance, Shape, instances_of
 from proconsul.interfaces.dns.srv_entries import Entries, entries_of
-from proconsul.runtime.joint import Joint
 from proconsul.runtime.scheduler import unlimited
+from proconsul.runtime.single_flight import SingleFlight
 from proconsul.util.steps import Steps, chosen_by_cost
 from proconsul.wire import dns
 
@@ -42,7 +42,7 @@ class Preparation:
 
     def __init__(self, *, only_passing: bool) -> None:
         self._only_passing = only_passing
-        self._kept: dict[Hashable, tuple[list[CheckServiceNode], Joint[Prepared]]] = {}
+        self._kept: dict[Hashable, tuple[list[CheckServiceNode], SingleFlight[Prepared]]] = {}
         """The rows and the result for each question."""
         self._row_count = 0
 
@@ -69,7 +69,7 @@ class Preparation:
             with unlimited():
                 return await kept[1]
         steps = partial(self._made_ready, shape, rows or [], healthy=healthy, ordered=ordered)
-        work = Joint(steps)
+        work = SingleFlight.of_steps(steps)
         if key is not None and rows:
             self._row_count += len(rows)
             if len(self._kept) >= PREPARED_MAX or self._row_count > PREPARED_ROWS_MAX:

@@ -9,7 +9,7 @@ from proconsul.domain.catalog import Node
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.lookups import Lookups
 from proconsul.interfaces.dns.settings import DnsSettings
-from proconsul.runtime.joint import Joint
+from proconsul.runtime.single_flight import SingleFlight
 from proconsul.util.steps import ROWS_PER_STEP, Steps
 from proconsul.wire import dns
 from proconsul.wire.dns import Name
@@ -23,7 +23,7 @@ class ReverseNames:
     def __init__(self, settings: DnsSettings) -> None:
         self._settings = settings
         self._rows: object = None
-        self._nodes: Joint[dict[bytes | None, Node]] | None = None
+        self._nodes: SingleFlight[dict[bytes | None, Node]] | None = None
 
     async def name_at(self, lookups: Lookups, asked: Name) -> Name | None:
         """Returns the name of the node, or else of the service, at the address of `asked`.
@@ -47,7 +47,7 @@ class ReverseNames:
         """Returns all nodes by address. The index is built once for each new list of rows."""
         rows = (await lookups.nodes()).nodes or []
         if self._nodes is None or self._rows is not rows:
-            self._rows, self._nodes = rows, Joint(partial(_by_address, rows))
+            self._rows, self._nodes = rows, SingleFlight.of_steps(partial(_by_address, rows))
         return await self._nodes
 
 

@@ -9,7 +9,6 @@ import platform
 import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from functools import partial
 from typing import Any
 
 from proconsul import CONSUL_VERSION
@@ -20,21 +19,17 @@ from proconsul.gossip.core.serf import Member
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
-from proconsul.interfaces.http.long_json import Portions, Rows, each
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest, parse_bool
 from proconsul.interfaces.http.responses import text_answer
 from proconsul.net.http import Response
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.telemetry.logs import Monitor, is_level
-from proconsul.telemetry.metrics import PROMETHEUS_CONTENT_TYPE, Metrics
+from proconsul.telemetry.metrics import PROMETHEUS_CONTENT_TYPE
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps, Tally, mapped
+from proconsul.util.steps import Steps, mapped
 
 ALL_SEGMENTS = "_all"
-MEMBER_BYTES = 1024
-"""The estimated size of a member in an answer. Gossip limits its tags to half of this."""
-SERIES_PER_PORTION = 256
-"""How many series of metrics are encoded in one step."""
 UNKNOWN_DATE = "1970-01-01T00:00:01Z"
 """The date that Consul reports for a build without a date."""
 
@@ -78,7 +73,7 @@ async def members(api: HttpApi, req: ApiRequest) -> Response:
     found = await api.agent.membership.members(wan, api.token(req))
     if expression := req.first("filter"):
         found = await run_steps(_chosen_members(expression, found))
-    return await api.long_json(req, Rows(found, each(views.member), weigh=lambda _: MEMBER_BYTES))
+    return api.json(req, Rows(found, views.member))
 
 
 def _chosen_members(expression: str, found: Sequence[Member]) -> Steps[list[Member]]:
@@ -96,25 +91,14 @@ async def metrics(api: HttpApi, req: ApiRequest) -> Response:
         raise PermissionDeniedError
     if not _wants_prometheus(req):
         summary = await run_steps(api.agent.metrics.summary_steps())
-        lists = {name: Rows(summary[name], list) for name in ("Gauges", "Counters", "Samples")}
-        return await api.long_json(req, summary | lists)
+        lists = {name: Rows(summary[name]) for name in ("Gauges", "Counters", "Samples")}
+        return api.json(req, summary | lists)
     if api.config.prometheus_retention_s <= 0:
         reason = "Prometheus is not enabled since its retention time is not positive"
         return text_answer(415, reason)
     head = f"Content-Type: {PROMETHEUS_CONTENT_TYPE}\r\n".encode()
-    return Response(
-        200, head=head, portions=await api.encodings.long(partial(_exposition, api.agent.metrics))
-    )
-
-
-def _exposition(registry: Metrics, tally: Tally) -> Steps[Portions]:
-    series = yield from registry.prometheus_steps()
-    portions = []
-    for at in range(0, len(series), SERIES_PER_PORTION):
-        portions.append("".join(series[at : at + SERIES_PER_PORTION]).encode("utf-8", "replace"))
-        tally.size += len(portions[-1])
-        yield
-    return tuple(portions)
+    series = await run_steps(api.agent.metrics.prometheus_steps())
+    return Response(200, "".join(series).encode("utf-8", "replace"), head)
 
 
 def _wants_prometheus(req: ApiRequest) -> bool:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import logging
 import time
-from functools import partial
 from operator import attrgetter
 from typing import NamedTuple, TypeVar
 
@@ -37,44 +36,32 @@ from proconsul.interfaces.http import views
 from proconsul.interfaces.http.agent import set_maintenance
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import decode_body
-from proconsul.interfaces.http.catalog_rows import (
-    agent_service_tree,
-    has_heavy_proxy,
-    instance_bytes,
-    service_bytes,
-)
 from proconsul.interfaces.http.errors import HttpError, bad_request, undecodable
-from proconsul.interfaces.http.long_json import Portions, Rows, each, each_by_name, long_json, trees
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import JSON_HEAD
 from proconsul.net.http import Response
-from proconsul.runtime.scheduler import checkpoint, run_steps
-from proconsul.util.steps import Steps, Tally, mapped, ordered
+from proconsul.runtime.scheduler import run_steps
+from proconsul.util.steps import Steps, mapped
 
 log = logging.getLogger("proconsul.http")
 T = TypeVar("T", bound=GoStruct)
 
 HASH_WAIT_S_MAX = 10 * 60.0
-_CHECKS_PER_STEP = 256
-_WORST_FIRST = ("", "maintenance", CRITICAL, WARNING, PASSING)
-"""The results of `aggregated_status`."""
 
 
 async def services(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/services"""
     found = await api.agent.access.services(api.token(req))
     found = await _filtered(api, req, dict(found), NodeService)
-    rows = Rows(
-        found, each_by_name(views.agent_service), weigh=service_bytes, split=agent_service_tree
-    )
-    return await api.long_json(req, rows)
+    return api.json(req, Rows(found, views.agent_service))
 
 
 async def checks(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/checks"""
     found = dict(await api.agent.access.checks(api.token(req)))
     found = await _filtered(api, req, found, HealthCheck, judged_by_rows=True)
-    return await api.long_json(req, Rows(found, each_by_name(views.check)))
+    return api.json(req, Rows(found, views.check))
 
 
 async def _filtered(
@@ -104,32 +91,17 @@ async def service(api: HttpApi, req: ApiRequest) -> Response:
         found = await api.agent.access.visible_service(token, req.rest)
         if found is None:
             raise HttpError(404, f"unknown service ID: {req.rest}")
-        view = agent_service_tree(found)
-        if has_heavy_proxy(found):
-            (digest,) = await api.encodings.long(partial(_long_digest, view))
-        else:
-            digest = hashlib.sha256(to_json(view)).digest()
-        content_hash = digest[:8].hex()
+        view = views.agent_service(found)
+        content_hash = hashlib.sha256(to_json(view)).digest()[:8].hex()
         left_s = deadline - time.monotonic()
         if hash_ != content_hash or left_s <= 0:
             break
-        if api.agent.local.service(req.rest) is found:  # it may have changed while it was hashed
-            await api.agent.local.service_changed(req.rest, left_s)
-        await checkpoint()
+        await api.agent.local.service_changed(req.rest, left_s)
     # Go's struct has the hash before Proxy and Connect.
     tail = {key: view.pop(key) for key in ("Proxy", "Connect") if key in view}
     view = view | {"ContentHash": content_hash} | tail
     head = b"X-Consul-Contenthash: " + content_hash.encode() + b"\r\n"
-    return await api.long_json(req, view, head)
-
-
-def _long_digest(tree: dict[str, object], tally: Tally) -> Steps[Portions]:
-    """Returns the digest of a tree's JSON as the only portion. The JSON counts as a long answer meanwhile."""
-    digest = hashlib.sha256()
-    for portion in (yield from long_json(tree, tally)):
-        digest.update(portion)
-        yield
-    return (digest.digest(),)
+    return api.json(req, view, head)
 
 
 async def register_service(api: HttpApi, req: ApiRequest) -> Response:
@@ -260,11 +232,11 @@ async def health_by_id(api: HttpApi, req: ApiRequest) -> Response:
             return Response(404, b"", _reason_head(reason) + JSON_HEAD)
         missing = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
         return api.json(req, missing, _reason_head(reason), 404)
-    health = await run_steps(_health(api, found, await _node_checks(api, req)))
+    health = _health(api, found, await _node_checks(api, req))
     code, status = health.code, health.status
     if _wants_text(req):
         return _status_text(code, status)
-    return await api.long_json(req, _health_view(health), _reason_head(status), code)
+    return api.json(req, _health_view(health), _reason_head(status), code)
 
 
 async def health_by_name(api: HttpApi, req: ApiRequest) -> Response:
@@ -273,23 +245,13 @@ async def health_by_name(api: HttpApi, req: ApiRequest) -> Response:
         raise HttpError(500, "Bad request: Missing service Name")
     named = await api.agent.access.services_named(api.token(req), req.rest)
     node_checks = await _node_checks(api, req)
-    instances: list[_Health] = []
-
-    def worst() -> Steps[tuple[int, str]]:
-        code, status = 404, f"ServiceName {req.rest} Not Found"
-        for found in named:
-            health = yield from _health(api, found, node_checks)
-            instances.append(health)
-            if code == 404 or health.code > code:
-                code, status = health.code, health.status
-            yield
-        return code, status
-
-    code, status = await run_steps(worst())
+    instances = await run_steps(mapped(named, lambda found: _health(api, found, node_checks)))
+    code, status = 404, f"ServiceName {req.rest} Not Found"
+    if instances:
+        _, status, code = max(instances, key=attrgetter("code"))
     if _wants_text(req):
         return _status_text(code, status)
-    rows = trees(instances, _health_view, lambda health: instance_bytes(health.instance))
-    return await api.long_json(req, rows, _reason_head(status), code)
+    return api.json(req, Rows(instances, _health_view), _reason_head(status), code)
 
 
 async def _node_checks(api: HttpApi, req: ApiRequest) -> list[HealthCheck]:
@@ -297,7 +259,7 @@ async def _node_checks(api: HttpApi, req: ApiRequest) -> list[HealthCheck]:
     checks = api.agent.local.checks_of("")
     if not checks or await api.agent.access.reads_node(api.token(req)):
         return checks
-    return await run_steps(mapped(checks, lambda check: replace(check, notes="", output="")))
+    return [replace(check, notes="", output="") for check in checks]
 
 
 class _Health(NamedTuple):
@@ -308,15 +270,9 @@ class _Health(NamedTuple):
     code: int
 
 
-def _health(api: HttpApi, found: NodeService, node_checks: list[HealthCheck]) -> Steps[_Health]:
-    checks = node_checks + api.agent.local.checks_of(found.id)
-    checks = yield from ordered(checks, attrgetter("check_id"))
-    states = set()
-    for at in range(0, len(checks), _CHECKS_PER_STEP):
-        part = checks[at : at + _CHECKS_PER_STEP]
-        states.add(aggregated_status([(check.check_id, check.status) for check in part]))
-        yield
-    status = min(states, key=_WORST_FIRST.index, default=PASSING)
+def _health(api: HttpApi, found: NodeService, node_checks: list[HealthCheck]) -> _Health:
+    checks = sorted(node_checks + api.agent.local.checks_of(found.id), key=attrgetter("check_id"))
+    status = aggregated_status([(check.check_id, check.status) for check in checks])
     code = {WARNING: 429, PASSING: 200}.get(status, 503)
     return _Health(CheckServiceNode(service=found, checks=checks), status, code)
 
@@ -324,8 +280,8 @@ def _health(api: HttpApi, found: NodeService, node_checks: list[HealthCheck]) ->
 def _health_view(health: _Health) -> dict[str, object]:
     return {
         "AggregatedStatus": health.status,
-        "Service": agent_service_tree(health.instance.service),
-        "Checks": Rows(health.instance.checks or (), each(views.agent_health_check)),
+        "Service": views.agent_service(health.instance.service),
+        "Checks": [views.agent_health_check(check) for check in health.instance.checks or ()],
     }
 
 

@@ -8,11 +8,12 @@ from __future__ import annotations
 import ipaddress
 import logging
 import time
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Hashable, Mapping
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.cache_types import CacheType
@@ -21,10 +22,10 @@ from proconsul.domain.decode_steps import ITEM_BYTES
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import VALUES_MAX, GoDecodeError, punctuation
+from proconsul.interfaces.http.compression import Compressor
 from proconsul.interfaces.http.cross_origin import READS_WITH_EFFECTS, refuse_cross_origin
-from proconsul.interfaces.http.encodings import SharedEncodings
 from proconsul.interfaces.http.errors import HttpError, method_not_allowed, translate
-from proconsul.interfaces.http.long_json import Rows, is_few, long_json, row_count, short_json
+from proconsul.interfaces.http.json_body import count_rows, encode_json, is_lazy
 from proconsul.interfaces.http.options import (
     WITHOUT_NAMESPACES,
     consistency_of,
@@ -46,9 +47,8 @@ from proconsul.interfaces.http.responses import (
     NO_ANSWER_HEAD,
     VARY_HEAD,
     accepts_gzip,
-    indented,
+    cache_key,
     meta_head,
-    question,
     redirect,
     text_answer,
 )
@@ -56,9 +56,11 @@ from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
 from proconsul.net.http.protocol import COUNTED_BYTES_MIN
 from proconsul.rpc.table import Cost, Method, QueryT, ResponseT
+from proconsul.runtime.budget import REQUESTS_BYTES_MAX, Account, ByteBudget, charge
 from proconsul.runtime.clients import caller, client, set_if_changed
-from proconsul.runtime.quota import REQUESTS_BYTES_MAX, Account, Quota, charge
+from proconsul.runtime.encoder import Chunks, Encoder
 from proconsul.runtime.scheduler import FairSemaphore, budget_s, checkpoint, run_steps
+from proconsul.runtime.single_flight import SingleFlight
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
@@ -109,6 +111,14 @@ class Route(Struct, frozen=True):
     handler: Handler
 
 
+class _PendingResponse(Response):
+    """A response whose long body is still being encoded. `complete` waits for it."""
+
+    def __init__(self, status: int, head: bytes, encoding: SingleFlight[Chunks]) -> None:
+        super().__init__(status, head=head)
+        self.encoding = encoding
+
+
 class HttpApi:
     """Consul's HTTP API in front of an agent."""
 
@@ -116,9 +126,9 @@ class HttpApi:
         self.agent = agent
         self.config = config
         self.profiler = Profiler()
-        self.encodings = SharedEncodings()
+        self._encoder, self._compressor = Encoder(), Compressor()
         self.estates = FairSemaphore(ESTATES_MAX)
-        self._memory = Quota(REQUESTS_BYTES_MAX)
+        self._memory = ByteBudget[Hashable](REQUESTS_BYTES_MAX)
         self._routes, self._patterns = routes, Patterns(routes)
         self._head = b"".join(
             f"{name}: {value}\r\n".encode("latin-1")
@@ -147,10 +157,10 @@ class HttpApi:
             answer = self._ask(route, path, query, request)
         except Exception as error:  # noqa: BLE001 - the edge where all errors become answers
             answer = self._failed(request, error, route)
-        if not isinstance(answer, Response):
+        if not isinstance(answer, Response) or isinstance(answer, _PendingResponse):
             return self._finish_later(answer, request, route, started)
         if not self._finish(answer, request, route, started):
-            return self.encodings.compress_large(answer)
+            return self._compressor.compress_long(answer)
         return answer
 
     def admit(self, request: Request) -> Response | None:
@@ -231,77 +241,36 @@ class HttpApi:
         except RecursionError:
             raise GoDecodeError("exceeded max depth") from None
 
-    def json(self, req: ApiRequest, value: Any, head: bytes = b"", status: int = 200) -> Response:
-        """Returns a JSON answer."""
-        return self.encoded(req, to_json(value), head, status)
-
-    async def long_json(
-        self, req: ApiRequest, tree: Any, head: bytes = b"", status: int = 200
+    def json(
+        self,
+        req: ApiRequest,
+        document: Any,
+        head: bytes = b"",
+        status: int = 200,
+        *,
+        cache: bool = False,
     ) -> Response:
-        """Returns a JSON answer that may be long, from a tree that may contain `Rows`."""
-        if is_few(tree) and (short := short_json(tree)) is not None:
-            return self.encoded(req, short, head, status)
-        encode = partial(long_json, tree, pretty=self._pretty(req))
-        body = await self.encodings.long(encode, row_count(tree))
-        return Response(status, head=head + JSON_HEAD, portions=body)
+        """Returns a JSON response. Wrap long lists in `Rows`. Raises `BusyError`.
 
-    def encoded(
-        self, req: ApiRequest, body: bytes, head: bytes = b"", status: int = 200
-    ) -> Response:
-        """Returns a JSON answer from compact JSON. It is indented if the client asked for that."""
-        if self._pretty(req):
-            body = indented(body)
-        return Response(status, body, head + JSON_HEAD if head else JSON_HEAD)
-
-    def _pretty(self, req: ApiRequest) -> bool:
-        return self.config.dev_mode or "pretty" in req.params
-
-    def shared(
-        self, req: ApiRequest, meta: Any, value: Any, view: Callable[[Any], Any], head: bytes
-    ) -> Response:
-        """Returns a JSON answer whose encoding is shared by all requests for the same thing.
-
-        `view` converts `value` to its JSON form.
+        With `cache`, equal requests share the encoding of an equal document. Its rows must be immutable.
         """
-        body = self.encodings.encoded(
-            question(req), meta.index, value, lambda found: to_json(view(found))
-        )
-        return self.encoded(req, body, head)
-
-    def shared_tree(
-        self, req: ApiRequest, meta: Any, value: Any, tree: Any, head: bytes
-    ) -> HandlerResult:
-        """Does the same for an answer that may be long. `tree` is made of `value` and contains `Rows`."""
-        key = question(req)
-        if is_few(tree):
-            body = self.encodings.kept(key, meta.index, value)
-            if body is None and (body := short_json(tree)) is not None:
-                self.encodings.keep(key, meta.index, value, body)
-            if body is not None:
-                return self.encoded(req, body, head)
-        return self._long_shared(req, meta, value, tree, head)
-
-    def shared_rows(
-        self, req: ApiRequest, meta: Any, rows: Rows[Any], head: bytes
-    ) -> HandlerResult:
-        """Does the same for an answer that consists of a single list or map."""
-        return self.shared_tree(req, meta, rows.content, rows, head)
-
-    async def _long_shared(
-        self, req: ApiRequest, meta: Any, value: Any, tree: Any, head: bytes
-    ) -> Response:
-        pretty = self._pretty(req)
-        encode = partial(long_json, tree, pretty=pretty)
-        body = await self.encodings.portions(
-            (question(req), pretty), meta.index, value, encode, row_count(tree)
-        )
-        return Response(200, head=head + JSON_HEAD, portions=body)
+        head, pretty = head + JSON_HEAD, self.config.dev_mode or "pretty" in req.params
+        if not pretty and not is_lazy(document):
+            return Response(status, to_json(document), head)
+        encode = partial(encode_json, document, pretty=pretty)
+        key = (cache_key(req), pretty) if cache else None
+        body = self._encoder.encode(document, count_rows(document), encode, key)
+        if isinstance(body, bytes):
+            return Response(status, body, head)
+        if isinstance(body, tuple):
+            return Response(status, head=head, portions=body)
+        return _PendingResponse(status, head, body)
 
     def query(
         self,
         method: Method[QueryT, ResponseT],
         request: QueryT,
-        render: Callable[[ResponseT], HandlerResult],
+        render: Callable[[ResponseT], Response],
         *,
         heed_max_stale: bool = True,
         cache: CacheType[QueryT, ResponseT] | None = None,
@@ -326,14 +295,15 @@ class HttpApi:
         self,
         kind: CacheType[QueryT, ResponseT],
         request: QueryT,
-        render: Callable[[ResponseT], HandlerResult],
+        render: Callable[[ResponseT], Response],
     ) -> Response:
         """Renders an answer from the agent's cache. Headers tell its age and whether it was a hit."""
         out, meta = await self.agent.cache.get(kind, request)
         if _too_stale(request, out):
-            fresh = {"allow_stale": False, "max_stale_duration_ns": 0}
-            out = await self.agent.rpc(kind.method, _replaced(request, fresh))
-        response = await complete(render(out))
+            out = await self.agent.rpc(
+                kind.method, replace(request, allow_stale=False, max_stale_duration_ns=0)
+            )
+        response = render(out)
         head = f"Age: {meta.age_s:.0f}\r\nX-Cache: HIT\r\n" if meta.hit else "X-Cache: MISS\r\n"
         response.head += head.encode("ascii")
         return response
@@ -342,15 +312,16 @@ class HttpApi:
         self,
         method: Method[QueryT, ResponseT],
         request: QueryT,
-        render: Callable[[ResponseT], HandlerResult],
+        render: Callable[[ResponseT], Response],
         *,
         heed_max_stale: bool,
     ) -> Response:
         out = await self.agent.rpc(method, request)
         if heed_max_stale and _too_stale(request, out):
-            fresh = {"allow_stale": False, "max_stale_duration_ns": 0}
-            out = await self.agent.rpc(method, _replaced(request, fresh))
-        return await complete(render(out))
+            out = await self.agent.rpc(
+                method, replace(request, allow_stale=False, max_stale_duration_ns=0)
+            )
+        return render(out)
 
     @staticmethod
     def meta(out: Any, request: Any = None) -> bytes:
@@ -439,18 +410,18 @@ class HttpApi:
 
     async def _finish_later(
         self,
-        coming: Coroutine[Any, Any, Response],
+        coming: HandlerResult,
         request: Request,
         route: Route,
         started: float,
     ) -> Response:
         try:
             with Account(self._memory):
-                answer = await coming
+                answer = await complete(coming)
         except Exception as error:  # noqa: BLE001 - the edge where all errors become answers
             answer = self._failed(request, error, route)
         if not self._finish(answer, request, route, started):
-            return await self.encodings.compress_large(answer)
+            return await self._compressor.compress_long(answer)
         return answer
 
     def _finish(self, response: Response, request: Request, route: Route, started: float) -> bool:
@@ -462,7 +433,7 @@ class HttpApi:
         self.agent.metrics.sample(timer, (time.perf_counter() - started) * 1000.0)
         encoding = request.header(b"accept-encoding")
         if encoding and response.stream is None and accepts_gzip(encoding):
-            return self.encodings.compress(response)
+            return self._compressor.compress_short(response)
         return True
 
     def _timer(self, method: str, pattern: str) -> str:
@@ -500,7 +471,10 @@ def _body_too_large(size: int) -> Response | None:
 
 async def complete(answer: HandlerResult) -> Response:
     """Returns the response, after waiting for it if it is still being made."""
-    return answer if isinstance(answer, Response) else await answer
+    response = answer if isinstance(answer, Response) else await answer
+    if isinstance(response, _PendingResponse):
+        return Response(response.status, head=response.head, portions=await response.encoding)
+    return response
 
 
 KV_HINT = " See https://www.consul.io/docs/agent/options.html#kv_max_value_size."
@@ -518,8 +492,3 @@ def _too_stale(request: Any, out: Any) -> bool:
     if not request.allow_stale:
         return False
     return bool(0 < request.max_stale_duration_ns < out.last_contact_ns)
-
-
-def _replaced(request: Any, changes: dict[str, Any]) -> Any:
-    fields = {name: getattr(request, name) for name in request.__struct_fields__}
-    return type(request)(**{**fields, **changes})

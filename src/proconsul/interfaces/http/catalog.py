@@ -25,10 +25,10 @@ from proconsul.domain.options import (
     NodeSpecificRequest,
     ServiceSpecificRequest,
 )
-from proconsul.interfaces.http import catalog_rows, views
+from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import bad_request, undecodable
-from proconsul.interfaces.http.long_json import Rows
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import meta_filters, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
@@ -59,7 +59,7 @@ async def _write(api: HttpApi, req: ApiRequest, method: Method, type_: type[Any]
         count(api, method, "rpc.error")
         raise
     count(api, method, "api.success")
-    return api.encoded(req, b"true")
+    return api.json(req, True)
 
 
 async def decode_body(api: HttpApi, req: ApiRequest, type_: type[T]) -> T:
@@ -114,8 +114,8 @@ def nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
         **query_options(req, api.config),
     )
 
-    def render(out: IndexedNodes) -> HandlerResult:
-        return api.shared_rows(req, out, Rows(out.nodes or [], views.nodes), api.meta(out, request))
+    def render(out: IndexedNodes) -> Response:
+        return api.json(req, Rows(out.nodes or [], views.node), api.meta(out, request), cache=True)
 
     return api.query(methods.CATALOG_LIST_NODES, request, render)
 
@@ -127,9 +127,9 @@ def services(api: HttpApi, req: ApiRequest) -> HandlerResult:
         node_meta_filters=meta_filters(req), **query_options(req, api.config)
     )
 
-    def render(out: IndexedServices) -> HandlerResult:
-        rows = catalog_rows.tags_by_service(out.services or {})
-        return api.shared_rows(req, out, rows, api.meta(out, request))
+    def render(out: IndexedServices) -> Response:
+        rows = Rows(out.services or {})
+        return api.json(req, rows, api.meta(out, request), cache=True)
 
     return api.query(methods.CATALOG_LIST_SERVICES, request, render, cache=LIST_SERVICES)
 
@@ -147,9 +147,9 @@ def connect(api: HttpApi, req: ApiRequest) -> HandlerResult:
 def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -> HandlerResult:
     count(api, methods.CATALOG_SERVICE_NODES)
 
-    def render(out: IndexedServiceNodes) -> HandlerResult:
-        rows = catalog_rows.service_nodes(out.service_nodes or [])
-        return api.shared_rows(req, out, rows, api.meta(out, request))
+    def render(out: IndexedServiceNodes) -> Response:
+        rows = Rows(out.service_nodes or [], views.service_node)
+        return api.json(req, rows, api.meta(out, request), cache=True)
 
     return api.query(methods.CATALOG_SERVICE_NODES, request, render, cache=CATALOG_SERVICES)
 
@@ -161,11 +161,11 @@ def gateway_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
         raise bad_request("Missing gateway name")
     request = ServiceSpecificRequest(service_name=req.rest, **options)
 
-    def render(out: IndexedGatewayServices) -> HandlerResult:
+    def render(out: IndexedGatewayServices) -> Response:
         head = api.meta(out, request)
         if out.services is None:
             return api.json(req, None, head)
-        return api.shared_rows(req, out, Rows(out.services, views.gateway_services), head)
+        return api.json(req, Rows(out.services, views.gateway_service), head, cache=True)
 
     return api.query(methods.CATALOG_GATEWAY_SERVICES, request, render)
 
@@ -199,13 +199,13 @@ def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
     count(api, methods.CATALOG_NODE_SERVICES)
     request = node_request(api, req)
 
-    def render(out: IndexedNodeServices) -> HandlerResult:
+    def render(out: IndexedNodeServices) -> Response:
         head = api.meta(out, request)
         if (found := out.node_services) is None:
             return api.json(req, None, head)
         services = found.services or {}
-        tree = {"Node": views.node(found.node), "Services": catalog_rows.services(services)}
-        return api.shared_tree(req, out, (found.node, services), tree, head)
+        tree = {"Node": views.node(found.node), "Services": Rows(services, views.service)}
+        return api.json(req, tree, head, cache=True)
 
     return api.query(methods.CATALOG_NODE_SERVICES, request, render)
 
@@ -215,11 +215,10 @@ def node_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
     count(api, methods.CATALOG_NODE_SERVICE_LIST)
     request = node_request(api, req)
 
-    def render(out: IndexedNodeServiceList) -> HandlerResult:
+    def render(out: IndexedNodeServiceList) -> Response:
         found = out.node_services
-        services = None if found.services is None else catalog_rows.services(found.services)
+        services = None if found.services is None else Rows(found.services, views.service)
         tree = {"Node": views.node(found.node), "Services": services}
-        value = (found.node, found.services)
-        return api.shared_tree(req, out, value, tree, api.meta(out, request))
+        return api.json(req, tree, api.meta(out, request), cache=True)
 
     return api.query(methods.CATALOG_NODE_SERVICE_LIST, request, render)

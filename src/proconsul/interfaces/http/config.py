@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.config_entries import kinds as c
@@ -12,7 +9,6 @@ from proconsul.domain.config_entries.forms import (
     ConfigEntryError,
     entry_steps,
     make,
-    value_view,
     view,
 )
 from proconsul.domain.config_entries.messages import (
@@ -26,7 +22,7 @@ from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.mesh_requests import ConfigEntryQuery
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
-from proconsul.interfaces.http.long_json import Rows, costly_bytes, each, free_form_tree
+from proconsul.interfaces.http.json_body import Row, Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
@@ -70,31 +66,20 @@ def config(api: HttpApi, req: ApiRequest) -> HandlerResult:
     if not slash:
         return _list(api, req, kind)
 
-    def render(out: ConfigEntryResponse) -> HandlerResult:
+    def render(out: ConfigEntryResponse) -> Response:
         if out.entry is None:
             wanted = f"{go_quote(kind)} / {go_quote(name)}"
             raise HttpError(404, f"Config entry not found for {wanted}", api.meta(out))
-        return api.shared_tree(req, out, out.entry, entry_tree(out.entry), api.meta(out))
+        return api.json(req, Row(out.entry, view), api.meta(out), cache=True)
 
     request = ConfigEntryQuery(kind=kind, name=name, **query_options(req, api.config))
     return api.query(methods.CONFIG_ENTRY_GET, request, render)
 
 
-def entry_tree(value: Any) -> Any:
-    """Returns the JSON of an entry or of a part of it, with `Rows` for its lists and maps of structs."""
-    if isinstance(value, Struct):
-        return view(value, entry_tree)
-    if isinstance(value, list) or (
-        isinstance(value, dict) and isinstance(next(iter(value.values()), None), Struct)
-    ):
-        return Rows(value, value_view, weigh=costly_bytes, split=entry_tree)
-    return free_form_tree(value) if isinstance(value, dict) else value_view(value)
-
-
 def _list(api: HttpApi, req: ApiRequest, kind: str) -> HandlerResult:
-    def render(out: IndexedConfigEntries) -> HandlerResult:
-        rows = Rows(out.entries, each(view), weigh=costly_bytes, split=entry_tree)
-        return api.shared_rows(req, out, rows, api.meta(out))
+    def render(out: IndexedConfigEntries) -> Response:
+        rows = Rows(out.entries, view)
+        return api.json(req, rows, api.meta(out), cache=True)
 
     request = ConfigEntryQuery(kind=kind, **query_options(req, api.config))
     return api.query(methods.CONFIG_ENTRY_LIST, request, render)

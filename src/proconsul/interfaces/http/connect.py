@@ -18,7 +18,6 @@ from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.long_json import free_form_tree
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.views import plain
@@ -87,9 +86,8 @@ async def configuration(api: HttpApi, req: ApiRequest) -> Response:
         out = await api.agent.rpc(
             methods.CONNECT_CA_CONFIGURATION_GET, DCSpecificRequest(**options)
         )
-        config_tree = free_form_tree(out.config, lambda part, _: _plain(part))
-        tree = plain(out, "cluster_id", config=None) | {"Config": config_tree}
-        return await api.long_json(req, tree)
+        tree = plain(out, "cluster_id", config=None) | {"Config": _plain(out.config)}
+        return api.json(req, tree)
     given = await _decoded(api, req, CAConfiguration)
     config = ca.CAConfiguration(
         provider=given.provider,

@@ -13,19 +13,17 @@ from msgspec.structs import replace
 from proconsul.agent.cache_types import CA_ROOTS
 from proconsul.domain.base import bytes_of
 from proconsul.domain.connect import CARoot, IndexedCARoots
-from proconsul.domain.coordinate import CoordinateUpdateRequest, IndexedCoordinates, NodeCoordinate
+from proconsul.domain.coordinate import CoordinateUpdateRequest, IndexedCoordinates
 from proconsul.domain.options import DCSpecificRequest, NodeSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import decode_body
 from proconsul.interfaces.http.errors import HttpError, bad_request
-from proconsul.interfaces.http.long_json import Rows, each
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
-from proconsul.interfaces.http.views import datacenter_maps, node_coordinate
+from proconsul.interfaces.http.views import datacenter_map, node_coordinate
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-from proconsul.runtime.scheduler import run_steps
-from proconsul.util.steps import chosen
 from proconsul.wire.gotime import decode_time, format_time
 
 
@@ -51,7 +49,7 @@ async def coordinate_datacenters(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/coordinate/datacenters"""
     _require_coordinates(api)
     found = await api.agent.rpc(methods.COORDINATE_LIST_DATACENTERS, None)
-    return await api.long_json(req, Rows(found or (), datacenter_maps))
+    return api.json(req, Rows(found or (), datacenter_map))
 
 
 def coordinate_nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -59,8 +57,8 @@ def coordinate_nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
     _require_coordinates(api)
     request = DCSpecificRequest(**query_options(req, api.config))
 
-    async def render(out: IndexedCoordinates) -> Response:
-        return await api.long_json(req, await _of_segment(api, req, out), api.meta(out))
+    def render(out: IndexedCoordinates) -> Response:
+        return api.json(req, _of_segment(req, out), api.meta(out))
 
     return api.query(methods.COORDINATE_LIST_NODES, request, render, heed_max_stale=False)
 
@@ -70,20 +68,18 @@ def coordinate_node(api: HttpApi, req: ApiRequest) -> HandlerResult:
     _require_coordinates(api)
     request = NodeSpecificRequest(node=req.rest, **query_options(req, api.config))
 
-    async def render(out: IndexedCoordinates) -> Response:
-        found = await _of_segment(api, req, out)
-        return await api.long_json(req, found, api.meta(out)) if found.content else Response(404)
+    def render(out: IndexedCoordinates) -> Response:
+        found = _of_segment(req, out)
+        return api.json(req, found, api.meta(out)) if found.content else Response(404)
 
     return api.query(methods.COORDINATE_NODE, request, render, heed_max_stale=False)
 
 
-async def _of_segment(
-    api: HttpApi, req: ApiRequest, out: IndexedCoordinates
-) -> Rows[NodeCoordinate]:
+def _of_segment(req: ApiRequest, out: IndexedCoordinates) -> Rows:
     rows, segment = out.coordinates or [], req.first("segment")
     if req.has("segment"):
-        rows = await run_steps(chosen(rows, lambda row: row.segment == segment))
-    return Rows(rows, each(node_coordinate))
+        rows = [row for row in rows if row.segment == segment]
+    return Rows(rows, node_coordinate)
 
 
 def ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -93,7 +89,7 @@ def ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:
     if pem is None:
         raise bad_request("Bad request: The 'pem' query parameter must be a boolean value")
 
-    def render(out: IndexedCARoots) -> HandlerResult:
+    def render(out: IndexedCARoots) -> Response:
         if not pem:
             return _roots(api, req, out)
         chain = "".join(
@@ -123,11 +119,10 @@ def _others(root: CARoot) -> list[str]:
     return root.intermediate_certs or []
 
 
-def _roots(api: HttpApi, req: ApiRequest, out: IndexedCARoots) -> HandlerResult:
-    roots = Rows(out.roots or (), each(_root))
+def _roots(api: HttpApi, req: ApiRequest, out: IndexedCARoots) -> Response:
+    roots = Rows(out.roots or (), _root)
     tree = {"ActiveRootID": out.active_root_id, "TrustDomain": out.trust_domain, "Roots": roots}
-    content = out.active_root_id, out.trust_domain, out.roots
-    return api.shared_tree(req, out, content, tree, api.meta(out))
+    return api.json(req, tree, api.meta(out), cache=True)
 
 
 def _root(root: CARoot) -> dict[str, Any]:

@@ -15,9 +15,8 @@ from proconsul.domain.golang.parse import GoDecodeError, float_steps, json_steps
 from proconsul.domain.golang.weak_decode import WeakDecodeError, kind_name, weak_steps
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
-from proconsul.interfaces.http.config import entry_tree
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.long_json import LIGHT_BYTES, costly_bytes
+from proconsul.interfaces.http.json_body import Row
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
@@ -62,13 +61,8 @@ def _read(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResu
         name=req.rest, evaluate_in_datacenter=req.first("compile-dc"), **options
     )
 
-    def render(out: DiscoveryChainResponse) -> HandlerResult:
-        head = api.meta(out, request)
-        if costly_bytes(out.chain) > LIGHT_BYTES:
-            return api.long_json(req, {"Chain": entry_tree(out.chain)}, head)
-        if req.request.method == "POST":
-            return api.json(req, _view(out.chain), head)
-        return api.shared(req, out, out.chain, _view, head)
+    def render(out: DiscoveryChainResponse) -> Response:
+        return api.json(req, Row(out.chain, _view), api.meta(out, request), cache=True)
 
     return api.query(methods.DISCOVERY_CHAIN_GET, request, render, cache=DISCOVERY_CHAIN)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any
 
 from proconsul.domain.catalog import CheckServiceNode, DatacenterIndexedCheckServiceNodes
@@ -13,10 +12,10 @@ from proconsul.domain.federation import (
     IndexedFederationStates,
 )
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.interfaces.http import catalog_rows, views
+from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.long_json import Rows, trees
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
@@ -36,22 +35,22 @@ def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
     options["target_datacenter"] = options.pop("datacenter")
     request = FederationStateQuery(datacenter=req.rest, **options)
 
-    def render(out: FederationStateResponse) -> HandlerResult:
+    def render(out: FederationStateResponse) -> Response:
         if out.state is None:
             return Response(404)
         view = {
-            "State": state_tree(out.state),
+            "State": state_view(out.state),
             "Index": out.index,
             "LastContact": out.last_contact_ns,
             "KnownLeader": out.known_leader,
             "ConsistencyLevel": out.consistency_level,
         }
-        return api.long_json(req, view, api.meta(out))
+        return api.json(req, view, api.meta(out))
 
     return api.query(methods.FEDERATION_STATE_GET, request, render, heed_max_stale=False)
 
 
-def state_tree(row: FederationState) -> dict[str, Any]:
+def state_view(row: FederationState) -> dict[str, Any]:
     """Returns the mesh gateways of one datacenter."""
     tree: dict[str, Any] = {"Datacenter": row.datacenter}
     if row.mesh_gateways:
@@ -63,21 +62,17 @@ def state_tree(row: FederationState) -> dict[str, Any]:
     return tree
 
 
-def _gateways(rows: list[CheckServiceNode] | None) -> Rows[CheckServiceNode]:
-    return catalog_rows.instances(rows or (), nulls=True)
+def _gateways(rows: list[CheckServiceNode] | None) -> list[Any]:
+    return [views.instance(row, nulls=True) for row in rows or ()]
 
 
 def states(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/internal/federation-states"""
     request = DCSpecificRequest(**query_options(req, api.config))
 
-    def render(out: IndexedFederationStates) -> HandlerResult:
-        rows = trees(
-            out.states or [],
-            state_tree,
-            lambda row: catalog_rows.instances_bytes(row.mesh_gateways),
-        )
-        return api.shared_rows(req, out, rows, api.meta(out))
+    def render(out: IndexedFederationStates) -> Response:
+        rows = Rows(out.states or [], state_view)
+        return api.json(req, rows, api.meta(out), cache=True)
 
     return api.query(methods.FEDERATION_STATE_LIST, request, render, heed_max_stale=False)
 
@@ -86,16 +81,9 @@ def mesh_gateways(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/internal/federation-states/mesh-gateways"""
     request = DCSpecificRequest(**query_options(req, api.config))
 
-    def view(found: Mapping[str, list[CheckServiceNode] | None]) -> dict[str, Any]:
-        return {
-            datacenter: views.check_service_nodes(gateways or (), nulls=True)
-            for datacenter, gateways in found.items()
-        }
-
-    def render(out: DatacenterIndexedCheckServiceNodes) -> HandlerResult:
-        found = out.datacenter_nodes or {}
-        rows = Rows(found, view, weigh=catalog_rows.instances_bytes, split=_gateways)
-        return api.shared_rows(req, out, rows, api.meta(out))
+    def render(out: DatacenterIndexedCheckServiceNodes) -> Response:
+        rows = Rows(out.datacenter_nodes or {}, _gateways)
+        return api.json(req, rows, api.meta(out), cache=True)
 
     return api.query(
         methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request, render, heed_max_stale=False

@@ -16,19 +16,16 @@ from proconsul.domain.options import (
     DCSpecificRequest,
     ServiceSpecificRequest,
 )
-from proconsul.domain.row_bytes import checks_cost
-from proconsul.interfaces.http import catalog_rows
-from proconsul.interfaces.http.api import HandlerResult, HttpApi, complete
+from proconsul.interfaces.http import views
+from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import node_request, service_request
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.long_json import FEW_ROWS
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import meta_filters, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, QueryT
-from proconsul.runtime.scheduler import run_steps
-from proconsul.util.steps import UNITS_PER_STEP, chosen_by_cost
 
 
 def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -58,9 +55,9 @@ def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
 def _checks(
     api: HttpApi, req: ApiRequest, method: Method[QueryT, IndexedHealthChecks], request: QueryT
 ) -> HandlerResult:
-    def render(out: IndexedHealthChecks) -> HandlerResult:
-        rows = catalog_rows.checks(out.health_checks or [])
-        return api.shared_rows(req, out, rows, api.meta(out, request))
+    def render(out: IndexedHealthChecks) -> Response:
+        rows = Rows(out.health_checks or [], views.check)
+        return api.json(req, rows, api.meta(out, request), cache=True)
 
     return api.query(method, request, render)
 
@@ -92,20 +89,11 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
             )
         only_passing = wanted
 
-    def shown(out: IndexedCheckServiceNodes, found: list[CheckServiceNode]) -> HandlerResult:
-        return api.shared_rows(req, out, catalog_rows.instances(found), api.meta(out, request))
-
-    async def passing_of_many(out: IndexedCheckServiceNodes) -> Response:
-        found = await run_steps(chosen_by_cost(out.nodes or (), _is_passing, checks_cost))
-        return await complete(shown(out, found))
-
-    def render(out: IndexedCheckServiceNodes) -> HandlerResult:
+    def render(out: IndexedCheckServiceNodes) -> Response:
         found = out.nodes or []
-        if not only_passing:
-            return shown(out, found)
-        if len(found) > FEW_ROWS or sum(map(checks_cost, found)) > UNITS_PER_STEP:
-            return passing_of_many(out)
-        return shown(out, [instance for instance in found if _is_passing(instance)])
+        if only_passing:
+            found = [instance for instance in found if _is_passing(instance)]
+        return api.json(req, Rows(found, views.instance), api.meta(out, request), cache=True)
 
     return api.query(methods.HEALTH_SERVICE_NODES, request, render, cache=HEALTH_SERVICES)
 

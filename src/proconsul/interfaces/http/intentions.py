@@ -15,7 +15,7 @@ from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import PERMISSION_DENIED, HttpError, bad_request
-from proconsul.interfaces.http.long_json import Rows, each
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.views import plain
@@ -49,8 +49,8 @@ def intentions(api: HttpApi, req: ApiRequest) -> HandlerResult:
     if req.request.method == "POST":
         return _create(api, req)
 
-    def render(out: ixn.IndexedIntentions) -> HandlerResult:
-        return api.shared_rows(req, out, Rows(out.intentions or [], each(view)), api.meta(out))
+    def render(out: ixn.IndexedIntentions) -> Response:
+        return api.json(req, Rows(out.intentions or [], view), api.meta(out), cache=True)
 
     request = DCSpecificRequest(**query_options(req, api.config))
     return api.query(methods.INTENTION_LIST, request, render)
@@ -214,10 +214,10 @@ async def match(api: HttpApi, req: ApiRequest) -> Response:
     if len(matches) != len(names):
         raise HttpError(500, "internal error: match response count didn't match input count")
     found = {
-        name: None if rows is None else Rows(rows, each(view))
+        name: None if rows is None else Rows(rows, view)
         for name, rows in zip(names, matches, strict=True)
     }
-    return await api.long_json(req, dict(sorted(found.items())))
+    return api.json(req, dict(sorted(found.items())))
 
 
 async def check(api: HttpApi, req: ApiRequest) -> Response:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
 from typing import Any
 from urllib.parse import quote_plus
 
 import msgspec
 
 from proconsul.domain.errors import is_permission_denied
-from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv import (
     KV_CAS,
     KV_DELETE,
@@ -27,7 +25,7 @@ from proconsul.domain.kv import (
 )
 from proconsul.interfaces.http.api import KV_HINT, HandlerResult, HttpApi, complete, too_large
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.long_json import LIGHT_BYTES, Rows
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import (
     ApiRequest,
@@ -39,6 +37,7 @@ from proconsul.interfaces.http.query import (
 from proconsul.interfaces.http.responses import redirect
 from proconsul.net.http import Response
 from proconsul.rpc import methods
+from proconsul.runtime.encoder import SHORT_BYTES
 from proconsul.util.errors import ProconsulError
 
 # Clients may store anything as a value: no browser may show it as if it were a page of this agent.
@@ -69,48 +68,20 @@ class _LockedEntry(msgspec.Struct, rename="pascal", gc=False):
     modify_index: int
 
 
-def entries_view(entries: Iterable[DirEntry]) -> list[_Entry | _LockedEntry]:
-    """Returns the JSON form of entries."""
-    shown: list[_Entry | _LockedEntry] = []
-    for entry in entries:
-        value = entry.value or None  # Go's codec reads empty bytes as nil, and JSON shows that
-        if entry.session:
-            shown.append(
-                _LockedEntry(
-                    entry.lock_index,
-                    entry.key,
-                    entry.flags,
-                    value,
-                    entry.session,
-                    entry.create_index,
-                    entry.modify_index,
-                )
-            )
-        else:
-            shown.append(
-                _Entry(
-                    entry.lock_index,
-                    entry.key,
-                    entry.flags,
-                    value,
-                    entry.create_index,
-                    entry.modify_index,
-                )
-            )
-    return shown
-
-
-def _size(entry: DirEntry) -> int:
-    return len(entry.key) + len(entry.raw_value)
-
-
-def _fields(entry: DirEntry) -> dict[str, Any]:
-    (shown,) = entries_view([entry])
-    return dict(zip(shown.__struct_encode_fields__, msgspec.structs.astuple(shown), strict=True))
-
-
-def _rows(entries: Sequence[DirEntry]) -> Rows[DirEntry]:
-    return Rows(entries, entries_view, weigh=_size, split=_fields)
+def entry_view(row: DirEntry) -> _Entry | _LockedEntry:
+    """Returns the JSON form of an entry."""
+    value = row.value or None  # Go's codec reads empty bytes as nil, and JSON shows that
+    if row.session:
+        return _LockedEntry(
+            row.lock_index,
+            row.key,
+            row.flags,
+            value,
+            row.session,
+            row.create_index,
+            row.modify_index,
+        )
+    return _Entry(row.lock_index, row.key, row.flags, value, row.create_index, row.modify_index)
 
 
 def kv(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -159,24 +130,24 @@ def _get(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResul
     request = KeyRequest(key=req.rest, **options)
     if req.params and req.has("recurse"):
 
-        def render_tree(out: IndexedDirEntries) -> HandlerResult:
+        def render_tree(out: IndexedDirEntries) -> Response:
             head = api.meta(out)
             if not out.entries:
                 return Response(404, b"", head)
-            return api.shared_rows(req, out, _rows(out.entries), head)
+            return api.json(req, Rows(out.entries, entry_view), head, cache=True)
 
         return api.query(methods.KVS_LIST, request, render_tree, heed_max_stale=False)
     _require_key(req)
 
-    def render(out: IndexedDirEntries) -> HandlerResult:
+    def render(out: IndexedDirEntries) -> Response:
         head = api.meta(out)
         if not out.entries:
             return Response(404, b"", head)
         if req.params and req.has("raw"):
             return Response(200, out.entries[0].value, head + _RAW_HEAD)
-        if len(out.entries[0].raw_value) > LIGHT_BYTES:
-            return api.shared_rows(req, out, _rows(out.entries), head)
-        return api.encoded(req, to_json(entries_view(out.entries)), head)
+        if len(out.entries[0].raw_value) > SHORT_BYTES:
+            return api.json(req, Rows(out.entries, entry_view), head, cache=True)
+        return api.json(req, [entry_view(out.entries[0])], head)
 
     return api.query(methods.KVS_GET, request, render, heed_max_stale=False)
 
@@ -186,11 +157,11 @@ def _list_keys(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> Handle
     separator = req.first("separator") if req.has("separator") else req.first("seperator")
     request = KeyListRequest(prefix=req.rest, separator=separator, **options)
 
-    def render(out: IndexedKeyList) -> HandlerResult:
+    def render(out: IndexedKeyList) -> Response:
         head = api.meta(out)
         if not out.keys and req.rest:
             return Response(404, b"", head)
-        return api.shared_rows(req, out, Rows(out.keys or [], list, weigh=len), head)
+        return api.json(req, Rows(out.keys or []), head, cache=True)
 
     return api.query(methods.KVS_LIST_KEYS, request, render, heed_max_stale=False)
 
@@ -229,7 +200,7 @@ def _delete(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResu
 async def _apply(api: HttpApi, req: ApiRequest, request: KVSRequest) -> Response:
     done = await api.agent.rpc(methods.KVS_APPLY, request)
     conditional = request.op in {KV_CAS, KV_DELETE_CAS, KV_LOCK, KV_UNLOCK}
-    return api.encoded(req, b"true" if done or not conditional else b"false")
+    return api.json(req, bool(done) or not conditional)
 
 
 def _require_key(req: ApiRequest) -> None:

@@ -21,12 +21,12 @@ from proconsul.domain.operator import (
 )
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
-from proconsul.interfaces.http.long_json import Rows, costly_bytes, each
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-from proconsul.runtime.scheduler import checkpoint, run_steps
+from proconsul.runtime.scheduler import run_steps
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 
@@ -202,9 +202,8 @@ async def event_list(api: HttpApi, req: ApiRequest) -> Response:
                 await changed.wait()
         except TimeoutError:
             break
-        await checkpoint()
-    rows = Rows(found, each(_event), weigh=lambda heard: costly_bytes(heard.event))
-    return await api.long_json(req, rows, b"X-Consul-Index: %d\r\n" % index)
+    rows = Rows(found, _event)
+    return api.json(req, rows, b"X-Consul-Index: %d\r\n" % index)
 
 
 def _event(heard: HeardEvent) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -13,10 +14,10 @@ from proconsul.domain.errors import QUERY_NOT_FOUND
 from proconsul.domain.golang.decode import has_too_many_fields, object_steps, struct_steps
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import DCSpecificRequest, QuerySource
-from proconsul.interfaces.http import catalog_rows
+from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, complete
 from proconsul.interfaces.http.errors import HttpError, bad_request
-from proconsul.interfaces.http.long_json import Rows, each
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import consistency_of, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.interfaces.http.views import plain
@@ -37,8 +38,8 @@ def general(api: HttpApi, req: ApiRequest) -> HandlerResult:
         return _create(api, req)
     request = DCSpecificRequest(**query_options(req, api.config))
 
-    def render(out: q.IndexedPreparedQueries) -> HandlerResult:
-        return api.long_json(req, Rows(out.queries or (), each(view)), api.meta(out, request))
+    def render(out: q.IndexedPreparedQueries) -> Response:
+        return api.json(req, Rows(out.queries or (), view), api.meta(out, request))
 
     return api.query(methods.PREPARED_QUERY_LIST, request, render)
 
@@ -130,16 +131,16 @@ async def _execute(api: HttpApi, req: ApiRequest, name: str) -> Response:
             )
         request = replace(request, connect=connect)
 
-    def render(out: q.PreparedQueryExecuteResponse) -> HandlerResult:
+    def render(out: q.PreparedQueryExecuteResponse) -> Response:
         body = {
             "Service": out.service,
-            "Nodes": catalog_rows.instances(out.nodes or (), nulls=True),
+            "Nodes": Rows(out.nodes or (), partial(views.instance, nulls=True)),
             "DNS": {"TTL": out.dns.ttl},
             "Datacenter": out.datacenter,
             "Failovers": out.failovers,
             **_meta_view(out, request),
         }
-        return api.long_json(req, body, api.meta(out, request))
+        return api.json(req, body, api.meta(out, request))
 
     if api.may_use_cache(request):
         return await api.cached(PREPARED_QUERY, request, render)

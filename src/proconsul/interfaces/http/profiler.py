@@ -9,12 +9,10 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 
-from proconsul.interfaces.http.long_json import PORTION_BYTES, Portions
-from proconsul.interfaces.http.responses import TEXT_HEAD, text_answer
+from proconsul.interfaces.http.responses import text_answer
 from proconsul.net.http import Response
 from proconsul.runtime.scheduler import run_steps
 from proconsul.telemetry import profiling
-from proconsul.util.steps import Steps
 from proconsul.wire.pprof import Stack, profile_steps
 
 SECONDS, SECONDS_MAX = 30, 300
@@ -76,31 +74,16 @@ class Profiler:
 
 async def _tasks(debug: str) -> Response:
     if debug in {"", "0"}:
-        return await _profile((("goroutine", "count"),), await run_steps(_task_counts()))
-    return Response(200, head=TEXT_HEAD, portions=await run_steps(_task_text()))
-
-
-def _task_counts() -> Steps[dict[Stack, tuple[int]]]:
-    """Returns how many tasks have each stack."""
-    counts = Counter[Stack]()
-    for _, stack in profiling.tasks():
-        counts[stack] += 1
-        yield
-    return {stack: (count,) for stack, count in counts.items()}
-
-
-def _task_text() -> Steps[Portions]:
-    """Returns the number of tasks, and then the name and the stack of each."""
-    portions, portion, count = list[bytes](), bytearray(), 0
-    for name, stack in profiling.tasks():
-        count += 1
-        frames = "".join(f"\t{frame.function} {frame.file}:{frame.line}\n" for frame in stack)
-        if len(portion) >= PORTION_BYTES:
-            portions.append(bytes(portion))
-            portion.clear()
-        portion += f"\n{name}\n{frames}".encode("utf-8", "replace")
-        yield
-    return b"%d tasks\n" % count, *portions, bytes(portion)
+        counts = Counter(stack for _, stack in profiling.tasks())
+        return await _profile(
+            (("goroutine", "count"),), {stack: (count,) for stack, count in counts.items()}
+        )
+    tasks = [
+        f"\n{name}\n"
+        + "".join(f"\t{frame.function} {frame.file}:{frame.line}\n" for frame in stack)
+        for name, stack in profiling.tasks()
+    ]
+    return text_answer(200, f"{len(tasks)} tasks\n" + "".join(tasks))
 
 
 async def _profile(

@@ -27,8 +27,8 @@ from msgspec import Struct
 from proconsul.agent.agent import Agent
 from proconsul.interfaces.http.responses import contact_head, without_contact
 from proconsul.net.http import Handler, Request, Response
-from proconsul.net.http.repeats import REQUEST_BYTES_MAX
-from proconsul.rpc.grounds import Grounds, collecting
+from proconsul.net.http.batching import REQUEST_BYTES_MAX
+from proconsul.rpc.dependencies import Dependencies, collecting
 from proconsul.state.watch import Watch
 from proconsul.telemetry.counted import Counted, noting
 
@@ -60,7 +60,7 @@ class _Family(Struct, eq=False, weakref=True):
     Reads of different keys with one token are an example. They are checked and counted together.
     """
 
-    grounds: Grounds
+    dependencies: Dependencies
     """The grounds of the first member."""
     counted: Counted
     default_token: str
@@ -80,7 +80,7 @@ class _Entry(Struct):
     """The contact that the headers of `response` tell; None if they do not have it yet."""
 
 
-class RememberedAnswers:
+class ResponseCache:
     """The handler of an `HttpServer`, in front of the API. The server calls `recall` before it parses."""
 
     def __init__(
@@ -126,7 +126,7 @@ class RememberedAnswers:
                 self._forget(data)
                 continue
             if contact != entry.contact:
-                if 0 < family.grounds.request.max_stale_duration_ns < contact[1]:
+                if 0 < family.dependencies.request.max_stale_duration_ns < contact[1]:
                     continue
                 entry.contact = contact
                 entry.response.head = contact_head(*contact).join(entry.head)
@@ -141,7 +141,7 @@ class RememberedAnswers:
         """Returns the contact to the leader, or None if the family's answers may not be given any more."""
         if family.default_token != self._default_token():
             return None
-        return self._contact_if_unchanged(family.grounds)
+        return self._contact_if_unchanged(family.dependencies)
 
     def __call__(self, request: Request) -> Response | Coroutine[Any, Any, Response]:
         """Answers a request in the ordinary way, and stores the answer if it may be repeated."""
@@ -151,11 +151,11 @@ class RememberedAnswers:
         if not self._came_before(data) and not request.copies:
             return self._handler(request)
         started, default_token = time.perf_counter(), self._default_token()
-        with collecting() as grounds, noting() as counted:
+        with collecting() as dependencies, noting() as counted:
             answer = self._handler(request)
-        if not grounds.are_complete and not request.copies:
+        if not dependencies.are_complete and not request.copies:
             return answer
-        family = _Family(grounds, counted, default_token)
+        family = _Family(dependencies, counted, default_token)
         if not isinstance(answer, Response):
             return self._store_later(request, family, answer, started)
         _count_copies(request, counted, started)
@@ -174,7 +174,10 @@ class RememberedAnswers:
             answer = await coming
         _count_copies(request, family.counted, started)
         # With `max_stale`, the leader may have been asked.
-        if family.grounds.are_complete and not family.grounds.request.max_stale_duration_ns:
+        if (
+            family.dependencies.are_complete
+            and not family.dependencies.request.max_stale_duration_ns
+        ):
             self._store(request.received, family, answer)
         return answer
 
@@ -191,15 +194,19 @@ class RememberedAnswers:
     def _store(self, data: bytes, family: _Family, answer: Response) -> None:
         if answer.status not in _STORED or answer.close or answer.stream is not None:
             return
-        grounds, counted, head = family.grounds, family.counted, without_contact(answer.head)
+        dependencies, counted, head = (
+            family.dependencies,
+            family.counted,
+            without_contact(answer.head),
+        )
         size = ENTRY_COST_BYTES + len(data) + len(answer.body) + sum(map(len, answer.portions))
-        if head is None or not grounds.are_complete or size * ENTRY_FRACTION > self._bytes_max:
+        if head is None or not dependencies.are_complete or size * ENTRY_FRACTION > self._bytes_max:
             return
-        if self._contact(family) is None or not grounds.watch.is_current(grounds.index):
+        if self._contact(family) is None or not dependencies.watch.is_current(dependencies.index):
             return
-        age_max = grounds.request.max_stale_duration_ns
+        age_max = dependencies.request.max_stale_duration_ns
         key = (
-            grounds.circumstances,
+            dependencies.circumstances,
             age_max,
             family.default_token,
             *counted.counters,
@@ -208,7 +215,9 @@ class RememberedAnswers:
         family = self._families.setdefault(key, family)
         response = Response(answer.status, answer.body, portions=answer.portions)
         self._forget(data)
-        self._entries[data] = _Entry(family, grounds.watch, grounds.index, response, head, size)
+        self._entries[data] = _Entry(
+            family, dependencies.watch, dependencies.index, response, head, size
+        )
         self._bytes += size
         while self._bytes > self._bytes_max:
             self._forget(next(iter(self._entries)))

@@ -5,8 +5,6 @@ from __future__ import annotations
 import hashlib
 import re
 
-import msgspec
-
 from proconsul.domain.options import QueryMeta
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest
 from proconsul.net.http import Request, Response
@@ -26,11 +24,6 @@ _META_HEAD = (
     b"X-Consul-Query-Backend: blocking-query\r\n"
 )
 """Later versions of Consul may also answer from a stream, and tell which of the two they used."""
-
-
-def indented(body: bytes) -> bytes:
-    """Formats JSON for `?pretty`: four spaces for each level, and a newline at the end."""
-    return msgspec.json.format(body, indent=4) + b"\n"
 
 
 def meta_head(meta: QueryMeta, consistency: str = "") -> bytes:
@@ -85,7 +78,7 @@ def accepts_gzip(value: str) -> bool:
     return False
 
 
-def question(req: ApiRequest) -> object:
+def cache_key(req: ApiRequest) -> object:
     """Returns a key that is the same for all requests that ask for the same thing.
 
     It consists of the path and the parameters, without the token and those about waiting.

@@ -25,7 +25,7 @@ from proconsul.domain.session import (
 )
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
-from proconsul.interfaces.http.long_json import Rows, each
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.views import plain
@@ -164,8 +164,8 @@ def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
 def _listed(
     api: HttpApi, req: ApiRequest, method: Method[QueryT, IndexedSessions], request: QueryT
 ) -> HandlerResult:
-    def render(out: IndexedSessions) -> HandlerResult:
-        return api.long_json(req, Rows(out.sessions or (), each(_view)), api.meta(out))
+    def render(out: IndexedSessions) -> Response:
+        return api.json(req, Rows(out.sessions or (), _view), api.meta(out))
 
     return api.query(method, request, render, heed_max_stale=False)
 

@@ -30,11 +30,10 @@ from proconsul.domain.txn import (
     writes,
 )
 from proconsul.interfaces.http import views
-from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.catalog_rows import service_bytes, service_tree
+from proconsul.interfaces.http.api import HttpApi, complete
 from proconsul.interfaces.http.errors import HttpError, bad_request
-from proconsul.interfaces.http.kv import entries_view
-from proconsul.interfaces.http.long_json import Rows, each, packed_bytes
+from proconsul.interfaces.http.json_body import Rows
+from proconsul.interfaces.http.kv import entry_view
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
@@ -93,7 +92,7 @@ async def txn(api: HttpApi, req: ApiRequest) -> Response:
         )
         out = await api.agent.rpc(methods.TXN_APPLY, request)
         try:
-            return await api.long_json(req, _view(out), status=409 if out.errors else 200)
+            return await complete(api.json(req, _view(out), status=409 if out.errors else 200))
         except BusyError as error:  # the client must not simply repeat the transaction
             raise OutcomeUnknownError(str(error)) from error
     read = TxnReadRequest(ops=ops, **query_options(req, api.config))
@@ -106,7 +105,7 @@ async def txn(api: HttpApi, req: ApiRequest) -> Response:
     }
     known, contact_ms = found.known_leader, max(found.last_contact_ns, 0) // 1_000_000
     head = f"X-Consul-Knownleader: {str(known).lower()}\r\nX-Consul-Lastcontact: {contact_ms}\r\n"
-    return await api.long_json(req, view, head.encode(), status=409 if found.errors else 200)
+    return api.json(req, view, head.encode(), status=409 if found.errors else 200)
 
 
 async def _operations(api: HttpApi, req: ApiRequest) -> tuple[list[TxnOp] | None, int]:
@@ -200,30 +199,16 @@ def _kv(api: HttpApi, given: KVTxnOp) -> TxnKVOp:
 def _view(out: TxnResponse | TxnReadResponse) -> dict[str, Any]:
     results, errors = out.results, out.errors
     return {
-        "Results": None
-        if results is None
-        else Rows(results, each(_result), weigh=_size, split=_tree),
+        "Results": None if results is None else Rows(results, _result),
         "Errors": None
         if not errors
         else [{"OpIndex": error.op_index, "What": error.what} for error in errors],
     }
 
 
-def _size(result: TxnResult) -> int:
-    if result.kv is not None:
-        return len(result.kv.key) + len(result.kv.raw_value)
-    return packed_bytes(result) if result.service is None else service_bytes(result.service)
-
-
-def _tree(result: TxnResult) -> dict[str, Any]:
-    if result.service is None:
-        return _result(result)
-    return {"Service": service_tree(result.service, nulls=True)}
-
-
 def _result(result: TxnResult) -> dict[str, Any]:
     if result.kv is not None:
-        return {"KV": entries_view([result.kv])[0]}
+        return {"KV": entry_view(result.kv)}
     if result.node is not None:
         return {"Node": views.node(result.node)}
     if result.service is not None:

@@ -13,7 +13,6 @@ from typing import Any
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from proconsul.domain.bounds import ITEMS_MAX
 from proconsul.domain.catalog import (
     CONNECT_PROXY,
     CheckServiceNode,
@@ -27,10 +26,10 @@ from proconsul.domain.options import (
     ServiceDumpRequest,
     ServiceSpecificRequest,
 )
-from proconsul.interfaces.http import catalog_rows, views
+from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.long_json import HEAVY, Rows, packed_bytes, trees
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options, wait_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
@@ -39,9 +38,8 @@ from proconsul.rpc.blocking import BlockingLimits, wait_s
 from proconsul.rpc.table import Method, QueryT, ResponseT
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.workers import load
-from proconsul.util.distinct import DistinctTexts
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps, ordered
+from proconsul.util.steps import Steps
 
 EXTERNAL_SOURCE = "external-source"
 """The key of an instance's metadata that tells from which system it was synchronised."""
@@ -51,7 +49,7 @@ async def nodes(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/nodes"""
     request = DCSpecificRequest(**query_options(req, api.config))
     out = await _asked(api, methods.INTERNAL_NODE_DUMP, request)
-    return await api.long_json(req, trees(out.dump or (), _node), api.meta(out))
+    return api.json(req, Rows(out.dump or (), _node), api.meta(out))
 
 
 async def node(api: HttpApi, req: ApiRequest) -> Response:
@@ -63,14 +61,14 @@ async def node(api: HttpApi, req: ApiRequest) -> Response:
     out = await _asked(api, methods.INTERNAL_NODE_INFO, request)
     if not out.dump:
         return Response(404)
-    return await api.long_json(req, _node(out.dump[0]), api.meta(out))
+    return api.json(req, _node(out.dump[0]), api.meta(out))
 
 
 def _node(row: NodeInfo) -> dict[str, Any]:
     """Returns a node with its services and checks, as they are stored."""
     return views.node_info(row) | {
-        "Services": catalog_rows.services(row.services or (), nulls=True),
-        "Checks": catalog_rows.checks(row.checks or (), nulls=True),
+        "Services": [views.service(service, nulls=True) for service in row.services or ()],
+        "Checks": [views.check(check, nulls=True) for check in row.checks or ()],
     }
 
 
@@ -79,7 +77,7 @@ async def services(api: HttpApi, req: ApiRequest) -> Response:
     request = ServiceDumpRequest(**query_options(req, api.config))
     out = await _asked(api, methods.INTERNAL_SERVICE_DUMP, request)
     rows = await run_steps(_summarised(out.nodes or (), {}))
-    return await api.long_json(req, rows, api.meta(out))
+    return api.json(req, rows, api.meta(out))
 
 
 async def services_everywhere(api: HttpApi, req: ApiRequest) -> Response:
@@ -93,14 +91,8 @@ async def services_everywhere(api: HttpApi, req: ApiRequest) -> Response:
     # The token may have lost rights during the wait.
     if (present := await api.agent.access.authorizer(token)) is not authorizer:
         listing = await api.service_lists.get(token, present, 0, 0)
-    rows = Rows(
-        listing.services,
-        list,
-        weigh=lambda row: HEAVY if len(row.tags) > ITEMS_MAX else packed_bytes(row),
-        split=lambda row: views.plain(row, tags=Rows(row.tags, list, weigh=len)),
-    )
-    tree = {"Datacenters": listing.datacenters, "Services": rows}
-    return await api.long_json(req, tree, b"X-Consul-Index: %d\r\n" % listing.version)
+    tree = {"Datacenters": listing.datacenters, "Services": Rows(listing.services)}
+    return api.json(req, tree, b"X-Consul-Index: %d\r\n" % listing.version)
 
 
 async def gateway_services(api: HttpApi, req: ApiRequest) -> Response:
@@ -114,12 +106,10 @@ async def gateway_services(api: HttpApi, req: ApiRequest) -> Response:
     request = ServiceSpecificRequest(service_name=req.rest, **options)
     out = await _asked(api, methods.INTERNAL_GATEWAY_SERVICE_DUMP, request)
     rows = await run_steps(_behind_gateway(api, out.dump or (), request.datacenter))
-    return await api.long_json(req, rows, api.meta(out))
+    return api.json(req, rows, api.meta(out))
 
 
-def _behind_gateway(
-    api: HttpApi, dump: Sequence[ServiceInfo], datacenter: str
-) -> Steps[Rows[dict[str, Any]]]:
+def _behind_gateway(api: HttpApi, dump: Sequence[ServiceInfo], datacenter: str) -> Steps[Rows]:
     summaries: dict[str, _Summary] = {}
     instances: list[CheckServiceNode] = []
     for row in dump:
@@ -158,7 +148,7 @@ class _Summary(Struct):
 
     kind: str = ""
     proxied: dict[str, None] = field(default_factory=dict)
-    tags: DistinctTexts = field(default_factory=DistinctTexts)
+    tags: set[str] = field(default_factory=set)
     nodes: list[str] = field(default_factory=list)
     sources: dict[str, None] = field(default_factory=dict)
     states: Counter[str] = field(default_factory=Counter)
@@ -169,20 +159,18 @@ class _Summary(Struct):
         self.kind = service.kind
         if service.kind == CONNECT_PROXY:
             self.proxied[service.proxy.destination_service_name] = None
-        self.tags.add(service.tags or ())
+        self.tags.update(service.tags or ())
         self.nodes.append(instance.node.node)
         if source := (service.meta or {}).get(EXTERNAL_SOURCE):
             self.sources[source] = None
         self.states.update(check.status for check in instance.checks or ())
 
-    def tree(self, name: str) -> Steps[dict[str, Any]]:
-        tags = yield from self.tags.take_sorted()
-        nodes = yield from ordered(self.nodes)
+    def view(self, name: str) -> dict[str, Any]:
         view: dict[str, Any] = {"Kind": self.kind} if self.kind else {}
         view |= {
             "Name": name,
-            "Tags": Rows(tags, list, weigh=len) if tags else None,
-            "Nodes": Rows(nodes, list, weigh=len) if nodes else None,
+            "Tags": sorted(self.tags) or None,
+            "Nodes": sorted(self.nodes) or None,
             "InstanceCount": len(self.nodes),
         }
         if self.proxied:
@@ -198,7 +186,7 @@ class _Summary(Struct):
 
 def _summarised(
     instances: Sequence[CheckServiceNode], summaries: dict[str, _Summary]
-) -> Steps[Rows[dict[str, Any]]]:
+) -> Steps[Rows]:
     """Adds instances to the summaries, and returns these by name."""
     for instance in instances:
         name = instance.service.service
@@ -206,8 +194,4 @@ def _summarised(
             summaries[name] = _Summary()
         summaries[name].add(instance)
         yield
-    rows = []
-    for name in (yield from ordered(list(summaries))):
-        rows.append((yield from summaries.pop(name).tree(name)))
-        yield
-    return trees(rows, lambda tree: tree)
+    return Rows(sorted(summaries), lambda name: summaries[name].view(name))

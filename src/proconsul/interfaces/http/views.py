@@ -76,10 +76,6 @@ def node(row: Node | None) -> dict[str, Any] | None:
     }
 
 
-def nodes(rows: Iterable[Node]) -> list[Any]:
-    return [node(row) for row in rows]
-
-
 def addresses(tagged: Mapping[str, ServiceAddress] | None) -> dict[str, Any]:
     """Returns the tagged addresses of a service."""
     return {
@@ -195,11 +191,9 @@ def service_node(row: ServiceNode) -> dict[str, Any]:
     return view
 
 
-def gateway_services(rows: Iterable[GatewayService] | None) -> list[Any] | None:
-    """Returns the services behind a gateway."""
-    if rows is None:
-        return None
-    return [
+def gateway_service(row: GatewayService) -> dict[str, Any]:
+    """Returns a service behind a gateway."""
+    return (
         {
             "Gateway": {"Name": row.gateway.name},
             "Service": {"Name": row.service.name},
@@ -218,8 +212,7 @@ def gateway_services(rows: Iterable[GatewayService] | None) -> list[Any] | None:
             )
         )
         | {"CreateIndex": row.create_index, "ModifyIndex": row.modify_index}
-        for row in rows
-    ]
+    )
 
 
 def check_definition(row: HealthCheckDefinition) -> dict[str, Any]:
@@ -273,30 +266,14 @@ def check(row: HealthCheck, *, nulls: bool = False) -> dict[str, Any]:
     }
 
 
-def checks(rows: Iterable[HealthCheck]) -> list[Any]:
-    return [check(row) for row in rows]
-
-
-def check_service_nodes(
-    instances: Iterable[CheckServiceNode], *, nulls: bool = False
-) -> list[dict[str, Any]]:
-    """Returns instances with their nodes and checks. With `nulls`, missing tags are null."""
-    shown_nodes: dict[int, Any] = {}
-    rows = []
-    for row in instances:
-        # Instances of one node share its row, so it is converted only once.
-        key = id(row.node)
-        if (shown := shown_nodes.get(key)) is None:
-            shown = shown_nodes[key] = node(row.node)
-        listed = [check(found, nulls=nulls) for found in row.checks or ()]
-        rows.append(
-            {
-                "Node": shown,
-                "Service": service(row.service, nulls=nulls),
-                "Checks": None if nulls and row.checks is None else listed,
-            }
-        )
-    return rows
+def instance(row: CheckServiceNode, *, nulls: bool = False) -> dict[str, Any]:
+    """Returns an instance with its node and checks. With `nulls`, missing tags are null."""
+    checks = [check(found, nulls=nulls) for found in row.checks or ()]
+    return {
+        "Node": node(row.node),
+        "Service": service(row.service, nulls=nulls),
+        "Checks": None if nulls and row.checks is None else checks,
+    }
 
 
 def agent_service(row: NodeService) -> dict[str, Any]:
@@ -421,13 +398,10 @@ def node_coordinate(row: NodeCoordinate) -> dict[str, Any]:
     }
 
 
-def datacenter_maps(rows: Iterable[DatacenterMap]) -> list[dict[str, Any]]:
-    """Returns the answer of `/v1/coordinate/datacenters`."""
-    return [
-        {
-            "Datacenter": row.datacenter,
-            "AreaID": row.area_id,
-            "Coordinates": [node_coordinate(coordinate) for coordinate in row.coordinates or ()],
-        }
-        for row in rows
-    ]
+def datacenter_map(row: DatacenterMap) -> dict[str, Any]:
+    """Returns a row of `/v1/coordinate/datacenters`."""
+    return {
+        "Datacenter": row.datacenter,
+        "AreaID": row.area_id,
+        "Coordinates": [node_coordinate(coordinate) for coordinate in row.coordinates or ()],
+    }

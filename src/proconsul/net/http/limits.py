@@ -1,12 +1,6 @@
-"""Limits of the HTTP server. Consul has settings for a few of them; the others are our defaults.
-
-`HttpLimits` limits each connection. The counts limit the memory of all connections together. If it is too
-much, `server.HttpServer` decides which connection is closed.
-"""
+"""Limits of the HTTP server. Consul has settings for a few of them; the others are our defaults."""
 
 from __future__ import annotations
-
-from typing import Generic, TypeVar
 
 from msgspec import Struct
 
@@ -44,29 +38,3 @@ class HttpLimits(Struct, frozen=True):
     half_close_grace_s: float = 5.0
     """How long a request continues after the client has closed its side. The client may still wait for the
     answer, as `nc` does, or may be gone."""
-
-
-H = TypeVar("H")
-
-
-class Held(Generic[H]):
-    """The number of bytes by holder."""
-
-    def __init__(self) -> None:
-        self.total = 0
-        self._sizes: dict[H, int] = {}
-
-    def __len__(self) -> int:
-        return len(self._sizes)
-
-    def set(self, holder: H, size: int) -> None:
-        """Sets how many bytes `holder` keeps from now on."""
-        self.total += size - self._sizes.get(holder, 0)
-        if size:
-            self._sizes[holder] = size
-        else:
-            self._sizes.pop(holder, None)
-
-    def largest(self) -> H:
-        """Returns the holder with the most bytes. There must be at least one."""
-        return max(self._sizes, key=self._sizes.__getitem__)

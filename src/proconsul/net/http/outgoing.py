@@ -8,7 +8,7 @@ and with small portions never blocks the event loop for long.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import TYPE_CHECKING
 
@@ -87,7 +87,7 @@ class Outgoing:
         if silent:
             self.write(head)
         elif large:
-            self._unsent = chain((head,), portions or _cut(body))
+            self._unsent = chain((head,), _cut(portions or (body,)))
             self.busy = True
         else:
             self.write(head + body)
@@ -142,6 +142,11 @@ def head_of(response: Response, date: bytes, size: int, *, close: bool) -> bytes
     )
 
 
-def _cut(body: bytes) -> Iterator[memoryview]:
-    view = memoryview(body)
-    return (view[at : at + PORTION_BYTES] for at in range(0, len(body), PORTION_BYTES))
+def _cut(portions: tuple[bytes, ...]) -> Iterable[bytes | memoryview]:
+    if max(map(len, portions)) <= PORTION_BYTES:
+        return portions
+    return (
+        view[at : at + PORTION_BYTES]
+        for view in map(memoryview, portions)
+        for at in range(0, len(view), PORTION_BYTES)
+    )

@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any, TypeAlias, cast
 
 from typing_extensions import override
 
+from proconsul.net.http.batching import REQUEST_BYTES_MAX
 from proconsul.net.http.incoming import BODY, HEADERS, IDLE, Incoming, forget, not_kept
 from proconsul.net.http.message import Request, Response, plain_error
 from proconsul.net.http.outgoing import Outgoing
-from proconsul.net.http.repeats import REQUEST_BYTES_MAX
 from proconsul.runtime.scheduler import throttle
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ class HttpConnection(asyncio.Protocol):
         self._counted = False
         self._task: asyncio.Task[Response] | None = None
         self._gathered = b""
-        """The request that waits in `Repeats`, or for the answer to an equal one."""
+        """The request that waits in `GetBatcher`, or for the answer to an equal one."""
         self._companions: dict[HttpConnection, None] = {}
         """Connections that wait for the answer in progress, too."""
         self._answerer: HttpConnection | None = None
@@ -414,7 +414,7 @@ class HttpConnection(asyncio.Protocol):
             self._answered()
         elif outgoing.unfinished:
             self._server.sending(self, response)
-            # Hundreds of tasks may get this answer in one turn. `Repeats` limits its time itself.
+            # Hundreds of tasks may get this answer in one turn. `GetBatcher` limits its time itself.
             if request is _RECALLED or self._server.scheduler.has_time():
                 self._send_more()
             else:

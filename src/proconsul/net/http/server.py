@@ -13,15 +13,15 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
-from proconsul.net.http.limits import Held, HttpLimits
+from proconsul.net.http.batching import BatchPolicy, GetBatcher
+from proconsul.net.http.limits import HttpLimits
 from proconsul.net.http.message import Request, Response
 from proconsul.net.http.protocol import Admit, Handler, HttpConnection
-from proconsul.net.http.repeats import Repeatable, Repeats
 from proconsul.net.http.spool import Spools
 from proconsul.net.http.tls_listener import TlsListener
+from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scheduler import running_scheduler
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.unsent import Unsent
 from proconsul.telemetry.metrics import Metrics
 
 log = logging.getLogger("proconsul.http")
@@ -48,13 +48,13 @@ class HttpServer:
         admit: Admit | None = None,
         spools: Callable[[Request], bool] | None = None,
         is_vetted: Callable[[Request], bool] = lambda _: False,
-        repeatable: Repeatable | None = None,
+        repeatable: BatchPolicy | None = None,
         metrics: Metrics | None = None,
     ) -> None:
         self.handler = handler
         self.admit = admit
         self.spools, self.is_vetted = spools, is_vetted
-        self.repeats = None if repeatable is None else Repeats(self, repeatable)
+        self.repeats = None if repeatable is None else GetBatcher(self, repeatable)
         self.limits = limits or HttpLimits()
         self.kept = Spools(self.limits.spools_max)
         self.scope = TaskScope("http")
@@ -67,9 +67,9 @@ class HttpServer:
         self._unix_paths: list[tuple[str, int]] = []
         self._connections: set[HttpConnection] = set()
         self._per_client: Counter[str] = Counter()
-        self._received = Held[HttpConnection]()
-        self._answering = Held[HttpConnection]()
-        self._unsent = Unsent[HttpConnection]()
+        self._received = ByteBudget[HttpConnection](self.limits.received_bytes_max)
+        self._answering = ByteBudget[HttpConnection](self.limits.received_bytes_max)
+        self._unsent = ByteBudget[HttpConnection](self.limits.unsent_bytes_max)
         self._later: set[HttpConnection] = set()
         """Connections that wait in the scheduler."""
         self.scheduler = running_scheduler()
@@ -227,17 +227,16 @@ class HttpServer:
             self._bound_received()
 
     def _bound_received(self) -> None:
-        limit = self.limits.received_bytes_max
-        while len(self._received) and self._received.total + self._answering.total > limit:
+        for largest in self._received.evict_largest(reserved=self._answering.total):
             self._dropped("received")
-            self._received.largest().give_way()
+            largest.give_way()
 
     def sending(self, connection: HttpConnection, response: Response) -> None:
         """Counts a large answer. If there are too many, the slowest clients lose theirs."""
         body = response.portions or response.body
         size = sum(map(len, response.portions)) or len(response.body)
-        self._unsent.hold(connection, body, size)
-        for slowest in self._unsent.evict(self.limits.unsent_bytes_max, lambda held: held.deadline):
+        self._unsent.set_shared(connection, body, size)
+        for slowest in self._unsent.evict_slowest(lambda held: held.deadline):
             self._dropped("unsent")
             slowest.abort()
 

@@ -1,4 +1,4 @@
-"""Keeps bodies that are too large for memory in temporary files, which threads write.
+"""Keeps bodies that are too large for memory in temporary files, which a thread writes.
 
 The event loop never waits for the disk. A connection stops reading while its spool is `full`, and continues
 when the waiting bytes are written.
@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-import threading
 from collections.abc import AsyncIterator, Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import IO, TypeVar
 
 from proconsul.runtime.disk_space import no_room, room
+from proconsul.runtime.workers import WorkerPool
 
 T = TypeVar("T")
 
@@ -29,8 +28,7 @@ class Spools:
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self._open = 0
-        self._threads: ThreadPoolExecutor | None = None
-        self._ended = False
+        self._worker = WorkerPool("http-spool")
 
     def open(
         self, declared: int, progress: Callable[[OSError | None], None], *, is_vetted: bool
@@ -48,32 +46,23 @@ class Spools:
         return Spool(self, progress)
 
     def submit(self, work: Callable[[], T]) -> asyncio.Future[T]:
-        """Runs `work` in a thread, or at once after the server has ended."""
-        loop = asyncio.get_running_loop()
-        if self._ended:
-            done: asyncio.Future[T] = loop.create_future()
-            done.set_result(work())
-            return done
-        if self._threads is None:
-            self._threads = ThreadPoolExecutor(self.limit + 1, "http-spool")
-        return loop.run_in_executor(self._threads, work)
+        """Runs `work` on the thread of the spools, after all earlier work."""
+        return self._worker.run(work)
 
     def released(self) -> None:
         """Reports that a spool's file was deleted."""
         self._open -= 1
 
     async def aclose(self) -> None:
-        """Waits for the threads. Spools that are closed later need no thread."""
-        self._ended = True
-        if self._threads is not None:
-            await asyncio.to_thread(self._threads.shutdown)
+        """Waits until the files of closed spools are deleted."""
+        await self._worker.drain()
 
 
 class Spool:
     """One body. The connection writes it, and then it is read once by iterating over it."""
 
     __slots__ = (
-        "_closed", "_file", "_lock", "_owner", "_pending", "_pending_bytes", "_progress", "_writing",
+        "_closed", "_file", "_owner", "_pending", "_pending_bytes", "_progress", "_writing",
     )  # fmt: skip
 
     def __init__(self, owner: Spools, progress: Callable[[OSError | None], None]) -> None:
@@ -82,7 +71,6 @@ class Spool:
         self._pending_bytes = 0
         self._writing: asyncio.Future[None] | None = None
         self._file: IO[bytes] | None = None
-        self._lock = threading.Lock()
         self._closed = False
 
     @property
@@ -103,14 +91,13 @@ class Spool:
         self._writing.add_done_callback(self._written)
 
     def _write(self, data: bytes) -> None:
-        with self._lock:
-            if self._closed:
-                return
-            if self._file is None:
-                self._file = tempfile.TemporaryFile(prefix="proconsul-body-")  # noqa: SIM115
-            if (free := room(self._file.fileno())) < len(data):
-                raise no_room(len(data), free)
-            self._file.write(data)
+        if self._closed:
+            return
+        if self._file is None:
+            self._file = tempfile.TemporaryFile(prefix="proconsul-body-")  # noqa: SIM115
+        if (free := room(self._file.fileno())) < len(data):
+            raise no_room(len(data), free)
+        self._file.write(data)
 
     def _written(self, writing: asyncio.Future[None]) -> None:
         error = writing.exception()
@@ -134,13 +121,11 @@ class Spool:
             yield chunk
 
     def _rewind(self) -> None:
-        with self._lock:
-            if self._file is not None and not self._closed:
-                self._file.seek(0)
+        if self._file is not None and not self._closed:
+            self._file.seek(0)
 
     def _read(self) -> bytes:
-        with self._lock:
-            return self._file.read(WRITE_BYTES) if self._file and not self._closed else b""
+        return self._file.read(WRITE_BYTES) if self._file and not self._closed else b""
 
     def close(self) -> None:
         """Deletes the file, unless that was done."""
@@ -154,6 +139,5 @@ class Spool:
         self._owner.submit(self._delete).add_done_callback(lambda _: self._owner.released())
 
     def _delete(self) -> None:
-        with self._lock:
-            if self._file is not None:
-                self._file.close()
+        if self._file is not None:
+            self._file.close()

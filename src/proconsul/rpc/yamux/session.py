@@ -13,8 +13,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from proconsul.net.buffer import StreamError, WaiterSet
-from proconsul.net.stream import PeerInfo, PushStream
-from proconsul.net.unfinished import Unfinished
+from proconsul.net.stream import Holder, PeerInfo, PushStream, hold_unfinished
 from proconsul.rpc.yamux.core import (
     Event,
     RemoteGoAway,
@@ -30,6 +29,7 @@ from proconsul.rpc.yamux.core import (
 )
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.batch_window import BatchWindow
+from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scheduler import running_scheduler
 from proconsul.util.address import host_port
 
@@ -71,7 +71,7 @@ class YamuxSession:
         client: bool,
         on_stream: Callable[[YamuxStream], None] | None = None,
         budget: Budget | None = None,
-        everywhere: Unfinished | None = None,
+        everywhere: ByteBudget[Holder] | None = None,
     ) -> None:
         self._budget, self._everywhere = budget, everywhere
         self._unfinished = self._busy = 0
@@ -234,7 +234,7 @@ class YamuxSession:
         if self.closed:
             return
         if self._everywhere is not None and unfinished:
-            self._everywhere.hold(self, self._unfinished)
+            hold_unfinished(self._everywhere, self, self._unfinished)
         if self._budget is None:
             return
         if self._unfinished > self._budget.unfinished:
@@ -344,7 +344,7 @@ class YamuxSession:
             except StreamError:
                 pass
         if self._everywhere is not None:
-            self._everywhere.hold(self, 0)
+            hold_unfinished(self._everywhere, self, 0)
         streams, self._streams = self._streams, {}
         error = StreamError(f"session shutdown: {reason}")
         for stream in streams.values():

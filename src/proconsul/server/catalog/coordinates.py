@@ -18,9 +18,9 @@ from proconsul.gossip.core.serf import Coordinate, Member, MemberStatus
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty
-from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
+from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
 from proconsul.state.coordinates import is_valid
 from proconsul.state.watch import QueryResult
@@ -45,7 +45,7 @@ class Coordinates:
         self._context, self._wan = context, wan
         self._pending: dict[tuple[str, str], co.NodeCoordinate] = {}
         self._discarded = 0
-        self._reads = SharedReads(context.store)
+        self._reads = QueryCache(context.store)
 
     async def update(self, request: co.CoordinateUpdateRequest, call: Call) -> Empty:
         if not is_valid(request.coord):

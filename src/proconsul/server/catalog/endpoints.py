@@ -17,7 +17,6 @@ from proconsul.domain.validate import wrong_uuid
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty
-from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import (
     allowed_instances,
@@ -33,6 +32,7 @@ from proconsul.server.catalog.near import near
 from proconsul.server.catalog.registration import prepared_registration
 from proconsul.server.catalog.write_permissions import vet_deregister, vet_register
 from proconsul.server.context import ServerContext
+from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, count_query, refuse, scan
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.catalog_queries import CatalogQueries
@@ -55,7 +55,7 @@ class Catalog:
     def __init__(self, context: ServerContext, datacenters: Callable[[], list[str]]) -> None:
         """`datacenters()` returns all known ones, the nearest first."""
         self._context, self._datacenters = context, datacenters
-        self._reads = SharedReads(context.store)
+        self._reads = QueryCache(context.store)
 
     async def register(self, request: c.RegisterRequest, call: Call) -> Empty:
         check_node(request.node, request.id)

@@ -16,9 +16,9 @@ from proconsul.domain.gateways import (
     ServiceInfo,
 )
 from proconsul.rpc import methods
-from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
+from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, scan
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, chosen, mapped
@@ -29,7 +29,7 @@ class Gateways:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store)
+        self._reads = QueryCache(context.store)
 
     async def services(
         self, request: o.ServiceSpecificRequest, call: Call

@@ -11,7 +11,6 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.options import QuerySource
 from proconsul.rpc import methods
-from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import (
     allowed_instances,
@@ -21,6 +20,7 @@ from proconsul.server.acl.filtering import (
 )
 from proconsul.server.catalog.near import near
 from proconsul.server.context import ServerContext
+from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, count_query, scan
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, chosen
@@ -33,7 +33,7 @@ class Health:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store)
+        self._reads = QueryCache(context.store)
 
     async def _checks(
         self,

@@ -8,10 +8,10 @@ from proconsul.domain import catalog as c
 from proconsul.domain import options as o
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.rpc import methods
-from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import allowed_instances, visible_part
 from proconsul.server.context import ServerContext
+from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import Sharing, scan
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, chosen, mapped
@@ -22,7 +22,7 @@ class Internal:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store)
+        self._reads = QueryCache(context.store)
 
     async def node_info(self, request: o.NodeSpecificRequest, call: Call) -> c.IndexedNodeDump:
         return await self._dump(request, request.node, call)

@@ -14,11 +14,11 @@ from proconsul.domain.discovery_chain.types import (
 )
 from proconsul.domain.errors import CONNECT_DISABLED
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
-from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call
 from proconsul.server.acl.filtering import require
 from proconsul.server.config_entries.admission import require_for_entries
 from proconsul.server.context import ServerContext
+from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, refuse, scan
 from proconsul.state.watch import QueryResult
 
@@ -28,7 +28,7 @@ class DiscoveryChain:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store)
+        self._reads = QueryCache(context.store)
 
     async def get(self, request: DiscoveryChainRequest, call: Call) -> DiscoveryChainResponse:
         require(call.authorizer.service_read(request.name))

@@ -29,7 +29,6 @@ from proconsul.domain.config_entries.validation import validation_steps
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
-from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.acl.filtering import require
@@ -44,6 +43,7 @@ from proconsul.server.config_entries.discovery_chain import DiscoveryChain
 from proconsul.server.config_entries.intentions import check_fit, commit_entry, refuse_beside_consul
 from proconsul.server.config_entries.replication import replicator
 from proconsul.server.context import ServerContext
+from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.watch import QueryResult
@@ -57,7 +57,7 @@ class ConfigEntries:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store)
+        self._reads = QueryCache(context.store)
         self._changing_chain = FairSemaphore(1)
 
     async def apply(self, request: ce.ConfigEntryRequest, call: Call) -> bool:

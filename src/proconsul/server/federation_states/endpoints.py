@@ -15,11 +15,11 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.federation.anti_entropy import FederationStateAntiEntropy, prune_forever
 from proconsul.rpc import methods
-from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import allowed_instances
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
+from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
 from proconsul.server.subsystem import Subsystem, Work
 from proconsul.state.watch import QueryResult
@@ -31,7 +31,7 @@ class FederationStates:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store)
+        self._reads = QueryCache(context.store)
 
     async def apply(self, request: f.FederationStateRequest, call: Call) -> bool:
         if not call.authorizer.operator_write():

@@ -26,7 +26,7 @@ from proconsul.federation.replicator import ReplicationStatus
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
-from proconsul.runtime.shared_result import SharedResult
+from proconsul.runtime.single_flight import SingleFlight
 from proconsul.runtime.workers import load
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
@@ -61,7 +61,9 @@ class FederationPort:
             # has its own counters, so that a diagnosis does not change the metrics
             self.connect = GatewayConnect(tls, GatewayTraffic())
         self.publishing_error = ""
-        self._report = SharedResult("federation-status", self._gather, context.spawn, fresh_s=0.0)
+        self._report = SingleFlight.of_task(
+            "federation-status", self._gather, context.spawn, fresh_s=0.0
+        )
         self.replicator = (
             None
             if identity.is_primary
@@ -175,7 +177,7 @@ class FederationPort:
         Concurrent callers share one report. Each probe is a connection, and other servers accept only 100
         from a gateway, including those that the federation needs.
         """
-        return await self._report.get()
+        return await self._report
 
     async def _gather(self, dialer: Dialer | None = None) -> dict[str, Any]:
         deadline = asyncio.get_running_loop().time() + STATUS_S

@@ -22,12 +22,12 @@ from proconsul.domain.intention_entries import source_id
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import id_problem
 from proconsul.rpc import methods
-from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.config_entries.intentions import change_source
 from proconsul.server.context import ServerContext
 from proconsul.server.intentions.replication import replicator, write_datacenter
+from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, refuse, scan
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.watch import QueryResult
@@ -44,7 +44,7 @@ class Intentions:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = SharedReads(context.store)
+        self._reads = QueryCache(context.store)
         self._changing_entry = FairSemaphore(1)
         """Two changes of one entry must not begin from the same version."""
 

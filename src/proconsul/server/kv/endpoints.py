@@ -13,12 +13,12 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import id_problem
 from proconsul.rpc import methods
-from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import require
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.leader import LockDelays, reap_forever
 from proconsul.server.kv.txn import Txn
+from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, read, scan
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.watch import QueryResult
@@ -32,7 +32,7 @@ class Kvs:
 
     def __init__(self, context: ServerContext, lock_delays: LockDelays) -> None:
         self._context, self._lock_delays = context, lock_delays
-        self._reads = SharedReads(context.store)
+        self._reads = QueryCache(context.store)
 
     async def apply(self, request: kv.KVSRequest, call: Call) -> bool:
         key = request.dir_ent.key

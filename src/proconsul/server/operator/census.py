@@ -16,7 +16,7 @@ from proconsul.gossip.core.serf import Member, MemberStatus, QueryParams
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint, UnknownMethod
-from proconsul.runtime.shared_result import SharedResult, Spawn
+from proconsul.runtime.single_flight import SingleFlight, Spawn
 
 PAGES_MAX = 10
 PAGE_S = 2.0
@@ -31,14 +31,14 @@ class CertificateCensus:
 
     def __init__(self, lan: GossipPool, spawn: Spawn) -> None:
         self._lan = lan
-        self._agents = SharedResult("certificate-census", self._ask_all, spawn, KEPT_S_MIN)
+        self._agents = SingleFlight.of_task("certificate-census", self._ask_all, spawn, KEPT_S_MIN)
 
     async def certificates(self, _request: DCSpecificRequest, call: Call) -> held.Census:
         """Returns the agents and leaves that the caller may see."""
         if not call.authorizer.operator_read():
             raise PermissionDeniedError('the token needs operator = "read"')
         await asyncio.sleep(0)  # `Forwarder.try_call` gives up here, before anything is sent
-        return _visible(await self._agents.get(), call.authorizer)
+        return _visible(await self._agents, call.authorizer)
 
     async def _ask_all(self) -> list[held.AgentCertificates]:
         members, pages, expected = _expected(self._lan.members())

@@ -19,11 +19,11 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.query_template import compile_template
 from proconsul.rpc import methods
-from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.execution import Execution, QueryNotFoundError
+from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, meta, read, scan
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.keys import uuid_key
@@ -39,7 +39,7 @@ class PreparedQueries:
 
     def __init__(self, context: ServerContext, execution: Execution) -> None:
         self._context, self._execution = context, execution
-        self._reads = SharedReads(context.store)
+        self._reads = QueryCache(context.store)
         self._limited = FairSemaphore(1)
         """Held while a query that counts towards the limits is stored, so that the next check includes it."""
 

@@ -25,7 +25,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.cross_dc import CROSS_DC_SERVERS_MAX
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.table import Call, Cost, Endpoint, Method
-from proconsul.runtime.shared_result import SharedResult
+from proconsul.runtime.single_flight import SingleFlight
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.operator.status import RaftViews
@@ -47,7 +47,7 @@ class Relay:
     async def answer(
         self,
         method: Method[ServerReportRequest, ServerReport],
-        own: SharedResult[ServerReport],
+        own: SingleFlight[ServerReport],
         request: ServerReportRequest,
         call: Call,
     ) -> ServerReport:
@@ -55,7 +55,7 @@ class Relay:
         if not call.authorizer.operator_read():
             raise PermissionDeniedError(f'the token needs operator = "read" in {here}')
         if request.datacenter == here and request.node in {"", node}:
-            return await own.get()
+            return await own
         if request.forwarded:
             raise DomainError(f"{UNKNOWN_SERVER}: {node} in {here} now has its address")
         deadline = asyncio.get_running_loop().time() + STATUS_S + 1
@@ -120,8 +120,8 @@ def reports(
 
         return documents.encoded(await documents.details(context, raft, views))
 
-    survey = SharedResult("federation-survey", make_survey, context.spawn, FRESH_S)
-    details = SharedResult("server-details", make_details, context.spawn, FRESH_S)
+    survey = SingleFlight.of_task("federation-survey", make_survey, context.spawn, FRESH_S)
+    details = SingleFlight.of_task("server-details", make_details, context.spawn, FRESH_S)
     shared = {methods.INTERNAL_FEDERATION_SURVEY: survey, methods.INTERNAL_SERVER_DETAILS: details}
     return Subsystem(
         [

@@ -15,9 +15,9 @@ from proconsul.domain.bounds import long_name
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
-from proconsul.rpc.shared_reads import SharedReads
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
+from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, meta, read, refuse, scan
 from proconsul.server.sessions.timers import SessionTimers
 from proconsul.server.subsystem import Subsystem
@@ -35,7 +35,7 @@ class Sessions:
     def __init__(self, context: ServerContext, timers: SessionTimers) -> None:
         self._context, self._timers = context, timers
         self._ttl_ns_min = int(context.config.session_ttl_min_s * 1e9)
-        self._reads = SharedReads(context.store)
+        self._reads = QueryCache(context.store)
 
     async def apply(self, request: s.SessionRequest, call: Call) -> str:
         session = request.session

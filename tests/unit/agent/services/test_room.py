@@ -8,7 +8,7 @@ import pytest
 from services_support import NODE, FakeCatalog, tokens
 from test_many_checks import TTL, _run, _service
 
-from proconsul.agent.services import room
+from proconsul.agent.services import capacity
 from proconsul.agent.services.local import LocalState
 from proconsul.agent.services.registrations import Registrations
 from proconsul.agent.sync.catalog_writer import CatalogWriter
@@ -20,8 +20,8 @@ from proconsul.domain.definitions import CheckDefinition, DefinitionError, Servi
 @pytest.fixture
 def four_rows_of_a_name(monkeypatch: pytest.MonkeyPatch) -> None:
     """There is room for four small rows of one name, and for six in all."""
-    monkeypatch.setattr(room, "NAME_BYTES_MAX", int(4.5 * room.ROW_BYTES))
-    monkeypatch.setattr(room, "BYTES_MAX", int(6.5 * room.ROW_BYTES))
+    monkeypatch.setattr(capacity, "NAME_BYTES_MAX", int(4.5 * capacity.ROW_BYTES))
+    monkeypatch.setattr(capacity, "BYTES_MAX", int(6.5 * capacity.ROW_BYTES))
 
 
 def _web(number: int) -> ServiceDefinition:
@@ -92,12 +92,12 @@ def test_a_full_agent_restores_its_files_and_accepts_its_configuration_and_repla
         assert (len(state.services()), len(state.checks())) == (3, 4)
 
     _run(before, tmp_path)
-    monkeypatch.setattr(room, "BYTES_MAX", 3 * room.ROW_BYTES)
+    monkeypatch.setattr(capacity, "BYTES_MAX", 3 * capacity.ROW_BYTES)
     _run(after, tmp_path)
 
 
 def test_ten_thousand_ordinary_services_with_a_check_each_fit() -> None:
     service = NodeService(id="x" * 80, service="web", tags=["x" * 60] * 10, meta={"a": "b"})
     check = CheckDefinition(name="alive", http="http://a", interval_ns=1)
-    of_check = room.check_claim(check.health_check("n"), check, "", service)
-    assert 10_000 * (room.service_claim(service, "").size + of_check.size) < room.BYTES_MAX
+    of_check = capacity.check_claim(check.health_check("n"), check, "", service)
+    assert 10_000 * (capacity.service_claim(service, "").size + of_check.size) < capacity.BYTES_MAX

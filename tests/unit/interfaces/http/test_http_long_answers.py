@@ -30,10 +30,10 @@ from proconsul.domain.config_entries.messages import IndexedConfigEntries
 from proconsul.domain.golang import json as golang_json
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv import DirEntry
-from proconsul.interfaces.http import encodings as encodings_module
-from proconsul.interfaces.http import long_json
-from proconsul.interfaces.http.encodings import SharedEncodings
-from proconsul.interfaces.http.long_json import Rows, plain
+from proconsul.interfaces.http import compression as encodings_module
+from proconsul.interfaces.http import json_body as long_json
+from proconsul.interfaces.http.compression import SharedEncodings
+from proconsul.interfaces.http.json_body import Rows, plain
 from proconsul.interfaces.http.responses import indented
 from proconsul.net.http import Response
 from proconsul.rpc import methods

@@ -24,7 +24,7 @@ from proconsul.domain.kv import KeyRequest
 from proconsul.domain.messages import MessageType
 from proconsul.interfaces.http.response_cache import ENTRY_FRACTION, REQUEST_BYTES_MAX
 from proconsul.rpc import methods
-from proconsul.rpc.grounds import collecting
+from proconsul.rpc.dependencies import collecting
 from proconsul.rpc.limits import Rates
 from proconsul.state.kv import COMMITS_COMPARED_MAX
 from proconsul.telemetry.counted import noting
@@ -227,16 +227,16 @@ def test_work_that_a_request_leaves_behind_changes_nothing_about_its_answer() ->
     """Tasks have the context of the request that started them."""
 
     async def test(http: HttpInMemory) -> None:
-        with collecting() as grounds, noting() as counted:
+        with collecting() as dependencies, noting() as counted:
             assert (
                 http.core.try_rpc(methods.KVS_GET, KeyRequest(datacenter="dc1", key="k"))
                 is not None
             )
             later = asyncio.create_task(http.core.rpc(methods.KVS_GET, KeyRequest(key="other")))
-        watch, counters = grounds.watch, list(counted.counters)
+        watch, counters = dependencies.watch, list(counted.counters)
         await later
-        assert grounds.are_complete
-        assert (grounds.watch, counted.counters) == (watch, counters)
+        assert dependencies.are_complete
+        assert (dependencies.watch, counted.counters) == (watch, counters)
 
     _run(test)
 

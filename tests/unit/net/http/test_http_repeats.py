@@ -10,8 +10,8 @@ import pytest
 from http_world import World, serve
 
 from proconsul.net.http import HttpServer, equal_waits
+from proconsul.net.http.batching import GetBatcher
 from proconsul.net.http.protocol import HttpConnection
-from proconsul.net.http.repeats import Repeats
 from proconsul.testing.waiting import until
 
 WAIT = b"GET /wait HTTP/1.1\r\n\r\n"
@@ -40,7 +40,7 @@ def three_clients(
         may_share=lambda _: may_share and not blocks,
         may_wait_together=lambda _: blocks,
     )
-    server.repeats = Repeats(server, rules)
+    server.repeats = GetBatcher(server, rules)
     return [Client(server, request) for _ in range(3)]
 
 

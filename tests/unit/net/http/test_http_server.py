@@ -16,8 +16,8 @@ import uvloop
 from http_world import World, response, serve
 
 from proconsul.net.http import HttpServer, Response
+from proconsul.net.http.batching import GetBatcher
 from proconsul.net.http.protocol import HttpConnection
-from proconsul.net.http.repeats import Repeats
 from proconsul.testing.waiting import until
 
 _OK = b"HTTP/1.1 200 OK\r\n"
@@ -346,7 +346,9 @@ def test_a_client_that_is_gone_at_once_leaves_no_coroutine_behind() -> None:
 def test_only_a_request_that_arrives_at_once_and_alone_is_answered_without_parsing() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         known = b"GET /known HTTP/1.1\r\nHost: x\r\n\r\n"
-        server.repeats = Repeats(server, Mock(recall=lambda _: {known: Response(200, b"recalled")}))
+        server.repeats = GetBatcher(
+            server, Mock(recall=lambda _: {known: Response(200, b"recalled")})
+        )
         reader, writer = await connect()
 
         async def answers(*parts: bytes) -> list[bytes]:

@@ -16,7 +16,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl import views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import ACL_NOT_FOUND, HttpError, translate, undecodable
-from proconsul.interfaces.http.long_json import Rows, each
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import NO_ANSWER_HEAD, text_answer
@@ -111,8 +111,8 @@ async def policies(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/policies"""
     request = r.ACLPolicyListRequest(**query_options(req, api.config))
     out = await asked(api, methods.ACL_POLICY_LIST, request)
-    rows = Rows(out.policies or (), each(views.policy_stub))
-    return await api.long_json(req, rows, api.meta(out))
+    rows = Rows(out.policies or (), views.policy_stub)
+    return api.json(req, rows, api.meta(out))
 
 
 async def create_policy(api: HttpApi, req: ApiRequest) -> Response:
@@ -165,7 +165,7 @@ async def roles(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/roles"""
     request = r.ACLRoleListRequest(policy=req.first("policy"), **query_options(req, api.config))
     out = await asked(api, methods.ACL_ROLE_LIST, request)
-    return await api.long_json(req, Rows(out.roles or (), each(views.role)), api.meta(out))
+    return api.json(req, Rows(out.roles or (), views.role), api.meta(out))
 
 
 async def create_role(api: HttpApi, req: ApiRequest) -> Response:
@@ -219,7 +219,7 @@ async def rules(api: HttpApi, req: ApiRequest) -> Response:
         auth_method=req.first("authmethod"), **query_options(req, api.config)
     )
     out = await asked(api, methods.ACL_BINDING_RULE_LIST, request)
-    return await api.long_json(req, Rows(out.binding_rules or (), each(views.rule)), api.meta(out))
+    return api.json(req, Rows(out.binding_rules or (), views.rule), api.meta(out))
 
 
 async def rule(api: HttpApi, req: ApiRequest) -> Response:

@@ -20,7 +20,7 @@ from proconsul.interfaces.http.acl import views
 from proconsul.interfaces.http.acl.endpoints import asked
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
-from proconsul.interfaces.http.long_json import Rows, each
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import text_answer
@@ -86,7 +86,7 @@ async def every(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/list"""
     request = DCSpecificRequest(**_options(api, req))
     out = await asked(api, methods.ACL_LIST, request)
-    return await api.long_json(req, Rows(out.acls or (), each(views.legacy)), api.meta(out))
+    return api.json(req, Rows(out.acls or (), views.legacy), api.meta(out))
 
 
 async def _get(api: HttpApi, req: ApiRequest) -> r.IndexedACLs:

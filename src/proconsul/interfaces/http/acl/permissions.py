@@ -19,14 +19,13 @@ from proconsul.domain.validate import is_uuid
 from proconsul.interfaces.http.acl.endpoints import refused
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError
-from proconsul.interfaces.http.long_json import Rows
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import emptied
 
 
 async def rights(api: HttpApi, req: ApiRequest) -> Response:
@@ -50,12 +49,10 @@ async def rights(api: HttpApi, req: ApiRequest) -> Response:
         "Description": token.description,
         "Datacenter": datacenter,
         "DefaultPolicy": "allow" if allows else "deny",
-        "Rules": Rows(rules, list),
+        "Rules": Rows(rules),
         "Trial": trial,
     }
-    response = await api.long_json(req, view)
-    await run_steps(emptied(rules))
-    return response
+    return api.json(req, view)
 
 
 async def _own_token(api: HttpApi, options: dict[str, Any]) -> t.ACLToken:

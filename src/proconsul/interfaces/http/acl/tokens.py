@@ -27,13 +27,12 @@ from proconsul.interfaces.http.acl.endpoints import (
     write_options,
 )
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.long_json import Rows, each
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-from proconsul.runtime.scheduler import run_steps
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps
 
 
 async def tokens(api: HttpApi, req: ApiRequest) -> Response:
@@ -49,8 +48,8 @@ async def tokens(api: HttpApi, req: ApiRequest) -> Response:
     out = await asked(api, methods.ACL_TOKEN_LIST, request)
     found = out.tokens or []
     if service := req.first("servicename"):  # servers of Consul 1.8 do not know this filter
-        found = await run_steps(chosen(found, lambda token: _is_of_service(token, service)))
-    return await api.long_json(req, Rows(found, each(views.token_stub)), api.meta(out))
+        found = [token for token in found if _is_of_service(token, service)]
+    return api.json(req, Rows(found, views.token_stub), api.meta(out))
 
 
 def _is_of_service(token: t.ACLTokenListStub, service: str) -> bool:
@@ -108,13 +107,13 @@ async def _read_expanded(api: HttpApi, req: ApiRequest, accessor: str) -> Respon
     roles = await _linked_roles(api, out.token, options)
     policies = await _linked_policies(api, [out.token, *roles], options)
     view = views.token(out.token) | {
-        "ExpandedPolicies": Rows(policies, each(views.policy)),
-        "ExpandedRoles": Rows(roles, each(views.role)),
+        "ExpandedPolicies": Rows(policies, views.policy),
+        "ExpandedRoles": Rows(roles, views.role),
         "AgentACLDefaultPolicy": "allow" if api.config.default_policy_allows else "deny",
         "AgentACLDownPolicy": api.config.down_policy,
         "ResolvedByAgent": api.config.node_name,
     }
-    return await api.long_json(req, view, api.meta(out))
+    return api.json(req, view, api.meta(out))
 
 
 async def _linked_roles(api: HttpApi, row: t.ACLToken, options: dict[str, Any]) -> list[t.ACLRole]:

@@ -23,7 +23,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.long_json import Rows
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.runtime.scheduler import run_steps
@@ -40,7 +40,7 @@ async def calls(api: HttpApi, req: ApiRequest) -> Response:
     async with api.estates.slot():
         estate = await _estate(api, req, authorizer, with_servers=False)
         report = await run_steps(all_calls(estate, req.first("service")))
-    return await _answer(api, req, report)
+    return _respond(api, req, report)
 
 
 async def what_if(api: HttpApi, req: ApiRequest) -> Response:
@@ -59,7 +59,7 @@ async def what_if(api: HttpApi, req: ApiRequest) -> Response:
             report = await run_steps(predicted(estate, loss))
         except UnknownPartError as error:
             raise bad_request(f"Bad request: {error}") from None
-    return await _answer(api, req, report)
+    return _respond(api, req, report)
 
 
 async def certificates(api: HttpApi, req: ApiRequest) -> Response:
@@ -72,7 +72,7 @@ async def certificates(api: HttpApi, req: ApiRequest) -> Response:
         inquiry.note_missing_rule(api.config.datacenter, 'acl = "read" to list tokens')
     primary = api.agent.settings.identity.primary_datacenter
     steps = expiring.report(found, primary, inquiry.gaps, datetime.now(UTC))
-    return await _answer(api, req, await run_steps(steps))
+    return _respond(api, req, await run_steps(steps))
 
 
 async def _estate(
@@ -90,8 +90,8 @@ async def _estate(
     return Estate(datacenters, primary, authorizer, default_allows, inquiry.gaps)
 
 
-async def _answer(api: HttpApi, req: ApiRequest, report: Struct) -> Response:
-    """Encodes the lists of a report in steps."""
+def _respond(api: HttpApi, req: ApiRequest, report: Struct) -> Response:
+    """Returns a report as JSON. Its lists may be long."""
     fields = zip(report.__struct_encode_fields__, astuple(report), strict=True)
-    tree = {name: Rows(value, list) if isinstance(value, list) else value for name, value in fields}
-    return await api.long_json(req, tree)
+    tree = {name: Rows(value) if isinstance(value, list) else value for name, value in fields}
+    return api.json(req, tree)

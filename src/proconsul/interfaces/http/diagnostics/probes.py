@@ -5,7 +5,7 @@ from __future__ import annotations
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.diagnostics.mesh_why import NAME_CHARS_MAX, facts_of
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.long_json import Rows
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
@@ -25,10 +25,10 @@ async def matrix(api: HttpApi, req: ApiRequest) -> Response:
         "PrimaryDatacenter": found.primary,
         "State": found.state,
         "Omitted": viewer.matrix.omitted,
-        "Datacenters": Rows(found.datacenters, list),
-        "Links": Rows(found.links, list),
+        "Datacenters": Rows(found.datacenters),
+        "Links": Rows(found.links),
     }
-    return await api.long_json(req, tree, b"X-Consul-Index: %d\r\n" % index)
+    return api.json(req, tree, b"X-Consul-Index: %d\r\n" % index)
 
 
 async def servers(api: HttpApi, req: ApiRequest) -> Response:

@@ -14,11 +14,12 @@ from proconsul.domain.bounds import size_of
 from proconsul.domain.catalog import HealthCheck, NodeService
 from proconsul.domain.definitions import CheckType, DefinitionError
 from proconsul.domain.row_bytes import repeated_bytes
+from proconsul.runtime.budget import ByteBudget
 from proconsul.util.goquote import go_quote
 
 BYTES_MAX = 256 << 20
 NAME_BYTES_MAX = 128 << 20
-"""The limit for the services of one name with their checks, so that one token leaves room for the others."""
+"""The limit for the services of one name with their checks, so that one token cannot take it all."""
 ROW_BYTES = 8 * 1024
 """The bytes added to the texts of each service and check, for its objects, its file and its output."""
 _VALUE_BYTES = 64
@@ -40,14 +41,14 @@ class Claim(NamedTuple):
 
 
 def service_claim(service: NodeService, token: str) -> Claim:
-    """Returns the room that a service needs, without its checks."""
+    """Returns the capacity that a service needs, without its checks."""
     return Claim(("service", service.id), service.service, _bytes_of((service, token)))
 
 
 def check_claim(
     check: HealthCheck, how: CheckType | None, token: str, service: NodeService | None
 ) -> Claim:
-    """Returns the room that a check needs. `service` is None for the node, and `how` for maintenance."""
+    """Returns the capacity that a check needs. `service` is None for the node, and `how` for maintenance."""
     size = _bytes_of((check.check_id, check.name, check.notes, how, token))
     if service is None:
         return Claim(("check", check.check_id), "", size)
@@ -59,13 +60,12 @@ def _bytes_of(parts: tuple[object, ...]) -> int:
     return ROW_BYTES + size.chars + size.values * _VALUE_BYTES
 
 
-class Room:
+class Capacity:
     """The claims of all services and checks of an agent."""
 
     def __init__(self) -> None:
         self._claims: dict[tuple[Kind, str], Claim] = {}
-        self._bytes_by_name = Counter[str]()
-        self._total = 0
+        self._budget = ByteBudget[str](BYTES_MAX)
 
     def require(self, claims: Iterable[Claim]) -> None:
         """Raises `DefinitionError` unless the claims fit. They always do if they replace larger ones."""
@@ -75,26 +75,22 @@ class Room:
             if (old := self._claims.get(claim.key)) is not None:
                 growth[old.name] -= old.size
         for name, size in growth.items():
-            if size > 0 and self._bytes_by_name[name] + size > NAME_BYTES_MAX:
+            if size > 0 and self._budget.held(name) + size > NAME_BYTES_MAX:
                 what = f"instances and checks of {go_quote(name)}" if name else "checks of the node"
                 raise _full(what, NAME_BYTES_MAX)
-        if growth.total() > 0 and self._total + growth.total() > BYTES_MAX:
+        if growth.total() > 0 and self._budget.total + growth.total() > BYTES_MAX:
             raise _full("services and checks", BYTES_MAX)
 
     def take(self, claim: Claim) -> None:
         """Counts the claim instead of an earlier one with its key, even if it does not fit."""
         self.free(*claim.key)
         self._claims[claim.key] = claim
-        self._bytes_by_name[claim.name] += claim.size
-        self._total += claim.size
+        self._budget.add(claim.name, claim.size)
 
     def free(self, kind: Kind, row_id: str) -> None:
         """Stops counting a service or check. Unknown IDs are ignored."""
         if (claim := self._claims.pop((kind, row_id), None)) is not None:
-            self._total -= claim.size
-            self._bytes_by_name[claim.name] -= claim.size
-            if not self._bytes_by_name[claim.name]:
-                del self._bytes_by_name[claim.name]
+            self._budget.add(claim.name, -claim.size)
 
 
 def _full(what: str, bytes_max: int) -> DefinitionError:

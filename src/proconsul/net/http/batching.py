@@ -1,7 +1,7 @@
 """Answers equal reads together if they arrive in the same turn of the event loop.
 
 All of them have arrived before their answer is looked up or computed, so it is as new as if each had its
-own. This module compares bytes and knows nothing of the API: `Repeatable` says which answers may be used
+own. This module compares bytes and knows nothing of the API: `BatchPolicy` says which answers may be used
 again.
 """
 
@@ -28,7 +28,7 @@ GATHERED_MAX = 256
 """How many different requests are looked up in one turn. Further ones are answered in the ordinary way."""
 
 
-class Repeatable(Protocol):
+class BatchPolicy(Protocol):
     """Judges requests by their bytes, before they are parsed. No method may block."""
 
     def recall(self, requests: Mapping[bytes, Sized], /) -> Mapping[bytes, Response]:
@@ -44,10 +44,10 @@ class Repeatable(Protocol):
         ...
 
 
-class Repeats:
+class GetBatcher:
     """The reads that wait for the end of this turn of the loop. A connection has one here at most."""
 
-    def __init__(self, server: HttpServer, repeatable: Repeatable) -> None:
+    def __init__(self, server: HttpServer, repeatable: BatchPolicy) -> None:
         self._server, self._repeatable = server, repeatable
         self._loop = asyncio.get_running_loop()
         self._gathered: dict[bytes, list[HttpConnection]] = {}

@@ -21,7 +21,7 @@ Key: TypeAlias = tuple[str, bytes]
 """The method and the encoded request, which includes the token and the datacenter."""
 
 
-class SharedCalls:
+class ReadBatcher:
     """The reads that are under way to other servers, and those that wait to be sent."""
 
     def __init__(self) -> None:
@@ -30,7 +30,7 @@ class SharedCalls:
         self._next: dict[Key, list[asyncio.Future[bytes | None]]] = {}
         """Callers that share the next request, besides its sender."""
 
-    async def answer(self, key: Key, send: Callable[[], Awaitable[bytes]]) -> bytes:
+    async def read(self, key: Key, send: Callable[[], Awaitable[bytes]]) -> bytes:
         """Returns what `send()` returns, or the answer to an equal request that was sent after this call.
 
         Raises the errors of `send()`.

@@ -18,7 +18,7 @@ from proconsul.rpc.table import Method
 from proconsul.state.watch import Watch
 
 
-class Grounds:
+class Dependencies:
     """The call behind an answer, the rights of its token, and the watch of its query."""
 
     __slots__ = (
@@ -60,22 +60,22 @@ class Grounds:
         self.method, self.request, self.authorizer = method, request, authorizer
 
 
-_current: ContextVar[Grounds | None] = ContextVar("grounds", default=None)
+_current: ContextVar[Dependencies | None] = ContextVar("grounds", default=None)
 
 
-def current() -> Grounds | None:
+def current() -> Dependencies | None:
     """Returns the grounds to complete, or None if nobody collects them."""
-    grounds = _current.get()
-    return grounds if grounds is not None and grounds.is_open else None
+    dependencies = _current.get()
+    return dependencies if dependencies is not None and dependencies.is_open else None
 
 
 @contextmanager
-def collecting() -> Iterator[Grounds]:
+def collecting() -> Iterator[Dependencies]:
     """Yields the grounds of the request that is answered in the meantime."""
-    grounds = Grounds()
-    before = _current.set(grounds)
+    dependencies = Dependencies()
+    before = _current.set(dependencies)
     try:
-        yield grounds
+        yield dependencies
     finally:
-        grounds.is_open = False
+        dependencies.is_open = False
         _current.reset(before)

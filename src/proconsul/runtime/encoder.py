@@ -1,0 +1,160 @@
+"""Encodes response bodies with many rows: in batches, in bounded memory, and once for equal requests.
+
+HTTP and RPC each have an `Encoder`, and supply the format as an iterator of bytes. Bodies that are being sent
+are not counted here, because the listeners have budgets for them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import OrderedDict
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import Any, NamedTuple, TypeAlias
+
+from proconsul.runtime.budget import MODERATE_BYTES, Account, ByteBudget
+from proconsul.runtime.clients import BUSY, BusyError, client
+from proconsul.runtime.scheduler import FairSemaphore, queue_steps
+from proconsul.runtime.single_flight import SingleFlight
+from proconsul.util.steps import Steps
+
+Chunks: TypeAlias = tuple[bytes, ...]
+Body: TypeAlias = bytes | Chunks | SingleFlight[Chunks]
+"""A short body, a long one, or a long one that has to be awaited."""
+Encode: TypeAlias = Callable[[], Iterator[bytes]]
+"""Yields a body from its beginning, with at most one batch of rows in each item."""
+
+BATCH_ROWS_MAX = 32
+CHUNK_BYTES = 32 * 1024
+"""The intended size of a batch."""
+SHORT_ROWS, SHORT_BYTES = 64, 256 * 1024
+"""A body within both limits is encoded synchronously, and so is a single row."""
+ENCODING_BYTES_MAX = 64 << 20
+"""The budget for partly encoded bodies. One body may use a quarter of it."""
+SLOTS, SLOTS_OF_CLIENT = 4, 2
+"""How many bodies may be encoded outside of that budget."""
+ROWS_MAX = 4_000_000
+"""The limit for the rows that unfinished bodies keep alive. Most are only references to rows of tables."""
+ROW_BYTES = 512
+"""The estimated memory of such a row."""
+CACHE_ENTRIES_MAX, CACHE_BYTES_MAX = 1024, 64 << 20
+
+
+def encode_batches(rows: Iterable[Any], encode: Callable[[Any], bytes]) -> Iterator[bytes]:
+    """Yields `encode(batch)` for the parts of a list, or of a map in the order of its keys.
+
+    The size of each batch determines the number of rows in the next one.
+    """
+    table = rows if isinstance(rows, Mapping) else None
+    left, count = iter(rows if table is None else sorted(table)), 1
+    while batch := list(islice(left, count)):
+        data = encode(batch if table is None else {key: table[key] for key in batch})
+        count = min(BATCH_ROWS_MAX, CHUNK_BYTES * count // len(data)) or 1
+        yield data
+
+
+class _Entry(NamedTuple):
+    value: object
+    body: Body
+
+
+class Encoder:
+    """Encodes the bodies of one interface, and caches recent ones for at most `cache_s`."""
+
+    def __init__(self, cache_s: float = math.inf) -> None:
+        self._cache_s = cache_s
+        self._entries = OrderedDict[Hashable, _Entry]()
+        """The least recently used entry is first."""
+        self._cached = ByteBudget[Hashable](CACHE_BYTES_MAX)
+        self._rows = ByteBudget[Hashable](ROWS_MAX * ROW_BYTES)
+        self._encoding = ByteBudget[Hashable](ENCODING_BYTES_MAX)
+        self._slots = FairSemaphore(SLOTS, of_client=SLOTS_OF_CLIENT)
+
+    def encode(self, value: object, rows: int, encode: Encode, key: Hashable = None) -> Body:
+        """Returns the body for `value`, which has `rows` rows. Raises `BusyError`, also when it is awaited.
+
+        With a `key`, the body is cached, and `value` must never change. An entry is used only for an equal
+        value, so the key need not tell tokens or states apart. Comparing rows mostly compares pointers.
+        """
+        if (entry := self._entries.get(key)) and (entry.value is value or entry.value == value):
+            self._entries.move_to_end(key)
+            return entry.body
+        if rows <= SHORT_ROWS and (body := _join_short(encode(), rows)) is not None:
+            self._store(key, _Entry(value, body), len(body))
+            return body
+        flight = SingleFlight(partial(self._begin, key, value, rows, encode))
+        flight.start()
+        self._store(key, _Entry(value, flight), 0)
+        return flight
+
+    def _begin(
+        self, key: Hashable, value: object, rows: int, encode: Encode
+    ) -> asyncio.Task[Chunks]:
+        owner, size = client.get(), max(rows * ROW_BYTES, MODERATE_BYTES)
+        if not self._rows.try_add(owner, size, is_moderate=size <= MODERATE_BYTES):
+            raise BusyError(BUSY)
+
+        def finish(task: asyncio.Task[Chunks]) -> None:
+            self._rows.add(owner, -size)
+            chunks = None if task.cancelled() or task.exception() else task.result()
+            if (entry := self._entries.get(key)) and entry.value is value:
+                self._evict(key)
+                if chunks:
+                    self._store(key, _Entry(value, chunks), sum(map(len, chunks)))
+
+        task = asyncio.create_task(self._encode_long(encode))
+        task.add_done_callback(finish)
+        return task
+
+    async def _encode_long(self, encode: Encode) -> Chunks:
+        """The size is not known in advance. A body that outgrows the budget starts again in a slot."""
+        with suppress(BusyError), Account(self._encoding) as account:
+            return await queue_steps(_collect(encode(), account))
+        async with self._slots.slot():
+            return await queue_steps(_collect(encode(), None))
+
+    def _store(self, key: Hashable, entry: _Entry, size: int) -> None:
+        if key is None or size > self._cached.limit // 4:  # it would displace most others
+            return
+        self._evict(key)
+        self._entries[key] = entry
+        self._cached.set(key, size)
+        if size and self._cache_s < math.inf:
+            asyncio.get_running_loop().call_later(self._cache_s, self._evict, key)
+        while len(self._entries) > CACHE_ENTRIES_MAX or self._cached.total > self._cached.limit:
+            self._evict(next(iter(self._entries)))
+
+    def _evict(self, key: Hashable) -> None:
+        self._entries.pop(key, None)
+        self._cached.release(key)
+
+
+def _join_short(parts: Iterator[bytes], rows: int) -> bytes | None:
+    """Returns the whole body, or None as soon as it has turned out to be long."""
+    body, size = [], 0
+    for part in parts:
+        body.append(part)
+        size += len(part)
+        if size > SHORT_BYTES and rows > 1:
+            return None
+    return b"".join(body)
+
+
+def _collect(parts: Iterator[bytes], account: Account | None) -> Steps[Chunks]:
+    """Joins small parts to chunks. Raises `BusyError` if `account` cannot hold them."""
+    chunks, chunk, size = [], b"", 0
+    for part in parts:
+        if len(chunk) >= CHUNK_BYTES:
+            chunks.append(chunk)
+            chunk = b""
+        chunk += part
+        size += len(part)
+        if account is not None:
+            if size > ENCODING_BYTES_MAX // 4:
+                raise BusyError(BUSY)
+            account.grow_to(size, client.get())
+        yield
+    return (*chunks, chunk)
