@@ -18,16 +18,15 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog import NodeInfo, RegisterRequest
 from proconsul.domain.connect import CAConfiguration, CARoot
 from proconsul.domain.coordinate import NodeCoordinate
-from proconsul.domain.federation import FederationState, FederationStateRequest
+from proconsul.domain.federation import FederationStateRequest
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
 from proconsul.interfaces.http import views
-from proconsul.interfaces.http.federation import state_tree
-from proconsul.interfaces.http.json_body import each, long_json
-from proconsul.interfaces.http.kv import entries_view
+from proconsul.interfaces.http.federation import state_view
+from proconsul.interfaces.http.kv import entry_view
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
 from proconsul.util.steps import run_to_completion
@@ -111,21 +110,21 @@ def _answer(store: Store, path: str) -> tuple[int, object]:
     catalog = store.catalog
     name = path.rsplit("/", 1)[1]
     many: dict[str, Any] = {
-        "catalog/nodes": lambda: (catalog.nodes(), views.nodes),
+        "catalog/nodes": lambda: (catalog.nodes(), _each(views.node)),
         "catalog/service": lambda: (
             run_to_completion(catalog.service_nodes(name)),
-            each(views.service_node),
+            _each(views.service_node),
         ),
-        "health/node": lambda: (catalog.node_checks(name), views.checks),
-        "health/checks": lambda: (catalog.service_checks(name), views.checks),
-        "health/state": lambda: (catalog.checks_in_state(name), views.checks),
+        "health/node": lambda: (catalog.node_checks(name), _each(views.check)),
+        "health/checks": lambda: (catalog.service_checks(name), _each(views.check)),
+        "health/state": lambda: (catalog.checks_in_state(name), _each(views.check)),
         "health/service": lambda: (
             run_to_completion(catalog.check_service_nodes(name)),
-            views.check_service_nodes,
+            _each(views.instance),
         ),
-        "internal/federation-states": lambda: (store.federation.all(), _each(_federation_state)),
+        "internal/federation-states": lambda: (store.federation.all(), _each(state_view)),
         "internal/ui": lambda: (catalog.node_dump(), _each(_node_with_all)),
-        "kv/?recurse": lambda: (run_to_completion(store.kv.entries("")), entries_view),
+        "kv/?recurse": lambda: (run_to_completion(store.kv.entries("")), _each(entry_view)),
         "kv/?keys": lambda: (run_to_completion(store.kv.keys("")), list),
         "catalog/services": lambda: (run_to_completion(catalog.services()), dict),
         "coordinate/nodes": lambda: (
@@ -140,21 +139,17 @@ def _answer(store: Store, path: str) -> tuple[int, object]:
     if path == "internal/federation-states/mesh-gateways":
         index, states, _ = store.federation.all()
         return index, {
-            state.datacenter: views.check_service_nodes(state.mesh_gateways or (), nulls=True)
+            state.datacenter: _each(views.instance)(state.mesh_gateways or (), nulls=True)
             for state in states
         }
     if path == "kv/locked":
         index, row, _ = store.kv.get("locked")
-        return index, entries_view([row]) if row else []
+        return index, _each(entry_view)([row]) if row else []
     group = "/".join(path.split("/")[:2])
     if group in {"catalog/node", "catalog/node-services"}:
         return _node_answer(store, name, listed=group == "catalog/node-services")
     (index, rows, _), view = many[group]()
     return index, view(rows)
-
-
-def _federation_state(row: FederationState) -> object:
-    return json.loads(b"".join(run_to_completion(long_json(state_tree(row)))))
 
 
 def _node_with_all(one: NodeInfo) -> dict[str, Any]:

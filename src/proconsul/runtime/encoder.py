@@ -114,6 +114,9 @@ class Encoder:
         with suppress(BusyError), Account(self._encoding) as account:
             return await queue_steps(_collect(encode(), account))
         async with self._slots.slot():
+            client.set(
+                (Encoder, client.get())
+            )  # its own flow, or it would starve the client's other work
             return await queue_steps(_collect(encode(), None))
 
     def _store(self, key: Hashable, entry: _Entry, size: int) -> None:

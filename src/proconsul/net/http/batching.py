@@ -9,11 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable, Mapping, Sized
 from typing import TYPE_CHECKING, Protocol
 
-from proconsul.net.http.equal_waits import EqualWaits
 from proconsul.net.http.message import Response
 from proconsul.net.http.outgoing import PORTION_BYTES, head_of
 from proconsul.runtime.scheduler import SLICE_S
@@ -26,6 +25,8 @@ REQUEST_BYTES_MAX = 4096
 """Longer requests are not compared, as that takes time, too."""
 GATHERED_MAX = 256
 """How many different requests are looked up in one turn. Further ones are answered in the ordinary way."""
+BATCH_S = 0.02
+"""If nothing changes, a blocking query waits at most this much longer than it would alone."""
 
 
 class BatchPolicy(Protocol):
@@ -55,7 +56,7 @@ class GetBatcher:
         """Answers that are not sent yet, with their encodings."""
         self._large: deque[tuple[HttpConnection, Response, bytes]] = deque()
         """Unsent answers without encodings. Their own queue keeps them from delaying small ones."""
-        self._waits = EqualWaits()
+        self._waits = _BlockingQueries()
         self._latest: HttpConnection | None = None
         self._is_scheduled = False
 
@@ -113,3 +114,43 @@ class GetBatcher:
             self._is_scheduled = False
             if self._gathered or self._small or self._large:
                 self._schedule()
+
+
+class _BlockingQueries:
+    """Lets equal blocking queries wait as one, so that a change costs one evaluation for many clients.
+
+    While one is in flight, equal ones form a batch. That begins after `BATCH_S`, or as soon as an equal query
+    returns, so the news of a change is never delayed.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: Counter[bytes] = Counter()
+        """The number of evaluations in progress, for requests that have any."""
+        self._gathered: dict[bytes, tuple[list[HttpConnection], asyncio.TimerHandle]] = {}
+
+    def add(self, data: bytes, connections: list[HttpConnection]) -> None:
+        """Takes the connections that have just sent the request `data`."""
+        if data in self._gathered:
+            self._gathered[data][0].extend(connections)
+        elif data in self._waiting:
+            timer = asyncio.get_running_loop().call_later(BATCH_S, self._begin_gathered, data)
+            self._gathered[data] = connections, timer
+        else:
+            self._begin(data, connections)
+
+    def _begin_gathered(self, data: bytes) -> None:
+        connections, timer = self._gathered.pop(data)
+        timer.cancel()
+        self._begin(data, connections)
+
+    def _begin(self, data: bytes, connections: list[HttpConnection]) -> None:
+        remaining = [connection for connection in connections if connection.is_open]
+        if remaining and (task := remaining[0].parse_gathered(remaining[1:])) is not None:
+            self._waiting[data] += 1
+            task.add_done_callback(lambda _: self._answered(data))
+
+    def _answered(self, data: bytes) -> None:
+        if others := self._waiting.pop(data) - 1:
+            self._waiting[data] = others
+        if data in self._gathered:
+            self._begin_gathered(data)

@@ -315,8 +315,7 @@ def test_encodings_are_shared_and_never_stale() -> None:
         nodes=[web_instance()], **META
     )
     first = get(api, "/v1/health/service/web")
-    assert get(api, "/v1/health/service/web?index=3&token=x").body == first.body
-    assert api.encodings.hits == 1
+    assert get(api, "/v1/health/service/web?index=3&token=x").body is first.body
     # The same index, but other content: as after a restore.
     agent.answers[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(
         nodes=[web_instance(tags=["new"])], **META
@@ -380,7 +379,7 @@ def test_metrics_count_requests() -> None:
     get(api, "/v1/kv/a")
     names = [one["Name"] for one in json.loads(get(api, "/v1/agent/metrics").body)["Samples"]]
     assert "consul.http.GET.v1.kv._" in names
-    exposition = b"".join(get(api, "/v1/agent/metrics?format=prometheus").portions)
+    exposition = get(api, "/v1/agent/metrics?format=prometheus").body
     assert b"consul_http_GET_v1_kv___count 1" in exposition
 
 

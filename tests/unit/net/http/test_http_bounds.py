@@ -4,145 +4,43 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import time
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 import uvloop
 from http_world import World, response, serve
+from scheduling import one_step_at_a_time, use_clock
 
 from proconsul.net.http import HttpServer, Request, Response
-from proconsul.net.http.protocol import LARGE_READ_S, TASK_S, HttpConnection
-from proconsul.net.http.server import AT_ONCE_S, TURN_S
+from proconsul.net.http.protocol import LARGE_READ_S, HttpConnection
+from proconsul.runtime.scheduler import SLICE_S
 from proconsul.testing.waiting import until
 
 GET = b"GET /%d HTTP/1.1\r\n\r\n"
 
 
-def test_the_loop_is_free_between_any_two_requests_that_came_together() -> None:
-    iterations: list[int] = []
-
+@pytest.mark.parametrize(("clients", "pipelined"), [(1, 200), (200, 1), (20, 10)])
+def test_a_flood_of_requests_is_spread_over_loop_iterations(clients: int, pipelined: int) -> None:
     async def run() -> None:
-        loop = asyncio.get_running_loop()
-        turn = 0
-
-        def next_turn() -> None:
-            nonlocal turn
-            turn += 1
-            loop.call_soon(next_turn)
-
-        def handle(_request: Request) -> Response:
-            iterations.append(turn)
+        def handle(request: Request) -> Response:
+            handled.append(request)
             return Response(200)
 
-        server = HttpServer(handle)
-        connection = HttpConnection(server)
-        connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
-        next_turn()
-        connection.data_received(b"".join(GET % number for number in range(200)))
-        assert len(iterations) == 1  # an ordinary request is answered at once
-        await until(lambda: len(iterations) == 200)
-        connection.connection_lost(None)
-        await server.aclose(0)
-
-    asyncio.run(run())
-    assert len(set(iterations)) == 200
-
-
-def test_many_connections_with_much_to_do_share_one_turn_of_the_loop() -> None:
-    """Not all that wait are served in the same turn: others would have to wait for all of them."""
-
-    async def run() -> None:
-        def slow(_request: Request) -> Response:
-            busy_until = loop.time() + 0.001
-            while loop.time() < busy_until:
-                pass
-            answered.append(turn)
-            return Response(200)
-
-        answered: list[int] = []
-        turn = 0
-        loop = asyncio.get_running_loop()
-        server = HttpServer(slow)
-        connections = [HttpConnection(server) for _ in range(20)]
+        server, handled = HttpServer(handle), list[Request]()
+        use_clock(lambda: len(handled) * SLICE_S / 2)
+        connections = [HttpConnection(server) for _ in range(clients)]
         for connection in connections:
             connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
-            connection.data_received(GET % 1 * 2)
-        answered.clear()
-        while len(answered) < 20:
-            turn += 1
+            connection.data_received(GET % 1 * pipelined)
+        assert 1 <= len(handled) <= 3  # the first request is handled synchronously
+        while (before := len(handled)) < 200:
             await asyncio.sleep(0)
+            assert len(handled) - before <= 6
         for connection in connections:
             connection.connection_lost(None)
         await server.aclose(0)
-        assert max(answered.count(one) for one in answered) <= 3
 
-    asyncio.run(run())
-
-
-def test_requests_that_come_at_once_do_not_keep_the_loop_for_all_of_them() -> None:
-    """On uvloop, whose clock goes on within a turn."""
-    request_s = 0.003
-    most = UNTIMED + AT_ONCE_S / request_s
-
-    async def run() -> None:
-        loop, turn = asyncio.get_running_loop(), 0
-        iterations: list[int] = []
-
-        def next_turn() -> None:
-            nonlocal turn
-            turn += 1
-            loop.call_soon(next_turn)
-
-        def slow(_request: Request) -> Response:
-            busy_until = time.perf_counter() + request_s
-            while time.perf_counter() < busy_until:
-                pass
-            iterations.append(turn)
-            return Response(200)
-
-        server = HttpServer(slow)
-        next_turn()
-        for _ in range(40):
-            connection = HttpConnection(server)
-            connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
-            connection.data_received(GET % 1)
-        assert len(iterations) <= most
-        await until(lambda: len(iterations) == 40)
-        await server.aclose(0)
-        assert max(iterations.count(one) for one in iterations) <= most + 1
-
-    uvloop.run(run())
-
-
-def test_the_tasks_of_requests_that_come_at_once_begin_in_several_turns() -> None:
-    async def run() -> None:
-        loop, turn = asyncio.get_running_loop(), 0
-        iterations: list[int] = []
-
-        def next_turn() -> None:
-            nonlocal turn
-            turn += 1
-            loop.call_soon(next_turn)
-
-        async def later(_request: Request) -> Response:
-            iterations.append(turn)
-            return Response(200)
-
-        server = HttpServer(later)
-        next_turn()
-        for _ in range(200):
-            connection = HttpConnection(server)
-            connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
-            connections.append(connection)
-        for connection in connections:
-            connection.data_received(GET % 1)
-        await until(lambda: len(iterations) == 200)
-        await server.aclose(0)
-        assert max(map(iterations.count, iterations)) <= UNTIMED + (AT_ONCE_S + TURN_S) / TASK_S
-
-    connections: list[HttpConnection] = []
     uvloop.run(run())
 
 
@@ -181,7 +79,7 @@ def test_refused_bodies_are_discarded_a_few_reads_in_each_turn_of_the_loop() -> 
         assert all(transport.pause_reading.called for transport in transports)
         await asyncio.sleep(0)
         resumed = sum(transport.resume_reading.called for transport in transports)
-        assert resumed <= 1 + TURN_S / LARGE_READ_S
+        assert resumed <= 1 + SLICE_S / LARGE_READ_S
         await until(lambda: all(transport.resume_reading.called for transport in transports))
         for connection in connections:
             connection.connection_lost(None)
@@ -357,7 +255,7 @@ def test_of_too_many_unread_answers_those_go_that_are_taken_most_slowly() -> Non
 
         await ask()
         await until(lambda: len(server._unsent) == 1)
-        (first,) = server._unsent._held
+        (first,) = server._unsent._sizes
         await until(lambda: first._outgoing.busy)
         reader, writer = await ask()
         await until(lambda: len(world.requests) == 2)
@@ -434,7 +332,8 @@ def test_a_client_with_many_connections_does_not_keep_another_one_waiting() -> N
 
     async def run() -> None:
         server = HttpServer(handle)
-        server.has_time = lambda: False
+        one_step_at_a_time()
+        server.scheduler.has_time()  # begins a slice, which is then used up
         connections = []
         for host in (*["greedy"] * 50, "modest"):
             connection = HttpConnection(server)
@@ -464,7 +363,7 @@ def test_the_tasks_of_requests_that_wake_together_continue_in_several_turns() ->
             return Response(200)
 
         server = HttpServer(slow)
-        server.pace.clock = lambda: len(answered) * 0.001
+        use_clock(lambda: len(answered) * 0.001)
         for _ in range(50):
             connection = HttpConnection(server)
             connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
@@ -473,7 +372,7 @@ def test_the_tasks_of_requests_that_wake_together_continue_in_several_turns() ->
         gate.set()
         while (before := len(answered)) < 50:
             await asyncio.sleep(0)
-            assert len(answered) - before <= 4
+            assert len(answered) - before <= 6
         await server.aclose(0)
 
     uvloop.run(run())

@@ -29,7 +29,7 @@ class _Leader:
         return b"%d" % number
 
     def read(self, key: tuple[str, bytes] = KEY) -> asyncio.Task[bytes]:
-        return asyncio.create_task(self.calls.answer(key, self.send))
+        return asyncio.create_task(self.calls.read(key, self.send))
 
 
 async def _settled() -> None:

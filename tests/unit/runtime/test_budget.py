@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Hashable
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from proconsul.runtime.budget import MODERATE_BYTES, Account, ByteBudget, charge
 from proconsul.runtime.clients import BusyError
@@ -75,3 +77,27 @@ def test_a_computation_is_stopped_in_the_step_that_finds_no_room() -> None:
     with pytest.raises(BusyError):
         run_to_completion(Account(quota).charged(growing(), tally, "a"))
     assert tally.size <= 3 * LARGE
+
+
+@given(st.lists(st.tuples(st.integers(0, 5), st.sampled_from([b"", b"a", b"bb", b"cccc"]))))
+def test_a_shared_buffer_counts_once_while_anybody_holds_it(
+    changes: list[tuple[int, bytes]],
+) -> None:
+    budget, model = ByteBudget[int](100), dict[int, bytes]()
+    for owner, buffer in changes:
+        model[owner] = buffer
+        if buffer:
+            budget.set_shared(owner, buffer, len(buffer))
+        else:
+            budget.release(owner)
+        assert budget.total == sum(map(len, set(model.values())))
+
+
+def test_the_last_owner_is_evicted_for_its_size_but_not_for_being_slow() -> None:
+    budget = ByteBudget[str](100)
+    for owner, size in (("a", 60), ("b", 10), ("c", 200)):
+        budget.set(owner, size)
+    assert list(budget.evict_slowest()) == ["a", "b"]
+    budget.set("a", 60)
+    assert list(budget.evict_largest()) == ["c"]
+    assert list(budget.evict_largest(reserved=50)) == ["a"]

@@ -8,8 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 from http_world import World, serve
+from scheduling import use_clock
 
-from proconsul.net.http import HttpServer, equal_waits
+from proconsul.net.http import HttpServer, batching
 from proconsul.net.http.batching import GetBatcher
 from proconsul.net.http.protocol import HttpConnection
 from proconsul.testing.waiting import until
@@ -34,7 +35,7 @@ class Client:
 def three_clients(
     server: HttpServer, request: bytes, *, may_share: bool = True, blocks: bool = False
 ) -> list[Client]:
-    server.has_time = lambda: True
+    use_clock(float)
     rules = Mock(
         recall=lambda _: {},
         may_share=lambda _: may_share and not blocks,
@@ -107,7 +108,8 @@ def test_a_shared_request_ends_when_its_last_client_hangs_up() -> None:
 def test_they_stay_together_if_the_server_has_no_time_for_them_yet() -> None:
     async def body(world: World, server: HttpServer, _connect: Any) -> None:
         clients = three_clients(server, WAIT)
-        server.has_time = lambda: False
+        server.scheduler.has_time()
+        server.scheduler.spend(1)
         await answered(world, clients)
         assert [request.copies for request in world.requests] == [2]
 
@@ -117,7 +119,7 @@ def test_they_stay_together_if_the_server_has_no_time_for_them_yet() -> None:
 def test_later_blocking_queries_begin_as_one_when_the_earlier_one_is_answered(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(equal_waits, "GATHER_S", 3600)
+    monkeypatch.setattr(batching, "BATCH_S", 3600)
 
     async def body(world: World, server: HttpServer, _connect: Any) -> None:
         clients = three_clients(server, WAIT, blocks=True)

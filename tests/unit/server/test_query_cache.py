@@ -5,13 +5,21 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from scheduling import one_step_at_a_time
 
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.kv import KV_SET, DirEntry, KVSRequest
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import QuerySource, ServiceSpecificRequest
-from proconsul.runtime import single_flight as joint
-from proconsul.server.query_cache import ENTRIES_MAX, QUESTION_ITEMS_MAX, ROWS_MAX, QueryCache
+from proconsul.runtime import single_flight
+from proconsul.runtime.scheduler import running_scheduler
+from proconsul.server.query_cache import (
+    ENTRIES_MAX,
+    REQUEST_BYTES_MAX,
+    ROWS_MAX,
+    QueryCache,
+    ScanResult,
+)
 from proconsul.state.fsm import Fsm
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
@@ -22,30 +30,29 @@ class World:
 
     def __init__(self, steps: int = 0) -> None:
         self.fsm, self.everyone = Fsm(), AllowAll()
+        one_step_at_a_time()
         self.store = self.fsm.store
         self.reads = QueryCache(self.store)
         self.steps, self.count, self.ended = steps, 0, 0
 
-    def evaluate(self) -> Steps[QueryResult[list[int]]]:
+    def evaluate(self) -> Steps[ScanResult]:
         self.count += 1
         mine = self.count
         for _ in range(self.steps):
             yield
         self.ended += 1
-        return QueryResult(7, [mine], self.store.autopilot().watch)
+        return QueryResult(7, {"rows": [mine]}, self.store.autopilot().watch)
 
     def write(self) -> None:
         write = KVSRequest(op=KV_SET, dir_ent=DirEntry.of("k", b"v"))
         self.fsm.apply(3, encode_command(MessageType.KVS, write))
 
-    async def ask(
-        self, method: str = "M", who: AllowAll | None = None, **fields: object
-    ) -> list[int]:
+    async def ask(self, method: str = "M", who: AllowAll | None = None, **fields: object) -> object:
         asked: ServiceSpecificRequest = ServiceSpecificRequest(
             **{"service_name": "web", **fields}  # type: ignore[arg-type]
         )
-        reading = self.reads.reading(method, asked, who or self.everyone, self.evaluate)
-        return (await reading).value
+        reading = self.reads.get(method, asked, who or self.everyone, self.evaluate)
+        return (await reading).value["rows"]
 
 
 def test_who_asks_the_same_gets_the_same_object() -> None:
@@ -113,7 +120,7 @@ def test_who_asks_after_a_commit_does_not_get_what_began_before_it() -> None:
 def test_an_evaluation_goes_on_only_while_somebody_waits(
     others: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(joint, "LEFT_S", 0.0)
+    monkeypatch.setattr(single_flight, "LINGER_S", 0.0)
 
     async def run() -> None:
         world = World(steps=50)
@@ -124,7 +131,7 @@ def test_an_evaluation_goes_on_only_while_somebody_waits(
         for _ in range(100):
             await asyncio.sleep(0)
         assert world.ended == others
-        assert len(world.scheduler) == 0
+        assert running_scheduler().computations == 0
 
     asyncio.run(run())
 
@@ -145,9 +152,9 @@ def test_answers_with_many_rows_are_not_all_kept() -> None:
     async def run() -> None:
         world = World()
 
-        def many() -> Steps[QueryResult[list[int]]]:
+        def many() -> Steps[ScanResult]:
             yield
-            return QueryResult(7, [0] * (ROWS_MAX // 3), world.store.autopilot().watch)
+            return QueryResult(7, {"rows": [0] * (ROWS_MAX // 3)}, world.store.autopilot().watch)
 
         world.evaluate = many  # type: ignore[method-assign]
         for number in range(20):
@@ -160,9 +167,9 @@ def test_answers_with_many_rows_are_not_all_kept() -> None:
 def test_a_question_with_very_many_items_is_neither_compared_nor_kept() -> None:
     async def run() -> None:
         world = World()
-        await world.ask(service_tags=["a"] * (QUESTION_ITEMS_MAX + 1))
+        await world.ask(service_tags=["a"] * (REQUEST_BYTES_MAX))
         assert len(world.reads) == 0
-        await world.ask(service_tags=["a"] * QUESTION_ITEMS_MAX)
+        await world.ask(service_tags=["a"] * 100)
         assert len(world.reads) == 1
 
     asyncio.run(run())

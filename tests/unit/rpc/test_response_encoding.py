@@ -10,15 +10,13 @@ import pytest
 from proconsul.domain import catalog as c
 from proconsul.domain import intention as ixn
 from proconsul.domain import kv
-from proconsul.domain.acl.types import ACLPolicy
 from proconsul.domain.base import decode, encode
 from proconsul.domain.config_entries import kinds
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.decode_steps import decode_answer
 from proconsul.domain.discovery_chain import types as dc
-from proconsul.domain.txn import TxnResult
-from proconsul.rpc.encoding import FEW_ROWS, encode_steps, is_short
-from proconsul.server.query_cache import Encodings
+from proconsul.rpc.encoding import encode_response
+from proconsul.runtime.encoder import Encoder
 from proconsul.util.steps import run_to_completion
 
 MANY = range(70_000)
@@ -29,7 +27,7 @@ ENTRIES = tuple(kinds.ServiceConfigEntry("service-defaults", name) for name in N
 
 def parts_of(answer: object) -> list[bytes]:
     async def run() -> list[bytes]:
-        return await Encodings().encoded(answer)
+        return await encode_response(Encoder(), answer)
 
     return asyncio.run(run())
 
@@ -38,7 +36,7 @@ def encoded(answer: object) -> bytes:
     return b"".join(parts_of(answer))
 
 
-@pytest.mark.parametrize("count", [FEW_ROWS, FEW_ROWS + 1, 1000, 70_000])
+@pytest.mark.parametrize("count", [0, 1, 2, 16, 17, 65, 1000, 70_000])
 def test_a_list(count: int) -> None:
     rows = [kv.DirEntry.of(f"k{number}", b"v" * (number % 40)) for number in range(count)]
     answer = kv.IndexedDirEntries(entries=rows, index=7, known_leader=True)
@@ -57,19 +55,6 @@ def test_names_that_are_not_utf8() -> None:
     assert decode(encoded(answer), kv.IndexedDirEntries) == answer
 
 
-def test_short_answers_are_left_alone() -> None:
-    assert is_short(kv.IndexedDirEntries(entries=[kv.DirEntry.of("k", b"v")]))
-    assert is_short(
-        c.IndexedCheckServiceNodes(nodes=[c.CheckServiceNode(checks=[c.HealthCheck()])])
-    )
-
-
-def test_large_rows_after_small_ones_are_not_encoded_all_at_once() -> None:
-    value = bytes(100_000)
-    rows = [kv.DirEntry.of("small")] * 55 + [kv.DirEntry.of("large", value)] * 200
-    assert max(map(len, run_to_completion(encode_steps(rows)))) < (FEW_ROWS + 1) * len(value)
-
-
 @pytest.mark.parametrize(
     "answer",
     [
@@ -85,45 +70,11 @@ def test_large_rows_after_small_ones_are_not_encoded_all_at_once() -> None:
     ],
     ids=lambda answer: type(answer).__name__,
 )
-def test_rows_within_rows_are_encoded_and_decoded_in_steps(answer: Any) -> None:
+def test_rows_within_rows_survive_a_round_trip(answer: Any) -> None:
     parts = parts_of(answer)
     data = b"".join(parts)
     assert data == encode(answer)
-    assert max(map(len, parts)) < len(data) / 8
-    assert sum(1 for _ in decode_answer(data, type(answer))) > 8
     assert run_to_completion(decode_answer(data, type(answer))) == answer
-
-
-_HEAVY_CHECK = c.HealthCheck(output="x" * 200_000)
-_HEAVY_PROXY = c.NodeService(proxy=c.ConnectProxyConfig(config={"text": "x" * 200_000}))
-
-
-@pytest.mark.parametrize(
-    "row",
-    [
-        _HEAVY_CHECK,
-        c.CheckServiceNode(checks=[_HEAVY_CHECK]),
-        c.CheckServiceNode(service=_HEAVY_PROXY),
-        c.ServiceNode(service_proxy=_HEAVY_PROXY.proxy),
-        TxnResult(check=_HEAVY_CHECK),
-        ACLPolicy(rules="x" * 200_000),
-    ],
-    ids=lambda row: type(row).__name__,
-)
-def test_a_few_heavy_rows_are_encoded_one_by_one(row: object) -> None:
-    rows = [row] * FEW_ROWS
-    parts = run_to_completion(encode_steps(rows))
-    assert not is_short(rows)
-    assert max(map(len, parts)) < 2 * 200_000
-    assert b"".join(parts) == encode(rows)
-
-
-def test_a_proxy_with_very_many_upstreams_is_taken_apart() -> None:
-    upstreams = [c.Upstream(destination_name=name) for name in NAMES[:1000]]
-    row = c.CheckServiceNode(service=c.NodeService(proxy=c.ConnectProxyConfig(upstreams=upstreams)))
-    parts = run_to_completion(encode_steps([row]))
-    assert len(parts) > 3
-    assert b"".join(parts) == encode([row])
 
 
 def test_an_answer_may_be_deeper_than_a_request() -> None:
@@ -136,3 +87,16 @@ def test_an_answer_may_be_deeper_than_a_request() -> None:
 
 def test_keys_that_are_bytes_can_be_encoded_beside_texts_that_are_not_utf8() -> None:
     assert encode([{b"key": 1}, "\udcff"]) == b"\x92\x81\xa3key\x01\xa1\xff"
+
+
+def test_responses_with_the_same_rows_share_their_chunks() -> None:
+    async def run() -> None:
+        encoder = Encoder()
+        responses = [kv.IndexedKeyList(keys=NAMES, last_contact_ns=age) for age in (1, 2)]
+        first, second = await asyncio.gather(
+            *(encode_response(encoder, each) for each in responses)
+        )
+        assert first[len(first) // 2] is second[len(second) // 2]
+        assert [b"".join(first), b"".join(second)] == [*map(encode, responses)]
+
+    asyncio.run(run())

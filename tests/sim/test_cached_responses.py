@@ -22,10 +22,9 @@ from proconsul.domain.base import NIL, raw_bytes
 from proconsul.domain.coordinate import Coordinate, CoordinateUpdateRequest
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import Session, SessionRequest
-from proconsul.interfaces.http import health
-from proconsul.interfaces.http import json_body as long_json
 from proconsul.net.http import Response
 from proconsul.rpc.limits import Rates
+from proconsul.runtime import encoder
 from proconsul.state.tables import Tables
 from proconsul.wire.gotime import encode_time
 
@@ -148,14 +147,13 @@ async def _read(world: World, path: str, token: str) -> int:
 
 
 @pytest.mark.parametrize("acls", [False, True])
-@pytest.mark.parametrize("rows_at_once", [long_json.FEW_ROWS, 1])
+@pytest.mark.parametrize("rows_at_once", [encoder.SHORT_ROWS, 1])
 @pytest.mark.parametrize("seed", range(2))
 def test_every_cached_response_is_the_present_one(
     monkeypatch: pytest.MonkeyPatch, seed: int, rows_at_once: int, acls: bool
 ) -> None:
     """Responses with more than `batch_rows` rows are encoded in steps."""
-    for module in (long_json, health):
-        monkeypatch.setattr(module, "FEW_ROWS", rows_at_once)
+    monkeypatch.setattr(encoder, "SHORT_ROWS", rows_at_once)
     world = World(seed, acls=acls)
     changes: list[Callable[[], None]] = [
         *[world.write_key] * 5, *[world.write_catalog] * 5, world.write_session, world.move_node,
