@@ -79,7 +79,7 @@ MUTATIONS = [
         Leadership, "_check_verified", "number <= confirmed", "True", ("usurp", "isolate leader"),
     ),
     Mutation(
-        "a verification is confirmed by an answer to an older heartbeat",
+        "a verification is confirmed by a response to an older heartbeat",
         Replication, "response", "max(progress.verified, call.verification)", "self.verification",
         ("slow leader",),
     ),

@@ -174,7 +174,7 @@ def test_what_the_disk_has_no_space_for_is_not_written(monkeypatch: pytest.Monke
 
 
 def test_what_is_behind_the_end_is_not_unpacked_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot_archive, "_BEHIND_MAX", 3 << 20)
+    monkeypatch.setattr(snapshot_archive, "_TRAILING_BYTES_MAX", 3 << 20)
     with pytest.raises(ArchiveError, match="4194304 unread uncompressed bytes remain"):
         read(WHOLE + gzip.compress(bytes(40 << 20)))
 

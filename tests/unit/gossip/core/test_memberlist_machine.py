@@ -513,7 +513,7 @@ def test_a_table_without_news_is_merged_in_far_fewer_steps() -> None:
         for at in range(1, 1001)
     )
     tables, table = machine._streams._tables, PushPull(False, rows, None)
-    steps = [len(list(tables.merged(table, False, asked=True))) for _ in range(2)]
+    steps = [len(list(tables.merge(table, False, solicited=True))) for _ in range(2)]
     assert steps == [50, 2]
 
 
